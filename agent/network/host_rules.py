@@ -33,6 +33,7 @@ from agent.network.ruleset import Chain, ElementSet, Table, balanced
 from agent.network.wiring import Wiring
 
 EVERYWHERE = "0.0.0.0/0"
+# Rules look it up with `ip protocol`. For `meta l4proto`, nftables 1.0.6 swaps the bytes of one byte, which new kernels refuse.
 _PORT = "inet_proto . inet_service . ipv4_addr"
 # Open connections that one address may have to a port of this host. The enrolment port has 1,000 for all addresses
 # (`swarm.rpc.servers`); the others have no such limit.
@@ -122,7 +123,7 @@ def publishers(view: NetworkView) -> dict[tuple[str, int], str]:
 def openings(targets: Mapping[PublishedPort, str]) -> Openings:
     """`targets`: the rule that each port leads to; empty if the port has no backend."""
     chains = {port.chain: Chain((rule,)) for port, rule in targets.items() if rule}
-    chains["published"] = Chain(("meta l4proto . th dport . ip daddr vmap @ports",))
+    chains["published"] = Chain(("ip protocol . th dport . ip daddr vmap @ports",))
     # Other hosts can forge packets to 127.0.0.1. The kernel drops them, but not if we change their destination before.
     for hook, condition in (("prerouting", "ip daddr != 127.0.0.0/8 "), ("output", "")):
         chains[f"{hook}_nat"] = Chain(
@@ -201,8 +202,8 @@ def _filters() -> dict[str, Chain]:
                     f"tcp dport {port} ct state new add @callers {{ ip saddr . tcp dport ct count over {limit} }} drop"
                     for port, limit in CONNECTIONS.items()
                 ),
-                "ct state new meta l4proto tcp meta l4proto . th dport . ip daddr @refused reject with tcp reset",
-                "ct state new meta l4proto udp meta l4proto . th dport . ip daddr @refused reject",
+                "ct state new meta l4proto tcp ip protocol . th dport . ip daddr @refused reject with tcp reset",
+                "ct state new meta l4proto udp ip protocol . th dport . ip daddr @refused reject",
             ),
             "type filter hook input priority 0; policy accept;",
         ),
