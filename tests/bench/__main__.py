@@ -2,7 +2,7 @@
 
 `./dev bench --raft [--runs N]` measures the replicated log alone: see `tests.bench.raft`.
 `./dev bench --failover [--trials N]` measures how long a lost leader costs writes: see `tests.bench.failover`.
-`./dev bench --agents COUNT` measures how long that many agents take to connect: see `tests.bench.agents`.
+`./dev bench --scale [--hosts N --tasks M]` measures large swarms with simulated hosts: see `tests.bench.scale`.
 `./dev bench --dashboard SERVICES` measures whether the web page stays smooth: see `tests.bench.dashboard`."""
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ import sys
 import time
 from collections import defaultdict
 
-from tests.bench import agents, dashboard, failover, raft
+from tests.bench import dashboard, failover, raft
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, usable
+from tests.bench.scale import table as scale
 from tests.bench.scenarios import plan
 from tests.bench.subject import Missed, Subject
 
@@ -37,7 +38,10 @@ def main() -> None:
     )
     parser.add_argument("--failover", action="store_true", help="only how long writes wait when a leader is lost")
     parser.add_argument("--trials", type=int, default=30, help="of each kind, with --failover")
-    parser.add_argument("--agents", type=int, metavar="COUNT", help="only how long so many agents take to connect")
+    parser.add_argument("--scale", action="store_true", help="only large swarms: real managers, simulated hosts")
+    parser.add_argument("--hosts", type=int, help="with --scale: one size instead of four")
+    parser.add_argument("--tasks", type=int, help="with --scale")
+    parser.add_argument("--managers", type=int, default=3, help="with --scale")
     parser.add_argument(
         "--dashboard", type=int, metavar="SERVICES", help="only how smooth the web page is with so many"
     )
@@ -45,8 +49,8 @@ def main() -> None:
     if options.dashboard:
         dashboard.main(options.dashboard)
         return
-    if options.agents:
-        agents.main(options.agents)
+    if options.scale:
+        scale.main(options.hosts, options.tasks, options.managers)
         return
     if options.failover:
         failover.main(options.trials)

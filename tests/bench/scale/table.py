@@ -1,0 +1,148 @@
+"""`./dev bench --scale [--hosts N --tasks M]`: what work costs the managers, in swarms of several sizes."""
+
+from __future__ import annotations
+
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+from tests.bench.scale.placing import placed_per_second
+from tests.bench.scale.swarm import LIMIT, cpu_of, large_swarm, until
+
+SIZES = ((100, 1_000), (1_000, 10_000), (3_000, 15_000), (3_000, 100_000))  # hosts and tasks
+ON_OVERLAY = 1_000  # tasks
+IDLE = 8.0  # seconds
+FAILURES = 40
+
+
+class Meter:
+    """What was used since it was made."""
+
+    def __init__(self, swarm):
+        self.swarm, self.leader = swarm, swarm.leader()
+        self._totals, self._cpu, self._began = swarm.totals(), cpu_of(self.leader.process), time.monotonic()
+        self._hosts_cpu = sum(map(cpu_of, swarm.processes))
+
+    def seconds(self):
+        return time.monotonic() - self._began
+
+    def cpu(self):
+        return cpu_of(self.leader.process) - self._cpu
+
+    def hosts_cpu(self):
+        return sum(map(cpu_of, self.swarm.processes)) - self._hosts_cpu
+
+    def count(self, what):
+        return self.swarm.totals()[what] - self._totals[what]
+
+    def until_running(self, tasks):
+        until("assignments", lambda: self.count("assigned") >= tasks)
+        until("running tasks", lambda: self.swarm.all_run(self.leader))
+
+
+def connect(swarm, tasks):
+    meter = Meter(swarm)
+    swarm.connect()
+    yield "all hosts connect at once, s", meter.seconds()
+    yield "  leader's CPU to connect, s", meter.cpu()
+    yield "  all hosts' CPU to connect, s", meter.hosts_cpu()
+
+
+def overlay(swarm, tasks):
+    meter = Meter(swarm)
+    swarm.create("overlay", ON_OVERLAY, "default")
+    meter.until_running(ON_OVERLAY)
+    time.sleep(1)
+    yield f"{ON_OVERLAY:,} tasks on an overlay, bytes each", meter.count("bytes") / ON_OVERLAY
+    swarm.remove("overlay")
+
+
+def deploy(swarm, tasks):
+    meter, waits, done = Meter(swarm), [], threading.Event()
+
+    def ask():
+        while not done.wait(0.1):
+            began = time.monotonic()
+            swarm.all_run(meter.leader)
+            waits.append(time.monotonic() - began)
+
+    asking = threading.Thread(target=ask, daemon=True)
+    asking.start()
+    swarm.create("web", tasks)
+    until("assignments", lambda: meter.count("assigned") >= tasks)
+    yield "tasks assigned per second", tasks / meter.seconds()
+    meter.until_running(tasks)
+    yield "  running per second", tasks / meter.seconds()
+    done.set()
+    asking.join(LIMIT)
+    yield "  leader's CPU for each, ms", 1000 * meter.cpu() / tasks
+    yield "  hosts' CPU for each, ms", 1000 * meter.hosts_cpu() / tasks
+    yield "  bytes to agents for each", meter.count("bytes") / tasks
+    yield "  longest wait for the API, s", max(waits, default=0.0)
+
+
+def idle(swarm, tasks):
+    time.sleep(2)
+    meter = Meter(swarm)
+    time.sleep(IDLE)
+    share = meter.cpu() / meter.seconds()
+    yield "idle leader, % of a core", 100 * share
+    yield "  MiB", meter.leader.mebibytes()
+    meter = Meter(swarm)
+    for number in range(FAILURES):
+        swarm.fail_a_task(number)
+        time.sleep(IDLE / FAILURES)
+    meter.until_running(FAILURES)
+    yield "one failed task, ms of leader's CPU", 1000 * (meter.cpu() - share * meter.seconds()) / FAILURES
+
+
+def commands(swarm, tasks):
+    command = [Path(sys.executable).with_name("swarmctl"), "--host", swarm.leader().socket, "service"]
+    for words in (["ls"], ["ps", "web"]):
+        times = []
+        for _ in range(3):
+            began = time.monotonic()
+            subprocess.run([*command, *words], check=True, stdout=subprocess.DEVNULL, timeout=LIMIT)
+            times.append(time.monotonic() - began)
+        yield f"service {words[0]}, s", statistics.median(times)
+
+
+def losses(swarm, tasks):
+    meter = Meter(swarm)
+    meter.until_running(swarm.unplug_a_host())
+    yield "silent host → its tasks run again, s", meter.seconds()
+    meter = Meter(swarm)
+    meter.leader.stop()
+    starting = threading.Thread(target=meter.leader.start, args=[swarm.addresses])
+    starting.start()
+    until("new sessions", lambda: meter.count("sessions"))
+    swarm.until_connected()
+    yield "leader restarts → all sessions back, s", meter.seconds()
+    starting.join(LIMIT)
+    yield "  the manager serves again, s", meter.seconds()
+    yield "healthy hosts declared down", swarm.verdicts() - 1
+
+
+def measure(hosts, tasks, managers):
+    with large_swarm(hosts, managers) as swarm:
+        for step in (connect, overlay, deploy, idle, commands, losses):
+            yield from step(swarm, tasks)
+    yield "placing alone, tasks per CPU second", placed_per_second(tasks)
+
+
+def shown(value):
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def main(hosts, tasks, managers):
+    sizes = [(hosts or 1_000, tasks or 10_000)] if hosts or tasks else SIZES
+    rows = {"hosts": [each for each, _ in sizes], "tasks": [each for _, each in sizes]}
+    for size in sizes:
+        for figure, value in measure(*size, managers):
+            rows.setdefault(figure, []).append(value)
+            print(f"{size[0]} hosts, {size[1]} tasks: {figure.strip()}: {shown(value)}", file=sys.stderr, flush=True)
+    for figure, values in rows.items():
+        print(f"{figure:40}" + "".join(f"{shown(value):>10}" for value in values))
