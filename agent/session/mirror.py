@@ -8,14 +8,17 @@ task updates do not touch the network.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 from swarm.errors import SwarmError
 from swarm.limited_ports import joined, separated
 from swarm.rpc.messages import unpacked
+from swarm.sections import MAX_SECTIONS, digest, peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -88,9 +91,16 @@ class Mirror:
         tables = self._tables()
         if parts[0].complete:
             before = {name: dict(table) for name, table in tables.items()}
+            names = {name for part in parts for name in part.kept}
+            kept = [(kind, key) for section, kind, key in self._shared() if section in names]
+            packed = [
+                dispatcher.Assignments.FromString(zlib.decompress(data)) for part in parts for data in part.packed
+            ]
             for table in tables.values():
                 table.clear()
-            self._merge(parts, tables)
+            for kind, key in kept:
+                tables[kind][key] = before[kind][key]
+            self._merge([*packed, *parts], tables)
             if any(tables[name] != before[name] for name in _PROGRAMMED) or _host_ports(self.tasks) != _host_ports(
                 before["task"]
             ):
@@ -137,6 +147,24 @@ class Mirror:
             "peer": self.peers,
             "other": self.others,
         }
+
+    def holdings(self) -> dispatcher.Holdings:
+        """Tells a manager which sections it need not send again (`swarm.sections`)."""
+        tables = self._tables()
+        sections: dict[str, list[bytes]] = {}
+        for section, kind, key in self._shared():
+            change = separated(dispatcher.AssignedObject(**{kind: tables[kind][key]}))
+            sections.setdefault(section, []).append(dispatcher.Assignments(changes=[change]).SerializeToString())
+        return dispatcher.Holdings(sections={name: digest(sections[name]) for name in islice(sections, MAX_SECTIONS)})
+
+    def _shared(self) -> Iterator[tuple[str, str, str]]:
+        """The section, table and key of each object that belongs to a section."""
+        for key in self.peers:
+            yield peer_section(key), "peer", key
+        for key, service in self.services.items():
+            yield service.network_id, "service", key
+        for key, endpoint in self.endpoints.items():
+            yield endpoint.network_id, "endpoint", key
 
     def copy(self) -> Mirror:
         """A copy that later changes do not affect, so another thread may read it."""

@@ -17,11 +17,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import Protocol
 
 from swarm.clock import Clock, timestamp
 from swarm.ids import IdSource
 from swarm.rpc.cancellation import cancelled
+from swarm.sections import MAX_SECTIONS
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -185,7 +187,13 @@ class Dispatcher:
         session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
         settings = self._settings.of(node_id)
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
-        session = Session(node_id, session_id, hello, Outbox(start, lambda: self._complete(node_id)), settings=settings)
+        session: Session = Session(
+            node_id, session_id, hello, Outbox(start, lambda: self._complete(session)), settings=settings
+        )
+        if hello.HasField("holdings"):
+            sections = hello.holdings.sections
+            session.held = {name: sections[name] for name in islice(sections, MAX_SECTIONS)}
+            hello.ClearField("holdings")  # the leader gets the hello, and does not need them
         session.to_program = self._mirrors.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
             if other.hello.boot_id == hello.boot_id:
@@ -298,9 +306,8 @@ class Dispatcher:
         if index <= self._watermark:
             return
         self._watermark = index
-        for session in self._sessions.values():
-            if self._mirrors.is_stopping(session.node_id):
-                session.outbox.watermark(index)
+        for session in self._sessions_of(self._mirrors.stopping_nodes):
+            session.outbox.watermark(index)
 
     def end_session(self, session_id: str, end: dispatcher.SessionEnd) -> None:
         """Ends a session of this manager for the leader."""
@@ -366,9 +373,12 @@ class Dispatcher:
                 if self._watermark and self._mirrors.is_stopping(node_id):
                     session.outbox.watermark(self._watermark)
 
-    def _complete(self, node_id: str) -> tuple[int, int, list[bytes]]:
+    def _complete(self, session: Session) -> tuple[int, int, list[bytes]]:
         index = self.catch_up()
-        return self.position[0], index, self._mirrors.complete(node_id)
+        fragments = self._mirrors.complete(session.node_id, session.held)
+        if session.held:
+            session.held = {}  # the digests describe the mirror before this set
+        return self.position[0], index, fragments
 
     def _end_removed(self, node_ids: Iterable[str] | None) -> None:
         for session in self._sessions_of(node_ids):

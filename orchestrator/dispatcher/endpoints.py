@@ -3,7 +3,7 @@
 These are an endpoint for each network of a task, a service's name and virtual IP, and a peer for each end of a tunnel.
 An endpoint exists as long as its task has addresses and a node and has not ended. So other nodes can program it before
 the task starts, and keep it while the task drains. Names and virtual IPs lead to it only while `serving` is set. A stopping
-task does not serve, unless it is the last one of its service and a successor is prepared (`may_serve_on`).
+task does not serve, unless it is the last one of its service and a successor is prepared (`Phase.leaving`).
 
 All functions are pure.
 """
@@ -11,6 +11,8 @@ All functions are pure.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache
+from typing import NamedTuple
 
 from swarm.names import task_name
 from swarm.specs.templates import expanded, values_of
@@ -28,30 +30,44 @@ def is_assigned(task: types.Task) -> bool:
     return bool(task.node_id) and task.status.state >= types.TASK_STATE_ASSIGNED
 
 
-def is_placed(task: types.Task) -> bool:
-    """Whether the task belongs to a node and has not ended. Only then does it use its networks."""
-    return bool(task.node_id) and types.TASK_STATE_ASSIGNED <= task.status.state <= types.TASK_STATE_RUNNING
+class Phase(NamedTuple):
+    """What the state of an assigned task means for the mirrors."""
+
+    placed: bool  # it has not ended, so it uses its networks
+    starting: bool  # it should run, but does not serve yet
+    stopping: bool  # it should stop, and its agent has not reported the end yet
+    serving: bool  # names and virtual IPs lead to it
+    coming: bool  # it is wanted, but does not serve
+    leaving: bool  # it should stop, but could take connections until it gets its stop signal
 
 
-def is_stopping(task: types.Task) -> bool:
-    """Whether the task should stop and its agent has not reported the end yet."""
-    return is_placed(task) and task.desired_state >= types.TASK_STATE_SHUTDOWN
+def phase_of(task: types.Task, *, node_is_live: bool) -> Phase | None:
+    """The phase of a task that names a node. None if it is not assigned yet."""
+    status = task.status
+    return _phase(status.state, status.health, task.desired_state, node_is_live)
 
 
-def is_starting(task: types.Task) -> bool:
-    """Whether the task should run but does not serve yet."""
-    return is_placed(task) and task.desired_state == types.TASK_STATE_RUNNING and not states.is_serving(task)
-
-
-def is_serving(task: types.Task, node: types.Node | None) -> bool:
-    """Whether names and virtual IPs may lead to the task: it serves, and its node is not down."""
-    return states.is_serving(task) and node is not None and node.status.state != types.NODE_STATE_DOWN
-
-
-def may_serve_on(task: types.Task, node: types.Node | None) -> bool:
-    """Whether the task should stop, but could still take connections until it gets its stop signal."""
-    is_up = node is not None and node.status.state != types.NODE_STATE_DOWN
-    return is_up and is_stopping(task) and states.is_healthy(task)
+@lru_cache(maxsize=1024)
+def _phase(
+    state: types.TaskState.ValueType,
+    health: types.HealthState.ValueType,
+    desired: types.TaskState.ValueType,
+    node_is_live: bool,
+) -> Phase | None:
+    if state < types.TASK_STATE_ASSIGNED:
+        return None
+    task = types.Task(desired_state=desired, status=types.TaskStatus(state=state, health=health))
+    placed = not states.is_ended(task)
+    stopping = placed and not states.is_wanted(task)
+    serving = node_is_live and states.is_serving(task)
+    return Phase(
+        placed=placed,
+        starting=placed and desired == types.TASK_STATE_RUNNING and not states.is_serving(task),
+        stopping=stopping,
+        serving=serving,
+        coming=states.is_live(task) and not serving,
+        leaving=node_is_live and stopping and states.is_healthy(task),
+    )
 
 
 def endpoints_of(

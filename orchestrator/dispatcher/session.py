@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.outbox import Outbox
+from orchestrator.dispatcher.sections import Digests
 
 NO_MANAGER = "this node is no manager any more; try another one"
 
@@ -19,6 +20,7 @@ class Session:
     session_id: str
     hello: dispatcher.SessionHello
     outbox: Outbox
+    held: Digests | None = None  # the sections that the agent holds; None if it does not know sections
     acknowledged: int = 0  # the last index that the agent acknowledged
     to_program: int = 0  # the last sent index that changed its endpoint table
     settings: dispatcher.SessionSettings = field(default_factory=dispatcher.SessionSettings)

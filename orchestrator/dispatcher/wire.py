@@ -10,16 +10,23 @@ The generated protobuf classes can parse this output, and the tests compare the 
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from typing import NamedTuple
 
 from swarm.limited_ports import separated
 from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
 
 CHUNK_BYTES = 3 << 20  # below the 4 MiB limit of a message, with room for the header
 
 _CHANGE_TAG = b"\x2a"  # Assignments.changes = 5, length-delimited
 _REMOVAL_TAG = b"\x32"  # Assignments.removals = 6, length-delimited
+_KEPT_TAG = b"\x3a"  # Assignments.kept = 7, length-delimited
+_PACKED_TAG = b"\x42"  # Assignments.packed = 8, length-delimited
+_TASK_TAG = b"\x0a"  # AssignedObject.task = 1, length-delimited
+_ENDPOINT_TAG = b"\x22"  # AssignedObject.endpoint = 4, length-delimited
 _ASSIGNMENTS_TAG = b"\x12"  # ManagerMessage.assignments = 2, length-delimited
 
 
@@ -59,37 +66,71 @@ def peer_key(node_id: str) -> Key:
 
 def changed(object_: dispatcher.AssignedObject) -> bytes:
     """The fragment for a new or changed object."""
-    body = separated(object_).SerializeToString()
-    return _CHANGE_TAG + _varint(len(body)) + body
+    return _field(_CHANGE_TAG, separated(object_).SerializeToString())
+
+
+def changed_task(task: types.Task) -> bytes:
+    """Like `changed`, but avoids a copy of the task."""
+    if task.host_ports:
+        return changed(dispatcher.AssignedObject(task=task))
+    return _field(_CHANGE_TAG, _field(_TASK_TAG, task.SerializeToString()))
+
+
+def changed_endpoint(endpoint: dispatcher.Endpoint) -> bytes:
+    """Like `changed`, but avoids a copy of the endpoint."""
+    return _field(_CHANGE_TAG, _field(_ENDPOINT_TAG, endpoint.SerializeToString()))
+
+
+def kept(section: str) -> bytes:
+    """The fragment for a section that the node holds already."""
+    return _field(_KEPT_TAG, section.encode())
+
+
+def packed(fragments: Iterable[bytes]) -> list[bytes]:
+    """Compresses the fragments of changed objects into few fragments."""
+    return [_field(_PACKED_TAG, zlib.compress(b"".join(chunk), 1)) for chunk in _chunks(fragments, CHUNK_BYTES)]
 
 
 def removed(key: Key) -> bytes:
     """The fragment for an object that the node must remove."""
     body = dispatcher.AssignedKey(kind=dispatcher.AssignedKind.ValueType(key.kind), key=key.key).SerializeToString()
-    return _REMOVAL_TAG + _varint(len(body)) + body
+    return _field(_REMOVAL_TAG, body)
 
 
 def messages(
     fragments: Iterable[bytes], *, epoch: int, index: int, complete: bool, chunk_bytes: int = CHUNK_BYTES
 ) -> Iterator[bytes]:
     """The serialized `ManagerMessage`s that carry `fragments`. There is always at least one."""
-    chunk: list[bytes] = []
+    chunks = _chunks(fragments, chunk_bytes)
+    for chunk in chunks:
+        yield _message(chunk, epoch, index, complete, more=chunk is not chunks[-1])
+
+
+def _chunks(fragments: Iterable[bytes], limit: int) -> list[list[bytes]]:
+    whole = list(fragments)
+    if sum(map(len, whole)) <= limit:
+        return [whole]
+    chunks: list[list[bytes]] = [[]]
     size = 0
-    for fragment in fragments:
-        if chunk and size + len(fragment) > chunk_bytes:
-            yield _message(chunk, epoch, index, complete, more=True)
-            chunk, size = [], 0
-        chunk.append(fragment)
+    for fragment in whole:
+        if size and size + len(fragment) > limit:
+            chunks.append([])
+            size = 0
+        chunks[-1].append(fragment)
         size += len(fragment)
-    yield _message(chunk, epoch, index, complete, more=False)
+    return chunks
 
 
 def _message(fragments: list[bytes], epoch: int, index: int, complete: bool, *, more: bool) -> bytes:
     header = dispatcher.Assignments(epoch=epoch, index=index, complete=complete, more=more).SerializeToString()
-    body = b"".join((header, *fragments))
-    return _ASSIGNMENTS_TAG + _varint(len(body)) + body
+    return _field(_ASSIGNMENTS_TAG, b"".join((header, *fragments)))
 
 
+def _field(tag: bytes, body: bytes) -> bytes:
+    return tag + _varint(len(body)) + body
+
+
+@lru_cache(maxsize=1024)
 def _varint(value: int) -> bytes:
     encoded = bytearray()
     while value > 0x7F:

@@ -1,0 +1,24 @@
+"""Sections are the parts of a mirror that many nodes share: the content of a network, or a group of peers.
+
+An agent's hello has a digest of each section that it holds. The manager sends only the sections that differ. Both
+sides compute digests from the serialized objects. If their versions serialize differently, the section is sent again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import zlib
+from collections.abc import Iterable
+
+PEER_SECTIONS = 32  # a node that joins changes only one of them
+MAX_SECTIONS = 1_000  # digests in one hello
+
+
+def peer_section(node_id: str) -> str:
+    """The name of the section that has this peer. The section of a network has the network's id as its name."""
+    return f"peers/{zlib.crc32(node_id.encode()) % PEER_SECTIONS}"
+
+
+def digest(fragments: Iterable[bytes]) -> bytes:
+    """The digest of a section. Each fragment is a serialized `Assignments` with one change and nothing else."""
+    return hashlib.sha256(b"".join(sorted(fragments))).digest()[:16]
