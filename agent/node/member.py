@@ -225,6 +225,7 @@ class Member:
             description=self.described(),
             seen_epoch=self.assigned.mirror.epoch,
             seen_index=self.assigned.mirror.index,
+            holdings=self.assigned.mirror.holdings(),
             cluster_id=self.record.cluster_id,
         )
 
