@@ -87,8 +87,7 @@ class AddressBook:
         self._rotation = rotation
         self._subnet = ipaddress.IPv4Network(network.subnet)
         self._taken = {network.gateway}
-        for service in snapshot.services:
-            self._taken.update(vip.address for vip in service.virtual_ips if vip.network_id == network.id)
+        self._services = snapshot.services
         for node in snapshot.nodes.with_attachments():
             given = (answer.attachment for answer in node.attachments)
             self._taken.update(bare_address(one.address) for one in given if one.network_id == network.id)
@@ -125,7 +124,7 @@ class AddressBook:
 
     def _is_taken(self, number: int) -> bool:
         address = _dotted(number)
-        return address in self._taken or address in self._held
+        return address in self._taken or address in self._held or self._services.is_virtual_ip(self.network.id, address)
 
     def with_prefix(self, address: str) -> str:
         return f"{address}/{self._subnet.prefixlen}"

@@ -23,7 +23,7 @@ def info(snapshot: Snapshot, status: ConsensusStatus, node_id: str, version: str
         ),
         version=version,
         nodes=len(snapshot.nodes),
-        managers=sum(node.role == types_pb2.NODE_ROLE_MANAGER for node in snapshot.nodes),
+        managers=len(snapshot.nodes.managers()),
         services=len(snapshot.services),
         tasks=len(snapshot.tasks),
     )

@@ -4,7 +4,8 @@ A round looks at all services and nodes that changed since the last round. It ru
 the scheduler. Each works on the state that the previous one would lead to (`Snapshot.with_changes`). So a single transaction
 can create a service's first tasks, give them addresses and assign them to nodes.
 
-The core remembers which services and nodes changed, and when to look at each of them again.
+The core remembers which slots (`agenda`) and nodes (`scheduler.Census`) changed, and when to look at each service again. So it
+must hear of every change (`touch`) before it decides on a snapshot that contains it.
 """
 
 from __future__ import annotations
@@ -12,17 +13,27 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from swarm.v1.types_pb2 import AttachmentRequest, Cluster, ClusterSpec, HeldVolume, Node, Service, ServiceRevision, Task
+from swarm.v1.types_pb2 import (
+    AttachmentRequest,
+    Cluster,
+    ClusterSpec,
+    HeldVolume,
+    Network,
+    Node,
+    ServiceRevision,
+    Task,
+    Volume,
+)
 
 from orchestrator import allocator, scheduler
+from orchestrator.controllers.agenda import Agenda
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.moves import SETTLE, moves_by_themselves, rebalance
 from orchestrator.controllers.nodes import orphan_tasks
-from orchestrator.controllers.reaper import reap_service, reap_versions
+from orchestrator.controllers.reaper import reap_versions
 from orchestrator.controllers.services import reconcile_service
 from orchestrator.controllers.volume_homes import VolumeHomes
-from orchestrator.scheduler.volumes import volumes_with_home
 from orchestrator.store import (
     Change,
     Create,
@@ -34,6 +45,9 @@ from orchestrator.store import (
     kinds,
     merge_changes,
 )
+from orchestrator.store.changes import key_of_change
+from orchestrator.store.snapshot import apply_changes
+from orchestrator.store.task_table import SlotKey, slot_key
 
 
 @dataclass
@@ -44,6 +58,8 @@ class ControlCore:
     rotation: allocator.Rotation = field(default_factory=allocator.Rotation)
     budget: ReplacementBudget = field(default_factory=ReplacementBudget)
     volume_homes: VolumeHomes = field(default_factory=VolumeHomes)
+    _census: scheduler.Census = field(default_factory=scheduler.Census)
+    _agendas: dict[str, Agenda] = field(default_factory=dict)  # by service
     _services: set[str] = field(default_factory=set)  # the next round looks at these
     _nodes: set[str] = field(default_factory=set)
     _networks: bool = True
@@ -57,8 +73,13 @@ class ControlCore:
     _node_wakes: dict[str, float] = field(default_factory=dict)
     _undecided: tuple[set[str], set[str], bool, bool] = field(default_factory=lambda: (set(), set(), False, False))
 
+    def forget(self) -> None:
+        """Drops all that only saves time. The next round decides the same without it."""
+        self._census, self._agendas = scheduler.Census(), {}
+
     def touch_all(self, snapshot: Snapshot) -> None:
         """Makes the next round look at everything. Needed for a new leader and after a resync of the watch."""
+        self.forget()
         self._services.update(snapshot.services.ids())
         self._services.update(snapshot.tasks.service_ids())
         self._nodes.update(snapshot.nodes.ids())
@@ -70,19 +91,25 @@ class ControlCore:
         """Notes which services and nodes the next round has to look at."""
         nodes: set[str] = set()
         for change in changes:
-            for obj in (change.old, change.new):
-                match obj:
-                    case Task() | ServiceRevision():
-                        self._services.add(obj.service_id)
-                    case Service():
-                        self._services.add(obj.id)
+            obj = change.old if change.new is None else change.new
+            if isinstance(obj, Task):
+                self._touch_slot(obj.service_id, slot_key(obj))
+                self._census.touch(obj.node_id)
+                continue
+            if isinstance(obj, ServiceRevision):
+                self._services.add(obj.service_id)
             self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
-            if change.kind is kinds.NETWORK:
+            if change.kind is kinds.SERVICE:
+                self._touch_services([change.id])
+            elif isinstance(obj, Network):
                 self._networks = True
-            elif change.kind is kinds.VOLUME:
+                if obj.spec.ingress:
+                    self._touch_services(snapshot.services.ids())
+            elif isinstance(obj, Volume):
                 self._volumes_at = 0.0
-                self._services.update(_users(snapshot, change.id))
+                self._touch_services(_users(snapshot, obj.spec.name))
             elif change.kind is kinds.NODE:
+                self._census.touch(change.id)
                 self._attachments |= _attachments(change.old) != _attachments(change.new)
                 if _matters(change) or _held_volumes(change.old) != _held_volumes(change.new):
                     self._volumes_at = 0.0
@@ -96,8 +123,23 @@ class ControlCore:
     def _touch_nodes(self, snapshot: Snapshot, node_ids: set[str]) -> None:
         """Touches nodes and the services that they affect. Takes all nodes at once, because a thousand may fail together."""
         self._nodes |= node_ids
-        self._services.update(task.service_id for node_id in node_ids for task in snapshot.tasks.on_node(node_id))
-        self._services.update(service.id for service in snapshot.services if mode_of(service).follows_nodes)
+        following = [service.id for service in snapshot.services if mode_of(service).follows_nodes]
+        for node_id in node_ids:
+            for task in snapshot.tasks.on_node(node_id):
+                self._touch_slot(task.service_id, slot_key(task))
+            for service_id in following:
+                self._touch_slot(service_id, node_id)
+
+    def _touch_slot(self, service_id: str, key: SlotKey) -> None:
+        self._services.add(service_id)
+        if service_id in self._agendas:
+            self._agendas[service_id].wake(key)
+
+    def _touch_services(self, service_ids: Iterable[str]) -> None:
+        """Touches all slots of these services."""
+        for service_id in service_ids:
+            self._services.add(service_id)
+            self._agendas.pop(service_id, None)
 
     def decide(self, snapshot: Snapshot, now: float, steady: float) -> Decision:
         """Decides one round. `now` is the wall-clock time, `steady` the monotonic time.
@@ -114,7 +156,10 @@ class ControlCore:
         if self._volumes_at is not None and self._volumes_at <= now:
             homes = self.volume_homes.step(snapshot, now, steady)
             self._volumes_at, moved = homes.wake_at, homes.changes
-            snapshot = snapshot.with_changes(moved) if moved else snapshot
+            if moved:
+                snapshot, effects = apply_changes(snapshot, moved, None)
+                self.touch(snapshot, effects)
+                services |= self._services
         changes = self._control(snapshot, services, nodes, now)
         if versions:
             changes += reap_versions(snapshot)
@@ -134,15 +179,18 @@ class ControlCore:
             provisional = provisional.with_changes(allocated) if allocated else provisional
             self._waiting = {service_id for service_id in looked_at if allocator.waits(provisional, service_id)}
         if provisional.tasks.unplaced_count():
-            changes += scheduler.step(provisional, now).changes
-        # Apply removals before creates: a later step may have given a freed name or address away already.
-        merged = sorted(merge_changes([*moved, *changes]), key=lambda change: isinstance(change, Create | Update))
+            for kind, id_ in map(key_of_change, [each for each in changes if not isinstance(each, Create | Update)]):
+                if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
+                    self._census.touch(snapshot.tasks[id_].node_id)
+            changes += scheduler.step(provisional, now, self._census).changes
+        merged = sorted(merge_changes([*moved, *changes]), key=_turn)
         return Decision(tuple(merged), self.wake_at())
 
     def again(self) -> None:
         """Makes the next round repeat the last one, whose changes were not committed."""
         services, nodes, networks, versions = self._undecided
-        self._services |= services
+        self._touch_services(services)
+        self._census = scheduler.Census()
         self._nodes |= nodes
         self._networks |= networks
         self._versions |= versions
@@ -163,13 +211,21 @@ class ControlCore:
             changes += decision.changes
             _remember(self._node_wakes, node_id, decision.wake_at)
         for service_id in sorted(services):
-            decision = reconcile_service(snapshot, service_id, now, new_id=self.new_id, budget=self.budget)
+            agenda = self._agendas.pop(service_id, None) or Agenda()
+            decision = reconcile_service(snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget)
             changes += decision.changes
-            changes += reap_service(snapshot, service_id).changes
+            if service_id in snapshot.services:
+                self._agendas[service_id] = agenda
             _remember(self._service_wakes, service_id, decision.wake_at)
             service = snapshot.services.get(service_id)
             (self._dependent.add if service is not None and service.waiting else self._dependent.discard)(service_id)
         return changes
+
+
+def _turn(change: Change) -> int:
+    """Removals go first, because a later step may have given a freed name or address away. Tasks go last, because a large
+    round takes several entries, and they rely on the other objects."""
+    return 1 + isinstance(change.object, Task) if isinstance(change, Create | Update) else 0
 
 
 def _due(wakes: dict[str, float], now: float) -> set[str]:
@@ -196,10 +252,10 @@ def _held_volumes(obj: object) -> Sequence[HeldVolume]:
     return obj.description.volumes if isinstance(obj, Node) else ()
 
 
-def _users(snapshot: Snapshot, volume_id: str) -> Iterable[str]:
-    """The services that use a volume with a home."""
+def _users(snapshot: Snapshot, volume: str) -> Iterable[str]:
+    """The services that mount the volume of this name."""
     for service in snapshot.services:
-        if any(volume.id == volume_id for volume in volumes_with_home(snapshot, service.spec.task)):
+        if any(mount.source == volume for mount in service.spec.task.container.mounts):
             yield service.id
 
 

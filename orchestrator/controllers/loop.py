@@ -3,6 +3,9 @@
 The loop waits for the next event or the core's next wake-up time. It never polls. If a transaction conflicts with another
 write, the core decides again from the newest snapshot. The loop ends when this manager no longer leads. The next leader
 starts a new loop and needs nothing from the old one.
+
+Most rounds are short. But some look at all slots of a service, or at everything. In a large swarm the core therefore decides on
+a thread, and heartbeats and the API go on meanwhile.
 """
 
 from __future__ import annotations
@@ -24,12 +27,13 @@ from swarm.errors import (
 from swarm.ids import IdSource
 
 from orchestrator.controllers.core import ControlCore
-from orchestrator.store import Change, Store, Transactions, Watch, split_changes
+from orchestrator.store import Change, Decision, Events, Store, Transactions, Watch, split_changes
 
-ENTRY_BYTES = 512 * 1024  # for one transaction; larger rounds are split
+ENTRY_BYTES = 64 * 1024  # for one transaction; larger rounds are split
 COMMIT_TIMEOUT = 10.0  # seconds
 BARRIER_TIMEOUT = 10.0  # seconds
 PAUSE = 0.5  # seconds before a retry if the disk or the queue was full
+LARGE = 1000  # objects in the store
 MAX_CONFLICTS = 1000  # in a row; more means that the decision can never be committed
 
 log = logging.getLogger(__name__)
@@ -54,13 +58,14 @@ class ControlLoop:
         self._clock = clock
         self._new_id = new_id
         self._observer = observer
+        self._snapshot = store.snapshot()  # the newest one that the core has heard of
 
     async def run(self) -> None:
         """Runs until this manager no longer leads. Start it after leadership is `ready`."""
         core = ControlCore(self._new_id)
-        snapshot, watch = self._store.watch()
+        self._snapshot, watch = self._store.watch()
         with watch:
-            core.touch_all(snapshot)
+            core.touch_all(self._snapshot)
             while await self._round(core, watch):
                 await self._wait(core, watch)
         log.info("the control loop ends: this manager does not lead any more")
@@ -70,7 +75,7 @@ class ControlLoop:
         conflicts = 0
         while True:
             began = self._clock.monotonic()
-            decision = core.decide(self._store.snapshot(), self._clock.wall(), self._clock.monotonic())
+            decision = await self._decide(core, watch.take())
             if not decision.changes:
                 return True
             try:
@@ -89,7 +94,6 @@ class ControlLoop:
             else:
                 conflicts = 0
                 self._observer(len(decision.changes), self._clock.monotonic() - began)
-            self._take(core, watch)
 
     async def _writable_again(self, error: SwarmError) -> bool:
         """Waits after a failed commit. Returns False if this manager no longer leads.
@@ -114,14 +118,17 @@ class ControlLoop:
         for group in split_changes(changes, ENTRY_BYTES):
             await self._transactions.commit(group, timeout=COMMIT_TIMEOUT)
 
-    def _take(self, core: ControlCore, watch: Watch) -> None:
-        events = watch.take()
-        if events is None:
-            return
-        if events.changes is None:
-            core.touch_all(events.snapshot)
-        else:
-            core.touch(events.snapshot, events.changes)
+    async def _decide(self, core: ControlCore, events: Events | None) -> Decision:
+        def decide() -> Decision:
+            if events is not None:
+                if events.changes is None:
+                    core.touch_all(snapshot)
+                else:
+                    core.touch(snapshot, events.changes)
+            return core.decide(snapshot, self._clock.wall(), self._clock.monotonic())
+
+        snapshot = self._snapshot = self._snapshot if events is None else events.snapshot
+        return decide() if snapshot.size() < LARGE else await asyncio.to_thread(decide)
 
     async def _wait(self, core: ControlCore, watch: Watch) -> None:
         """Waits for the next event or the core's next wake-up time."""
@@ -132,4 +139,3 @@ class ControlLoop:
                 await watch.wait()
         except TimeoutError:
             return
-        self._take(core, watch)

@@ -27,10 +27,7 @@ class ReplacementBudget:
 
     def observe(self, snapshot: Snapshot, now: float) -> None:
         """Counts the lost nodes. Called before each round. `now` is the wall-clock time."""
-        down = ready = 0
-        for node in snapshot.nodes:
-            down += node.status.state == NODE_STATE_DOWN
-            ready += node.status.state == NODE_STATE_READY
+        down, ready = len(snapshot.nodes.ids_in(NODE_STATE_DOWN)), len(snapshot.nodes.ids_in(NODE_STATE_READY))
         self.paced = down > 1 and down >= MASS_LOSS_SHARE * len(snapshot.nodes)
         self.rate = max(PACED_RATE, float(ready))
         self.tokens = min(self.rate, self.tokens + max(0.0, now - self.filled_at) * self.rate)

@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.restarts import ended_by_itself
-from orchestrator.controllers.service_view import Place, ServiceState, Slot
+from orchestrator.controllers.service_view import Place, ServiceView, Slot
 from orchestrator.store import earliest
 from orchestrator.store.states import has_run, is_ended, is_healthy
 
@@ -54,7 +54,7 @@ def parallelism(config: UpdateConfig, slots: int) -> int:
 class Turns:
     """Decides in each round which slots may stop their old task for a prepared one."""
 
-    state: ServiceState
+    state: ServiceView
     slots: Sequence[Slot]
     next_at: float | None = None  # when the next turn comes by time alone
     _between: int | None = None  # slots whose old task has stopped and whose new one does not serve yet
@@ -68,16 +68,20 @@ class Turns:
         if self._between is None:
             self._between = sum(map(self._is_between, self.slots))
             self._settling = [at for slot in self.slots if (at := self._settles_at(slot)) > self.state.now]
-        config = config_of(self.state.service)
+        config, slots = config_of(self.state.service), len(self.slots) + len(self.state.resting)
         if self.state.is_dirty(old) and not self.state.is_dirty(new):
-            busy, most = self._between + len(self._settling), parallelism(config, len(self.slots))
+            busy, most = self._between + len(self._settling), parallelism(config, slots)
         else:
-            busy, most = self._between, max(1, len(self.slots) - 1)
+            busy, most = self._between, max(1, slots - 1)
         if busy >= most:
             self.next_at = earliest(self._settling)
             return False
         self._between += 1
         return True
+
+    def waits_for(self, slot: Slot) -> bool:
+        """Whether the slot may hold up the turn of another."""
+        return self._is_between(slot) or (len(slot.tasks) > 1 and self._settles_at(slot) > self.state.now)
 
     def _is_between(self, slot: Slot) -> bool:
         newest = slot.newest

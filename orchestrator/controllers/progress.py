@@ -51,6 +51,7 @@ from orchestrator.controllers.service_view import ServiceState, Slot
 from orchestrator.controllers.slots import policy_of
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, is_wanted
+from orchestrator.store.task_table import slot_key
 
 MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot end in a row, which takes at least 7 s
 MAX_PROBLEM = 300  # characters; short because lists show a problem for each service
@@ -82,11 +83,10 @@ class TaskCounts:
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
         self._lost: Counter[tuple[str, str]] = Counter()  # (service id, running or healthy): on nodes that are down
-        for node in snapshot.nodes:
-            if node.status.state == NODE_STATE_DOWN:
-                for task in filter(is_live, snapshot.tasks.on_node(node.id)):
-                    self._lost[task.service_id, "running"] += task.status.state == TASK_STATE_RUNNING
-                    self._lost[task.service_id, "healthy"] += is_healthy(task)
+        for node_id in snapshot.nodes.ids_in(NODE_STATE_DOWN):
+            for task in filter(is_live, snapshot.tasks.on_node(node_id)):
+                self._lost[task.service_id, "running"] += task.status.state == TASK_STATE_RUNNING
+                self._lost[task.service_id, "healthy"] += is_healthy(task)
 
     def of(self, service: Service) -> Counts:
         running, healthy = self._snapshot.tasks.running(service.id)
@@ -99,8 +99,14 @@ class TaskCounts:
 
     def problem(self, service: Service) -> str:
         """Why a task of the service does not run, from the status of this task or of the one before it. May be empty."""
+        troubled = set(map(slot_key, self._snapshot.tasks.troubled(service.id)))
+        keys = (
+            None if troubled and service.runs else troubled
+        )  # a later run of a job outdates the problems of earlier ones
         newest: dict[tuple[int, str], Task] = {}
-        for task in sorted(self._snapshot.tasks.of_service(service.id), key=_age):
+        for task in sorted(
+            (task for _, tasks in self._snapshot.tasks.slots(service.id, keys) for task in tasks), key=_age
+        ):
             place = (task.slot, "" if task.slot else task.node_id)
             current = newest.setdefault(place, task)
             if not is_wanted(current) or current.status.state == TASK_STATE_RUNNING:

@@ -11,37 +11,37 @@ a service with volumes keeps that of the slots that it no longer has.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import chain
+
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_REMOVE, Service, Task
 
 from orchestrator.scheduler.homes import local_volumes
 from orchestrator.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
 from orchestrator.store.states import has_run, is_confirmed_stopped, is_wanted
+from orchestrator.store.task_table import SlotKey
 
 DEFAULT_HISTORY = 5  # finished tasks kept for each slot
 KEPT_REVISIONS = 10  # newest revisions of each service, for `service history` and `service rollback --to`
 
 
-def reap_service(snapshot: Snapshot, service_id: str) -> Decision:
-    """Removes old tasks and revisions of a service, or everything if the service itself is removed."""
+def reap_service(snapshot: Snapshot, service_id: str, keys: Iterable[SlotKey] | None = None) -> Decision:
+    """Removes old tasks and revisions of a service, or everything if the service itself is removed.
+
+    With `keys`, looks only at the tasks of these slots."""
     service = snapshot.services.get(service_id)
+    slots = [tasks for _, tasks in snapshot.tasks.slots(service_id, keys)]
     if service is None or service.removing:
-        return Decision(tuple(_remove_service(snapshot, service_id, service)))
+        return Decision(tuple(_remove_service(snapshot, service_id, service, chain.from_iterable(slots))))
     changes: list[Change] = []
-    referenced = {service.revision_id, service.previous_revision_id, *(run.revision_id for run in service.runs)}
-    history: list[tuple[Task, ...]] = []
-    is_idle = not any(map(is_wanted, snapshot.tasks.of_service(service_id)))
-    for _, tasks in snapshot.tasks.slots(service_id):
-        if len(tasks) == 1 and is_wanted(tasks[0]):
-            referenced.add(tasks[0].revision_id)  # the quick path for nearly all slots
-        else:
-            history.append(tasks)
+    is_idle = not snapshot.tasks.any_wanted(service_id)
+    history = [tasks for tasks in slots if len(tasks) > 1 or not is_wanted(tasks[0])]
     for tasks in sorted(history, key=lambda tasks: tasks[0].id):
-        forgotten = {task.id for task in _forgettable(snapshot, service, tasks, is_idle=is_idle)}
-        changes += [Remove(kinds.TASK, task.id) for task in tasks if task.id in forgotten]
-        referenced.update(task.revision_id for task in tasks if task.id not in forgotten)
+        changes += [Remove(kinds.TASK, task.id) for task in _forgettable(snapshot, service, tasks, is_idle=is_idle)]
+    referenced = {service.revision_id, service.previous_revision_id, *(run.revision_id for run in service.runs)}
     revisions = sorted(snapshot.revisions.of_service(service_id), key=lambda revision: revision.number)
     for revision in revisions[:-KEPT_REVISIONS]:
-        if revision.id not in referenced:
+        if revision.id not in referenced and not snapshot.tasks.any_of_revision(revision.id):
             changes.append(Remove(kinds.REVISION, revision.id))
     return Decision(tuple(changes))
 
@@ -90,22 +90,26 @@ def history_limit(snapshot: Snapshot) -> int:
     return limit or DEFAULT_HISTORY
 
 
-def _remove_service(snapshot: Snapshot, service_id: str, service: Service | None) -> list[Change]:
-    changes: list[Change] = []
-    held_up = needed = False
-    for task in sorted(snapshot.tasks.of_service(service_id), key=lambda task: (task.slot, task.id)):
-        if may_forget(snapshot, task) or (task.desired_state < TASK_STATE_REMOVE and not task.node_id):
-            changes.append(Remove(kinds.TASK, task.id))
-            continue
-        needed = True
+def _remove_service(
+    snapshot: Snapshot, service_id: str, service: Service | None, tasks: Iterable[Task]
+) -> list[Change]:
+    def stays(task: Task) -> bool:
+        return not may_forget(snapshot, task) and (task.desired_state >= TASK_STATE_REMOVE or bool(task.node_id))
+
+    def holds_up(task: Task) -> bool:
         node = snapshot.nodes.get(task.node_id)
-        held_up |= node is None or node.status.state != NODE_STATE_DOWN
-        if task.desired_state < TASK_STATE_REMOVE:
+        return stays(task) and (node is None or node.status.state != NODE_STATE_DOWN)
+
+    changes: list[Change] = []
+    for task in sorted(tasks, key=lambda task: (task.node_id, task.id)):  # by node, so that each gets one message
+        if not stays(task):
+            changes.append(Remove(kinds.TASK, task.id))
+        elif task.desired_state < TASK_STATE_REMOVE:
             changes.append(SetDesiredState(task.id, TASK_STATE_REMOVE))
-    if not needed:
+    if not any(map(stays, snapshot.tasks.of_service(service_id))):
         changes += [Remove(kinds.REVISION, revision.id) for revision in snapshot.revisions.of_service(service_id)]
         if service_id in snapshot.table(kinds.SERVICE_LOGINS):
             changes.append(Remove(kinds.SERVICE_LOGINS, service_id))
-    if service is not None and not held_up:
+    if service is not None and not any(map(holds_up, snapshot.tasks.of_service(service_id))):
         changes.append(Remove(kinds.SERVICE, service_id))
     return changes

@@ -60,7 +60,7 @@ class Plan:
 
 def plan_moves(snapshot: Snapshot, services: Iterable[Service], now: float) -> Plan:
     """Plans moves until no further one would help. `now` is the wall-clock time."""
-    tallies = {node.id: tally(snapshot, node, in_detail=True) for node in snapshot.nodes}
+    tallies = {node.id: tally(snapshot, node) for node in snapshot.nodes}
     for service in snapshot.services:
         for _, tasks in snapshot.tasks.slots(service.id):
             for task in [task for task in tasks if is_live(task)][:-1] if len(tasks) > 1 else ():

@@ -8,7 +8,7 @@ has stopped.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -88,9 +88,9 @@ class ServiceState:
         ingress = self.snapshot.networks.ingress() if has_ingress_ports(self.service) else None
         return "" if ingress is None else ingress.id
 
-    def slots(self) -> list[Slot]:
-        """All slots that have tasks, sorted by key."""
-        found = [self._slot(key, tasks) for key, tasks in self.snapshot.tasks.slots(self.service.id)]
+    def slots(self, keys: Iterable[SlotKey] | None = None) -> list[Slot]:
+        """The slots that have tasks, sorted by key: all, or those with the given keys."""
+        found = [self._slot(key, tasks) for key, tasks in self.snapshot.tasks.slots(self.service.id, keys)]
         found.sort(key=lambda slot: slot.key)
         return found
 
@@ -210,6 +210,8 @@ class ServiceView(ServiceState):
 
     new_id: Callable[[], str]
     budget: ReplacementBudget
+    keys: Collection[SlotKey] | None = None  # the slots that this round looks at; None means all
+    resting: Collection[SlotKey] = ()  # the other slots that the service keeps; they only count (see `agenda`)
 
     def new_task(
         self,

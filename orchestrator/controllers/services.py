@@ -1,14 +1,16 @@
-"""Reconciles one service: adds and removes slots, continues its update, and reconciles each remaining slot."""
+"""Reconciles one service: adds and removes slots, continues its update, reconciles each remaining slot, and reaps."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+from orchestrator.controllers.agenda import Agenda
 from orchestrator.controllers.dependencies import unmet_dependency
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.modes.mode import Arrangement
 from orchestrator.controllers.pace import Turns
+from orchestrator.controllers.reaper import reap_service
 from orchestrator.controllers.service_view import ServiceView
 from orchestrator.controllers.slots import reconcile_slot
 from orchestrator.controllers.updates import UpdateDecision, reconcile_update
@@ -16,27 +18,38 @@ from orchestrator.store import Decision, Snapshot, Update, copy_of, earliest
 
 
 def reconcile_service(
-    snapshot: Snapshot, service_id: str, now: float, *, new_id: Callable[[], str], budget: ReplacementBudget
+    snapshot: Snapshot,
+    service_id: str,
+    now: float,
+    agenda: Agenda,
+    *,
+    new_id: Callable[[], str],
+    budget: ReplacementBudget,
 ) -> Decision:
     """Decides the changes for one service, and when to look at it again. `now` is the wall-clock time."""
+    keys = agenda.take(snapshot, service_id)
     service = snapshot.services.get(service_id)
-    if service is None or service.removing:
-        return Decision()
-    revision = snapshot.revisions.get(service.revision_id)
-    if revision is None:
-        return Decision()
-    view = ServiceView(snapshot, service, revision, now, new_id, budget)
-    mode = mode_of(service)
+    revision = None if service is None else snapshot.revisions.get(service.revision_id)
+    reaped = reap_service(snapshot, service_id, keys)
+    if service is None or service.removing or revision is None:
+        return reaped
+    keys = keys if mode_of(service).slots_rest else None
+    decision = _reconcile(ServiceView(snapshot, service, revision, now, new_id, budget, keys, agenda.resting), agenda)
+    return Decision(decision.changes + reaped.changes, decision.wake_at)
+
+
+def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
+    service, mode, slots = view.service, mode_of(view.service), view.slots(view.keys)
     if service.waiting and not service.stopped:
-        if unmet_dependency(snapshot, service, now) is None:
+        if unmet_dependency(view.snapshot, service, view.now) is None:
             released = copy_of(service)
             released.waiting = False
             return Decision((Update(released),))  # the next round deploys the service
         # While the service waits, keep its previous tasks running, but start no new tasks for a job.
-        changes, stay, wake_at = Arrangement([], [slot for slot in view.slots() if slot.current and mode.updates_slots])
+        changes, stay, wake_at = Arrangement([], [slot for slot in slots if slot.current and mode.updates_slots])
         update = UpdateDecision()
     else:
-        changes, stay, wake_at = mode.arrange(view, view.slots())
+        changes, stay, wake_at = mode.arrange(view, slots)
         # Skip the slots that the update changes: a slot gets at most one new task in each round.
         update = reconcile_update(view, stay) if mode.updates_slots else UpdateDecision()
     changes += update.changes
@@ -47,4 +60,6 @@ def reconcile_service(
             decision = reconcile_slot(view, slot, turns)
             changes += decision.changes
             wakes.append(decision.wake_at)
+    if mode.slots_rest:
+        agenda.put_back(view, slots, turns)
     return Decision(tuple(changes), earliest(wakes))

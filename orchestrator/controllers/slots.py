@@ -56,7 +56,7 @@ def reconcile_slot(view: ServiceView, slot: Slot, turns: Turns) -> Decision:
     """Restarts ended tasks, continues replacements, and replaces tasks on lost or drained nodes.
 
     It does not begin updates: `reconcile_update` decides about these for the whole service."""
-    if not slot.current or _is_quiet(view, slot):
+    if not slot.current or is_quiet(view, slot):
         return _NOTHING
     plan = _Plan()
     if _is_given_up(view, slot):
@@ -83,14 +83,14 @@ def reconcile_slot(view: ServiceView, slot: Slot, turns: Turns) -> Decision:
     return plan.decision()
 
 
-def _is_quiet(view: ServiceView, slot: Slot) -> bool:
+def is_quiet(view: ServiceView, slot: Slot) -> bool:
     """Whether there is nothing to do. This quick check covers nearly all slots."""
     newest = slot.newest
     return (
         len(slot.current) == 1
         and newest.desired_state == TASK_STATE_RUNNING
-        and not is_ended(newest)
         and view.place(newest) is Place.FINE
+        and (not is_ended(newest) or restart_at(newest, slot.tasks, policy_of(view, newest)) is None)
     )
 
 

@@ -86,6 +86,14 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
     return UpdateDecision()  # paused
 
 
+def is_watched(view: ServiceView, slot: Slot) -> bool:
+    """Whether an update is under way and waits for the slot or counts it as failed."""
+    if view.service.update_status.state not in _RUNNING:
+        return False
+    found = _measure(view, view.service, config_of(view.service), [slot])
+    return bool(found.in_flight or found.watched or found.unfinished or found.failed)
+
+
 def _go_on(view: ServiceView, service: Service, slots: Sequence[Slot], changes: list[Change]) -> UpdateDecision:
     now = timestamp(view.now)
     if seconds_of(now) < seconds_of(service.update_status.started_at):
@@ -93,14 +101,14 @@ def _go_on(view: ServiceView, service: Service, slots: Sequence[Slot], changes: 
         service = copy_of(service)
         service.update_status.started_at.CopyFrom(now)
         changes = [*changes, Update(service)]
-    config = config_of(service)
+    config, total = config_of(service), len(slots) + len(view.resting)
     progress = _measure(view, service, config, slots)
-    if _too_many_failed(progress, config, len(slots)):
+    if _too_many_failed(progress, config, total):
         acted = _act_on_failure(view, service, config, progress, slots)
         if acted is not None:
             return UpdateDecision((Update(acted),))
     if progress.dirty:
-        room = max(0, parallelism(config, len(slots)) - progress.in_flight) if progress.unplaced < MAX_UNPLACED else 0
+        room = max(0, parallelism(config, total) - progress.in_flight) if progress.unplaced < MAX_UNPLACED else 0
         chosen = sorted(progress.dirty, key=lambda slot: (is_healthy(slot.newest), slot.key))[:room]
         for slot in chosen:
             changes += begin_update(view, slot, config.order)
@@ -225,7 +233,7 @@ def _found_another_spec(view: ServiceView, service: Service, slots: Sequence[Slo
     If only ports changed, they had the same one. Then the previous revision belongs to an earlier update, and a rollback to it
     would be wrong."""
     began = seconds_of(service.update_status.started_at)
-    for slot in slots:
+    for slot in (*slots, *view.slots(view.resting)):
         found = [task for task in slot.tasks if seconds_of(task.meta.created_at) < began]
         if found and view.spec_is_old(found[-1].revision_id):
             return True

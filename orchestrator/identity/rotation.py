@@ -30,7 +30,7 @@ from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.identity.revocation import longest_validity
-from orchestrator.store import Decision, Snapshot, Store, Transactions, Update, copy_of, features
+from orchestrator.store import Decision, Snapshot, Store, Transactions, Update, copy_of, features, kinds
 
 log = logging.getLogger(__name__)
 
@@ -136,7 +136,7 @@ class RotationKeeper:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        _, watch = self._store.watch()
+        _, watch = self._store.watch(kinds.CLUSTER, kinds.NODE)
         with watch:
             while True:
                 now = self._clock.wall()

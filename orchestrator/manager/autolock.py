@@ -28,7 +28,7 @@ from swarm.v1.control_pb2_grpc import ManagerLockServicer, add_ManagerLockServic
 from orchestrator.identity import unlock_key
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.options import Places
-from orchestrator.store import Store, Watch, kinds
+from orchestrator.store import Store, kinds
 
 log = logging.getLogger(__name__)
 
@@ -56,7 +56,7 @@ class AutoLock:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        _, watch = self._store.watch()
+        _, watch = self._store.watch(kinds.CLUSTER)
         with watch:
             while True:
                 patience = LOOK_AGAIN
@@ -76,7 +76,7 @@ class AutoLock:
                     self._renewal.request()
                 try:
                     async with asyncio.timeout(patience):
-                        await _cluster_changed(watch)
+                        await watch.next()
                 except TimeoutError:
                     pass
                 finally:
@@ -118,12 +118,6 @@ class AutoLock:
     @staticmethod
     async def _renewed(_: Peer) -> None:
         log.info("the certificate of this locked manager was renewed")
-
-
-async def _cluster_changed(watch: Watch) -> None:
-    async for events in watch:
-        if events.changes is None or any(change.kind is kinds.CLUSTER for change in events.changes):
-            return
 
 
 # ------------------------------------------------------------------------------------------------------------- a locked start

@@ -67,7 +67,7 @@ def next_step(snapshot: Snapshot, status: ConsensusStatus, leader_id: str) -> St
         if reason:
             return _removal(status, member.member.node_id, leader_id, reason)
     members = {member.member.node_id: member.member for member in status.members}
-    for node in sorted(snapshot.nodes, key=lambda node: node.number):
+    for node in sorted(snapshot.nodes.managers(), key=lambda node: node.number):
         wanted = _as_it_is(node, members[node.id].address if node.id in members else "")
         if wanted != node:
             return WriteNode(wanted)
@@ -120,16 +120,13 @@ class RoleKeeper:
 
     async def run(self) -> None:
         """Runs until cancelled. Checks after each change of a node, and every few seconds."""
-        _, watch = self._store.watch()
+        _, watch = self._store.watch(kinds.NODE)
         with watch:
             while True:
                 await self._settle()
                 try:
                     async with asyncio.timeout(LOOK_AGAIN):
-                        while True:
-                            events = await watch.next()
-                            if events.changes is None or any(change.kind is kinds.NODE for change in events.changes):
-                                break
+                        await watch.next()
                 except TimeoutError:
                     continue
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from swarm.specs.ports import PortKey, port_key
-from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_COMPLETE, GenericResource, Node, Resources, Task
+from swarm.v1.types_pb2 import GenericResource, Node, Resources, Task
 
 from orchestrator.store import Snapshot
-from orchestrator.store.task_table import Load
 
 
 @dataclass
@@ -63,29 +62,23 @@ class NodeTally:
             self.host_ports[port_key(port)] = task.id
 
 
-def tally(snapshot: Snapshot, node: Node, *, in_detail: bool) -> NodeTally:
-    """Counts the tasks and free resources of one node. Stopping tasks hold their resources until they have ended.
-
-    `in_detail` also collects host ports and generic resources. This is slower, because it looks at each task."""
+def tally(snapshot: Snapshot, node: Node) -> NodeTally:
+    """Counts the tasks and free resources of one node. Stopping tasks hold their resources until they have ended."""
     resources = node.description.resources
     made = NodeTally(node, resources.nano_cpus, resources.memory_bytes, 0)
-    loads: Mapping[str, Load] = snapshot.tasks.loads(node.id)
-    for revision_id, load in loads.items():
-        made.tasks += load.live
+    for (revision_id, is_wanted), count in snapshot.tasks.loads(node.id).items():
+        made.tasks += count * is_wanted
         revision = snapshot.revisions.get(revision_id)
         if revision is None:
             continue
-        if load.live:
-            made.by_revision[revision_id] = load.live
-            made.by_service[revision.service_id] = made.by_service.get(revision.service_id, 0) + load.live
+        if is_wanted:
+            made.by_revision[revision_id] = count
+            made.by_service[revision.service_id] = made.by_service.get(revision.service_id, 0) + count
         wanted = revision.spec.task.reservations
-        made.nano_cpus -= wanted.nano_cpus * load.holding
-        made.memory_bytes -= wanted.memory_bytes * load.holding
-    if in_detail:
-        for task in snapshot.tasks.on_node(node.id):
-            # A task of a global service has a node before it is ASSIGNED. It must not conflict with its own ports.
-            if TASK_STATE_ASSIGNED <= task.status.state < TASK_STATE_COMPLETE:
-                made.held += task.resources
-                for port in task.host_ports:
-                    made.host_ports[port_key(port)] = task.id
+        made.nano_cpus -= wanted.nano_cpus * count
+        made.memory_bytes -= wanted.memory_bytes * count
+    for task in sorted(snapshot.tasks.with_claims(node.id), key=lambda task: task.meta.created_index):
+        made.held += task.resources
+        for port in task.host_ports:
+            made.host_ports[port_key(port)] = task.id
     return made

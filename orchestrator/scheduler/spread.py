@@ -10,88 +10,102 @@ Nodes that run other services with the same volumes come first, because the data
 Nodes on which the revision keeps failing come last. Otherwise a broken node would attract all tasks: they end there at once,
 so the node always looks empty.
 
-Choosing a node costs O(branches + log nodes).
+Choosing a node costs O(branches + log nodes), and so does a change of one node.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 
+from swarm.clock import seconds_of
 from swarm.specs.constraints import attribute
 from swarm.v1.types_pb2 import ServiceRevision
 
 from orchestrator.scheduler.companions import Companions
 from orchestrator.scheduler.nodes import NodeTally
+from orchestrator.store import Snapshot
 
 Refuses = Callable[[NodeTally], bool]
 Rank = tuple[int, bool, int, int, int, str]
 
-AVOIDED_FROM = 3  # recent failures of a revision on a node (see `step.FAILURES_FOR`) before the node is avoided
+AVOIDED_FROM = 3  # recent failures of a revision on a node before the node is avoided
+FAILURES_FOR = 300.0  # seconds for which a failure counts against its node
+
+
+def avoided_nodes(snapshot: Snapshot, revision: ServiceRevision, now: float) -> dict[str, int]:
+    """The nodes on which the revision keeps failing, each with the number of its recent failures."""
+    failed = snapshot.tasks.failed(revision.id)
+    counts = Counter(task.node_id for task in failed if seconds_of(task.status.recorded_at) > now - FAILURES_FOR)
+    return {node_id: count for node_id, count in counts.items() if count >= AVOIDED_FROM}
+
+
+@dataclass
+class _Branch:
+    tasks: int = 0  # of the service
+    branches: dict[str, _Branch] = field(default_factory=dict)
+    heap: list[Rank] = field(default_factory=list)  # of a leaf; it may also contain ranks that are outdated
+    ranks: dict[str, Rank] = field(default_factory=dict)  # of a leaf's nodes, unless they were refused
 
 
 class SpreadTree:
-    """The nodes that can run the tasks of one revision.
+    """The nodes that can run the tasks of one revision. `put` a node again after its tally has changed."""
 
-    `pop` removes and returns the best node. Put it back with `push` after its tally has changed."""
-
-    def __init__(
-        self,
-        tallies: Sequence[NodeTally],
-        preferences: Sequence[str],
-        revision: ServiceRevision,
-        failures: Mapping[str, int],
-        companions: Companions,
-    ) -> None:
-        """`failures`: how often the revision failed, by node."""
+    def __init__(self, revision: ServiceRevision, avoided: Mapping[str, int], companions: Companions) -> None:
+        self.avoided = avoided
         self._companions = companions
         self._service_id = revision.service_id
         self._revision_id = revision.id
-        self._failures = failures
-        self._branches: dict[str, SpreadTree] = {}
-        self._key = preferences[0] if preferences else ""
-        self._heap: list[tuple[Rank, NodeTally]] = []
-        self._count = sum(tally.by_service.get(revision.service_id, 0) for tally in tallies)
-        if not preferences:
-            self._heap = [(self._rank(tally), tally) for tally in tallies]
-            heapq.heapify(self._heap)
-            return
-        by_value: dict[str, list[NodeTally]] = {}
-        for tally in tallies:
-            by_value.setdefault(attribute(tally.node, self._key), []).append(tally)
-        for value, members in sorted(by_value.items()):
-            self._branches[value] = SpreadTree(members, preferences[1:], revision, failures, companions)
+        self._preferences = list(revision.spec.task.placement.spread)
+        self._root = _Branch()
+        self._nodes: dict[str, tuple[NodeTally, int, list[_Branch]]] = {}  # with the tasks that it adds to its branches
 
-    def _rank(self, tally: NodeTally) -> Rank:
-        failures = self._failures.get(tally.node.id, 0)
-        return (
-            failures if failures >= AVOIDED_FROM else 0,
-            not self._companions.are_on(tally),
+    def put(self, tally: NodeTally) -> None:
+        node_id, tasks = tally.node.id, tally.by_service.get(self._service_id, 0)
+        self.remove(node_id)
+        leaf = self._root
+        path = [leaf]
+        for key in self._preferences:
+            leaf = leaf.branches.setdefault(attribute(tally.node, key), _Branch())
+            path.append(leaf)
+        for branch in path:
+            branch.tasks += tasks
+        self._nodes[node_id] = tally, tasks, path
+        rank = leaf.ranks[node_id] = (
+            self.avoided.get(node_id, 0),
+            not (self._companions.services and self._companions.are_on(tally)),
             tally.by_revision.get(self._revision_id, 0),
-            tally.by_service.get(self._service_id, 0),
+            tasks,
             tally.tasks,
-            tally.node.id,
+            node_id,
         )
+        heapq.heappush(leaf.heap, rank)
+        if len(leaf.heap) > 3 * len(leaf.ranks):
+            leaf.heap = sorted(leaf.ranks.values())
 
-    def pop(self, refuses: Refuses) -> NodeTally | None:
-        """Removes and returns the best node that is not refused, or None. Drops refused nodes for good."""
-        if not self._key:
-            while self._heap:
-                _, tally = heapq.heappop(self._heap)
+    def remove(self, node_id: str) -> None:
+        if node_id in self._nodes:
+            _, tasks, path = self._nodes.pop(node_id)
+            path[-1].ranks.pop(node_id, None)
+            for branch in path:
+                branch.tasks -= tasks
+
+    def best(self, refuses: Refuses) -> NodeTally | None:
+        """The best node that is not refused, or None. A refused node is not offered again until it is `put` again."""
+        return self._best_in(self._root, refuses)
+
+    def _best_in(self, branch: _Branch, refuses: Refuses) -> NodeTally | None:
+        while branch.heap:
+            node_id = branch.heap[0][-1]
+            if branch.ranks.get(node_id) == branch.heap[0]:
+                tally = self._nodes[node_id][0]
                 if not refuses(tally):
                     return tally
-            return None
-        for _, value in sorted((branch._count, value) for value, branch in self._branches.items()):
-            found = self._branches[value].pop(refuses)
-            if found is not None:
+                del branch.ranks[node_id]
+            heapq.heappop(branch.heap)
+        for _, value in sorted((each.tasks, value) for value, each in branch.branches.items()):
+            if (found := self._best_in(branch.branches[value], refuses)) is not None:
                 return found
-            del self._branches[value]  # the branch is empty
         return None
-
-    def push(self, tally: NodeTally) -> None:
-        """Puts back a node from `pop` that got one more task."""
-        self._count += 1
-        if self._key:
-            self._branches[attribute(tally.node, self._key)].push(tally)
-        else:
-            heapq.heappush(self._heap, (self._rank(tally), tally))

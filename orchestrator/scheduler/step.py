@@ -13,21 +13,19 @@ Volumes with copies or backups have one home for all tasks (`volumes`). The firs
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from itertools import groupby
 
-from swarm.clock import seconds_of, timestamp
-from swarm.specs.ports import port_key
+from swarm.clock import timestamp
+from swarm.specs.ports import PortKey, port_key
 from swarm.specs.volumes import keeps_data
 from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
     TASK_STATE_ASSIGNED,
     TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
     TASK_STATE_PENDING,
     TASK_STATE_READY,
-    TASK_STATE_REJECTED,
     TASK_STATE_RUNNING,
     TASK_STATE_SHUTDOWN,
     ServiceRevision,
@@ -35,11 +33,12 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
+from orchestrator.scheduler.census import Census
 from orchestrator.scheduler.companions import Companions, companions
 from orchestrator.scheduler.filters import Refusals, demand_of, explain, explain_one
 from orchestrator.scheduler.homes import home_of, is_sent_away, waits_for
-from orchestrator.scheduler.nodes import NodeTally, tally
-from orchestrator.scheduler.spread import SpreadTree
+from orchestrator.scheduler.nodes import NodeTally
+from orchestrator.scheduler.spread import SpreadTree, avoided_nodes
 from orchestrator.scheduler.volumes import NEEDS, begin, volumes_with_home, waits_at_home, why_not_at_home
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, kinds
 from orchestrator.store.decisions import waiting_because
@@ -47,10 +46,8 @@ from orchestrator.store.states import is_live
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import slot_key
 
-FAILURES_FOR = 300.0  # seconds for which a failure counts against its node
 
-
-def step(snapshot: Snapshot, now: float) -> Decision:
+def step(snapshot: Snapshot, now: float, census: Census | None = None) -> Decision:
     """Assigns all PENDING tasks. If no node is suitable, the task's status says why. `now` is the wall-clock time."""
     waiting = [task for task in snapshot.tasks.unplaced() if task.status.state == TASK_STATE_PENDING]
     if not waiting:
@@ -59,31 +56,16 @@ def step(snapshot: Snapshot, now: float) -> Decision:
     for task in sorted(waiting, key=_order):
         groups.setdefault(task.revision_id, []).append(task)
     revisions = [revision for id_ in groups if (revision := snapshot.revisions.get(id_)) is not None]
-    in_detail = any(task.host_ports for task in waiting) or any(
-        revision.spec.task.reservations.generic for revision in revisions
-    )
-    tallies = {
-        node.id: tally(snapshot, node, in_detail=in_detail) for node in sorted(snapshot.nodes, key=lambda node: node.id)
-    }
+    census = census or Census()
+    census.count(snapshot)
     changes: list[Change] = []
     sharing = companions(snapshot, revisions)
     new_homes: dict[str, Volume] = {}
     for revision in revisions:
-        group = _Group(snapshot, revision, tallies, now, sharing[revision.id], new_homes=new_homes)
+        group = _Group(snapshot, revision, census, now, sharing[revision.id], new_homes=new_homes)
         changes += group.place(groups[revision.id])
     changes += map(Update, new_homes.values())
     return Decision(tuple(changes))
-
-
-def recent_failures(snapshot: Snapshot, revision: ServiceRevision, now: float) -> Counter[str]:
-    """How often the revision failed recently, by node."""
-    return Counter(
-        task.node_id
-        for task in snapshot.tasks.of_service(revision.service_id)
-        if task.revision_id == revision.id
-        and task.status.state in (TASK_STATE_FAILED, TASK_STATE_REJECTED)
-        and seconds_of(task.status.recorded_at) > now - FAILURES_FOR
-    )
 
 
 def _order(task: Task) -> tuple[int, str, int, str]:
@@ -98,7 +80,7 @@ class _Group:
         self,
         snapshot: Snapshot,
         revision: ServiceRevision,
-        tallies: dict[str, NodeTally],
+        census: Census,
         now: float,
         sharing: Companions,
         *,
@@ -108,7 +90,9 @@ class _Group:
         self.sharing = sharing
         self.snapshot = snapshot
         self.revision = revision
-        self.tallies = tallies
+        self.census = census
+        self.tallies = census.tallies
+        self.at = timestamp(now)
         self.now = now
         self.demand = demand_of(revision.spec.task)
         self.new_homes = new_homes
@@ -157,8 +141,8 @@ class _Group:
             homes = {task.id: changes for task in free if (changes := self._return_home(task)) is not None}
             yield from (change for changes in homes.values() for change in changes)
             free = [task for task in free if task.id not in homes]
-        if free:
-            yield from self._place_free(free)
+        for ports, alike in groupby(free, key=lambda task: tuple(map(port_key, task.host_ports))):
+            yield from self._place_free(list(alike), ports)
 
     def _place_bound(self, task: Task) -> Iterable[Change]:
         refusals = Refusals()
@@ -201,55 +185,48 @@ class _Group:
         reason = static or self.demand.dynamic_refusal(found, task, refusals)
         if reason is None:
             return self._assign(task, found)
-        leaving = None if static else self._predecessor_with_room(task, [found])
+        leaving = None if static else self._predecessor_with_room(task, lambda other: other is found)
         if leaving is not None:
             return self._take_over(task, found, leaving)
         refusals.add(reason)
         return None
 
-    def _place_free(self, tasks: Sequence[Task]) -> Iterable[Change]:
-        refusals = Refusals()
-        suitable = []
-        for found in self.tallies.values():
-            reason = self.demand.static_refusal(found.node, refusals)
-            if reason is None:
-                suitable.append(found)
-            else:
-                refusals.add(reason)
-        preferences = list(self.revision.spec.task.placement.spread)
-        tree = SpreadTree(suitable, preferences, self.revision, self._failures(tasks), self.sharing)
+    def _place_free(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
+        """Places tasks that any node may get, and that need the same host ports."""
+        demand, unread, why_not = self.demand, Refusals(), ""
+        retries = any(task.consecutive_failures for task in tasks)
+        avoided = avoided_nodes(self.snapshot, self.revision, self.now) if retries else {}
+        key = self.revision.id, ports, self.sharing, demand.version
+        tree = self.census.tree(key, lambda: SpreadTree(self.revision, avoided, self.sharing), demand, avoided)
         for task in tasks:
-
-            def refuses(candidate: NodeTally, task: Task = task) -> bool:
-                reason = self.demand.dynamic_refusal(candidate, task, refusals)
-                if reason is not None:
-                    refusals.add(reason)
-                return reason is not None
-
-            found_node = tree.pop(refuses)
-            if found_node is not None:
-                yield self._assign(task, found_node)
-                tree.push(found_node)
+            found = tree.best(lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None)
+            if found is not None:
+                yield self._assign(task, found)
+                tree.put(found)
                 continue
-            leaving = self._predecessor_with_room(task, suitable)
+            leaving = self._predecessor_with_room(task, lambda each: not demand.static_refusal(each.node, unread))
             if leaving is not None:
                 yield self._take_over(task, self.tallies[leaving.node_id], leaving)
             else:
-                yield from waiting_because(self.now, task, explain(refusals, self.demand))
+                why_not = why_not or self._explain(task)
+                yield from waiting_because(self.now, task, why_not)
 
-    def _failures(self, waiting: Sequence[Task]) -> Counter[str]:
-        """How often the revision failed recently, by node. Empty if no waiting task replaces a failed one."""
-        if not any(task.consecutive_failures for task in waiting):
-            return Counter()
-        return recent_failures(self.snapshot, self.revision, self.now)
+    def _explain(self, task: Task) -> str:
+        """Why no node can run the task."""
+        refusals = Refusals()
+        for _, found in sorted(self.tallies.items()):
+            if reason := self.demand.static_refusal(found.node, refusals) or self.demand.dynamic_refusal(
+                found, task, refusals
+            ):
+                refusals.add(reason)
+        return explain(refusals, self.demand)
 
-    def _predecessor_with_room(self, task: Task, suitable: Sequence[NodeTally]) -> Task | None:
+    def _predecessor_with_room(self, task: Task, is_suitable: Callable[[NodeTally], bool]) -> Task | None:
         """The predecessor of a task in its slot, if its node will have room for the task after the predecessor has stopped."""
-        by_id = {found.node.id: found for found in suitable}
         for other in self.snapshot.tasks.in_slot(task.service_id, slot_key(task)):
-            found = by_id.get(other.node_id)
+            found = self.tallies.get(other.node_id)
             holds_place = TASK_STATE_ASSIGNED <= other.status.state < TASK_STATE_COMPLETE
-            if other.id == task.id or found is None or not holds_place:
+            if other.id == task.id or found is None or not holds_place or not is_suitable(found):
                 continue
             if task.desired_state != TASK_STATE_READY and not is_live(other):
                 continue  # it is stopping already, and the task gets the place like any other
@@ -297,6 +274,7 @@ class _Group:
         assigned.node_id = found.node.id
         assigned.status.state = TASK_STATE_ASSIGNED
         assigned.status.message = "assigned to a node"
-        assigned.status.at.CopyFrom(timestamp(self.now))
+        assigned.status.at.CopyFrom(self.at)
         found.take(assigned, self.demand.resources)
+        self.census.changed(assigned.node_id)
         return Update(assigned)

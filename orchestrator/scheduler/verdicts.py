@@ -10,8 +10,7 @@ from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Node, Service, ServiceRevision
 from orchestrator.scheduler.companions import companions
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
 from orchestrator.scheduler.nodes import NodeTally, tally
-from orchestrator.scheduler.spread import SpreadTree
-from orchestrator.scheduler.step import recent_failures
+from orchestrator.scheduler.spread import SpreadTree, avoided_nodes
 from orchestrator.store import Snapshot
 
 
@@ -32,7 +31,7 @@ def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, no
     ports = [port for port in service.spec.ports if port.mode == PUBLISH_MODE_HOST and port.published_port]
     another = Task(service_id=service.id, revision_id=revision.id, host_ports=ports)
     refused: dict[str, str] = {}
-    tallies = [tally(snapshot, node, in_detail=True) for node in sorted(snapshot.nodes, key=lambda node: node.id)]
+    tallies = [tally(snapshot, node) for node in sorted(snapshot.nodes, key=lambda node: node.id)]
     for found in tallies:
         refusals = Refusals()
         reason = demand.static_refusal(found.node, refusals) or demand.dynamic_refusal(found, another, refusals)
@@ -51,6 +50,7 @@ def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, no
 
 
 def _best(suitable: Sequence[NodeTally], snapshot: Snapshot, revision: ServiceRevision, now: float) -> NodeTally | None:
-    preferences, others = list(revision.spec.task.placement.spread), companions(snapshot, [revision])[revision.id]
-    tree = SpreadTree(suitable, preferences, revision, recent_failures(snapshot, revision, now), others)
-    return tree.pop(lambda _: False)
+    tree = SpreadTree(revision, avoided_nodes(snapshot, revision, now), companions(snapshot, [revision])[revision.id])
+    for found in suitable:
+        tree.put(found)
+    return tree.best(lambda _: False)

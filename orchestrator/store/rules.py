@@ -56,7 +56,7 @@ def _others(ids: tuple[str, ...], id_: str) -> str:
 
 def check_service(services: Editor[Service], old: Service | None, new: Service) -> None:
     for index, key in ServiceTable.index_keys(new):
-        taken = _others(services.find(index, key), new.id) if index != "removing" else ""
+        taken = _others(services.find(index, key), new.id) if index in ("name", "port") else ""
         if not taken:
             continue
         if index == "name":

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import AlreadyExists, Conflict
@@ -19,7 +19,7 @@ from swarm.names import PREDEFINED_NETWORKS
 from swarm.v1.types_pb2 import TASK_STATE_ORPHANED, TASK_STATE_REJECTED, Cluster, Meta, Task, TaskSpec
 
 from orchestrator.store import kinds
-from orchestrator.store.changes import Change, Create, Remove, SetDesiredState, SetTaskStatus, Update
+from orchestrator.store.changes import Change, Create, Remove, SetTaskStatus, Update
 from orchestrator.store.kinds import Key, Kind, key_of, kind_of
 from orchestrator.store.objects import ObjectT, StoreObject, copy_of
 from orchestrator.store.states import is_final
@@ -87,8 +87,7 @@ class Snapshot:
         return apply_changes(self, changes, None)[0]
 
 
-@dataclass(frozen=True, slots=True)
-class ObjectChange:
+class ObjectChange(NamedTuple):
     """One object before and after a change. `old` is None if it was created, `new` is None if it was removed."""
 
     kind: Kind[Any]
@@ -139,23 +138,20 @@ class _Draft:
         return self.editor(kind).get(id_)
 
     def apply(self, change: Change) -> None:
-        match change:
-            case Create(obj):
-                self._create(obj)
-            case Update(obj):
-                self._update(obj)
-            case Remove(kind, id_, version):
-                self._remove((kind, id_), version)
-            case SetTaskStatus(task_id, status):
-                task = self.editor(kinds.TASK).get(task_id)
-                if task is not None:
-                    self._set_status(task, status)
-            case SetDesiredState(task_id, state):
-                task = self.editor(kinds.TASK).get(task_id)
-                if task is not None and task.desired_state < state:
-                    wanted = copy_of(task)
-                    wanted.desired_state = state
-                    self._put(task, wanted)
+        if isinstance(change, Create):
+            self._create(change.object)
+        elif isinstance(change, Update):
+            self._update(change.object)
+        elif isinstance(change, Remove):
+            self._remove((change.kind, change.id), change.version)
+        elif (task := self.editor(kinds.TASK).get(change.task_id)) is None:
+            return
+        elif isinstance(change, SetTaskStatus):
+            self._set_status(task, change.status)
+        elif task.desired_state < change.state:
+            wanted = copy_of(task)
+            wanted.desired_state = change.state
+            self._put(task, wanted)
 
     def _create(self, obj: StoreObject) -> None:
         key = key_of(obj)

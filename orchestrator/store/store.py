@@ -13,6 +13,7 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from swarm.errors import InternalError, SwarmError
 from swarm.v1.store_pb2 import Command, CommandResult
@@ -23,7 +24,7 @@ from orchestrator.store.collector import CollectorRelief, paused
 from orchestrator.store.encoding import wrap_key
 from orchestrator.store.events import events_of
 from orchestrator.store.history import History
-from orchestrator.store.kinds import Key, key_of
+from orchestrator.store.kinds import Key, Kind, key_of
 from orchestrator.store.persistence import Request
 from orchestrator.store.snapshot import ObjectChange, Snapshot, Stamp, apply_changes
 from orchestrator.store.watch import DEFAULT_WATCH_LIMIT, Watch
@@ -50,12 +51,14 @@ class Store:
         return self._snapshot
 
     def watch(
-        self, *, limit: int = DEFAULT_WATCH_LIMIT, loop: asyncio.AbstractEventLoop | None = None
+        self, *only: Kind[Any], limit: int = DEFAULT_WATCH_LIMIT, loop: asyncio.AbstractEventLoop | None = None
     ) -> tuple[Snapshot, Watch]:
-        """The newest state, and a watch of all later changes. `loop` is the reader's event loop (default: the running one)."""
+        """The newest state, and a watch of all later changes, or `only` of those of some kinds.
+
+        `loop` is the reader's event loop (default: the running one)."""
         loop = loop or asyncio.get_running_loop()
         with self._lock:
-            watch = Watch(self._snapshot, loop, limit, self._unsubscribe)
+            watch = Watch(self._snapshot, loop, limit, self._unsubscribe, only)
             self._watches.add(watch)
             return self._snapshot, watch
 

@@ -15,10 +15,12 @@ from typing import Any, Generic, TypeVar
 from immutables import Map
 from swarm.specs.ports import PortKey, port_key
 from swarm.v1.types_pb2 import (
+    NODE_ROLE_MANAGER,
     PUBLISH_MODE_HOST,
     Cluster,
     Network,
     Node,
+    NodeState,
     Service,
     ServiceRevision,
 )
@@ -117,9 +119,10 @@ class Editor(Generic[T]):
         return ids
 
     def put(self, obj: T) -> None:
-        old = self._objects.get(obj.id)
-        self._objects[obj.id] = obj
-        self._reindex(old, obj, obj.id)
+        id_ = obj.id
+        old = self._objects.get(id_)
+        self._objects[id_] = obj
+        self._reindex(old, obj, id_)
 
     def delete(self, id_: str) -> None:
         old = self._objects.pop(id_)
@@ -132,8 +135,9 @@ class Editor(Generic[T]):
             return
         index = self._index = opened(self._index)
         for key in before - after:
-            remaining = tuple(other for other in index[key] if other != id_)
-            if remaining:
+            ids = index[key]
+            position = ids.index(id_)
+            if remaining := ids[:position] + ids[position + 1 :]:
                 index[key] = remaining
             else:
                 del index[key]
@@ -152,6 +156,12 @@ class NodeTable(Table[Node]):
     def by_number(self, number: int) -> Node | None:
         return next(iter(self._find("number", number)), None)
 
+    def ids_in(self, state: NodeState.ValueType) -> tuple[str, ...]:
+        return self._index.get(("state", state), ())
+
+    def managers(self) -> tuple[Node, ...]:
+        return self._find("manager", True)
+
     def with_attachments(self) -> tuple[Node, ...]:
         """The nodes with containers that people run by hand on networks of the swarm."""
         return self._find("attachments", True)
@@ -163,7 +173,9 @@ class NodeTable(Table[Node]):
 
     @staticmethod
     def index_keys(obj: Node) -> Iterable[IndexKey]:
-        keys: list[IndexKey] = [("name", node_name(obj))]
+        keys: list[IndexKey] = [("name", node_name(obj)), ("state", obj.status.state)]
+        if obj.role == NODE_ROLE_MANAGER:
+            keys.append(("manager", True))
         if obj.number:
             keys.append(("number", obj.number))
         if obj.attachments or obj.description.attachments:
@@ -186,11 +198,15 @@ class ServiceTable(Table[Service]):
         """The service that publishes this ingress port."""
         return next(iter(self._find("port", key)), None)
 
+    def is_virtual_ip(self, network_id: str, address: str) -> bool:
+        return ("virtual ip", (network_id, address)) in self._index
+
     @staticmethod
     def index_keys(obj: Service) -> Iterable[IndexKey]:
+        keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
         if obj.removing:
-            return [("removing", obj.spec.name)]
-        keys: list[IndexKey] = [("name", obj.spec.name)]
+            return [*keys, ("removing", obj.spec.name)]
+        keys.append(("name", obj.spec.name))
         for ports in (obj.spec.ports, obj.published_ports):
             keys += [
                 ("port", port_key(port)) for port in ports if port.published_port and port.mode != PUBLISH_MODE_HOST

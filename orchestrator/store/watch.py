@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from swarm.errors import Unavailable
 
-from orchestrator.store.kinds import Key
+from orchestrator.store.kinds import Key, Kind
 from orchestrator.store.snapshot import ObjectChange, Snapshot
 
 DEFAULT_WATCH_LIMIT = 50_000  # objects
@@ -38,7 +39,9 @@ class Watch:
         loop: asyncio.AbstractEventLoop,
         limit: int,
         unsubscribe: Callable[[Watch], None],
+        only: Collection[Kind[Any]] = (),
     ) -> None:
+        self._only = only
         self._loop = loop
         self._limit = limit
         self._unsubscribe = unsubscribe
@@ -57,7 +60,7 @@ class Watch:
             if changes is None:
                 self._resync = True
             else:
-                self._merge(changes)
+                self._merge([change for change in changes if change.kind in self._only] if self._only else changes)
             if self._resync or len(self._pending) > self._limit:
                 self._resync = True
                 self._pending.clear()

@@ -6,7 +6,7 @@ no new one. If a node is down, its slot stays, and the task continues when the n
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from swarm.specs.constraints import parse_constraint
 from swarm.specs.platforms import runs_on
@@ -24,11 +24,14 @@ class Global(Mode):
     follows_nodes = True
 
     def desired(self, snapshot: Snapshot, service: Service) -> int:
-        used = [key for key, tasks in snapshot.tasks.slots(service.id) if any(map(is_wanted, tasks))]
+        used = {key for key, tasks in snapshot.tasks.slots(service.id) if any(map(is_wanted, tasks))}
         return len(nodes_to_run_on(snapshot, service, used))
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        allowed = _allowed(view.snapshot, view.service)
+        nodes = view.snapshot.nodes
+        allowed = _allowed(
+            nodes if view.keys is None else [nodes[str(key)] for key in view.keys if key in nodes], view.service
+        )
         used = {slot.key for slot in slots if slot.current}
         leaving = {slot.key for slot in slots if slot.leaving}
         changes: list[Change] = [stop(task) for slot in slots if slot.key not in allowed for task in slot.current]
@@ -39,16 +42,16 @@ class Global(Mode):
 
 def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:
     """The ids of the nodes that should have a task now. `used` contains the nodes that have one."""
-    return sorted(node_id for node_id, node in _allowed(snapshot, service).items() if _should_run(node, used))
+    return sorted(node_id for node_id, node in _allowed(snapshot.nodes, service).items() if _should_run(node, used))
 
 
-def _allowed(snapshot: Snapshot, service: Service) -> dict[str, Node]:
+def _allowed(nodes: Iterable[Node], service: Service) -> dict[str, Node]:
     """The nodes that may keep a task of the service, by id."""
     placement = service.spec.task.placement
     constraints = [parse_constraint(text) for text in placement.constraints]
     return {
         node.id: node
-        for node in snapshot.nodes
+        for node in nodes
         if node.spec.availability != AVAILABILITY_DRAIN
         and all(constraint.allows(node) for constraint in constraints)
         and runs_on(placement.platforms, node.description)

@@ -24,7 +24,6 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.modes.global_mode import nodes_to_run_on
 from orchestrator.controllers.modes.mode import Arrangement, Mode
-from orchestrator.controllers.modes.replicated import MAX_CREATED_AT_ONCE
 from orchestrator.controllers.reaper import history_limit
 from orchestrator.controllers.restarts import ended_by_itself, restart_at
 from orchestrator.controllers.runs import bring_up_to_date, is_asked_for, is_scheduled, last_run, open_runs
@@ -34,6 +33,8 @@ from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.store import Change, Snapshot, Update
 from orchestrator.store.states import is_ended
 
+MAX_ACTIVE = 2000  # tasks of a run at the same time, unless the job says otherwise
+
 Place = int | str  # a slot's number, or its node
 
 
@@ -41,6 +42,7 @@ class Job(Mode):
     """The common part of both job modes."""
 
     updates_slots = False
+    slots_rest = False
 
     @abstractmethod
     def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
@@ -48,7 +50,7 @@ class Job(Mode):
 
     def most_at_once(self, service: Service) -> int:
         """How many tasks of a run may be active at the same time."""
-        return MAX_CREATED_AT_ONCE
+        return MAX_ACTIVE
 
     def has_arrived(self, task: Task) -> bool:
         return task.status.state == TASK_STATE_COMPLETE
@@ -113,7 +115,7 @@ class Job(Mode):
         surplus = [slots[place] for place in slots.keys() - set(places)]
         # Do not stop tasks on lost nodes. They may complete there, but the job does not wait for them.
         yield from _stopped(slot for slot in surplus if view.place(slot.tasks[-1]) is not Standing.LOST)
-        for place in missing[: max(0, min(self.most_at_once(view.service) - under_way, MAX_CREATED_AT_ONCE))]:
+        for place in missing[: max(0, min(self.most_at_once(view.service) - under_way, MAX_ACTIVE))]:
             yield view.new_task((run.number, place), opens_slot=True)
 
     def _has_ended(self, view: ServiceView, slots: dict[Place, Slot]) -> bool:
@@ -142,7 +144,7 @@ class ReplicatedJob(Job):
         return list(range(1, self.desired(snapshot, service) + 1))
 
     def most_at_once(self, service: Service) -> int:
-        return service.spec.mode.replicated_job.max_concurrent or MAX_CREATED_AT_ONCE
+        return service.spec.mode.replicated_job.max_concurrent or MAX_ACTIVE
 
 
 class GlobalJob(Job):

@@ -33,6 +33,7 @@ class Mode(ABC):
     name: ClassVar[str]  # the field of ServiceMode
     follows_nodes: ClassVar[bool] = False  # whether the slots depend on the nodes
     updates_slots: ClassVar[bool] = True  # whether a change of the task spec replaces the tasks in their slots
+    slots_rest: ClassVar[bool] = True  # whether `arrange` can do without the slots in `ServiceView.resting`
     may_move: ClassVar[bool] = False  # whether rebalancing may move tasks to other nodes
 
     @abstractmethod
@@ -41,7 +42,7 @@ class Mode(ABC):
 
     @abstractmethod
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
-        """Adds or removes slots to reach the desired number. `slots` contains all slots that have tasks."""
+        """Adds or removes slots to reach the desired number. `slots` contains those that the round looks at."""
 
     def has_arrived(self, task: Task) -> bool:
         """Whether a task has reached its goal. The service has converged when all tasks have."""
@@ -50,6 +51,8 @@ class Mode(ABC):
     def completed(self, snapshot: Snapshot, service: Service) -> int:
         """How many slots are done: their task completed, and completed tasks are not restarted. For a job, in its last run."""
         if service.spec.task.restart.condition not in (RESTART_CONDITION_NONE, RESTART_CONDITION_ON_FAILURE):
+            return 0
+        if not snapshot.tasks.any_completed(service.id):
             return 0
         newest = (tasks[-1] for _, tasks in snapshot.tasks.slots(service.id))
         return sum(is_wanted(task) and task.status.state == TASK_STATE_COMPLETE for task in newest)

@@ -7,6 +7,7 @@ tasks of the service, then the highest slot numbers.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import count, filterfalse, islice
 
 from swarm.v1.types_pb2 import Service
 
@@ -15,7 +16,7 @@ from orchestrator.controllers.service_view import ServiceView, Slot, stop
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.states import is_ended, is_healthy
 
-MAX_CREATED_AT_ONCE = 2000  # tasks of a service in one round; a longer round would block the event loop for too long
+MAX_CREATED_AT_ONCE = 250  # tasks of a service in one round; all other writes wait while its entry is applied
 
 
 class Replicated(Mode):
@@ -27,20 +28,16 @@ class Replicated(Mode):
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         claimed = [slot for slot in slots if slot.current]
-        surplus = len(claimed) - self.desired(view.snapshot, view.service)
+        surplus = len(claimed) + len(view.resting) - self.desired(view.snapshot, view.service)
         if surplus > 0:
-            victims = victims_first(claimed)[:surplus]
+            victims = victims_first([*claimed, *view.slots(view.resting)])[:surplus]
             keys = {slot.key for slot in victims}
             changes = [stop(task) for slot in victims for task in slot.current]
             return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])
         busy = {slot.key for slot in slots if slot.current or slot.leaving}
-        created: list[Change] = []
-        number = 1
-        # The next round creates the rest.
-        while len(created) < min(-surplus, MAX_CREATED_AT_ONCE):
-            if number not in busy:
-                created.append(view.new_task(number, opens_slot=True))
-            number += 1
+        free = (number for number in filterfalse(view.resting.__contains__, count(1)) if number not in busy)
+        numbers = islice(free, min(-surplus, MAX_CREATED_AT_ONCE))  # the next round creates the rest
+        created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]
         return Arrangement(created, claimed)
 
 

@@ -6,7 +6,9 @@ After each entry of the log the invariants of `rules.py` are checked.
 
 from __future__ import annotations
 
+import copy
 import heapq
+import pickle
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -60,6 +62,7 @@ from orchestrator.controllers import ControlCore
 from orchestrator.store import (
     Change,
     Create,
+    Decision,
     Remove,
     SetTaskStatus,
     Snapshot,
@@ -97,6 +100,8 @@ class Agent:
 
 
 class World:
+    compares = True  # see `decide`
+
     def __init__(self, seed: int, *, nodes: int = 4, crash_rate: float = 0.0, reject_rate: float = 0.0) -> None:
         self.rng = random.Random(seed)
         self.clock = ManualClock()
@@ -176,8 +181,22 @@ class World:
                                 self.after(0.01, lambda node=obj.node_id, task=obj.id: self.agent_sees(node, task))
         self.round()
 
-    def round(self) -> None:
+    def decide(self) -> Decision:
+        """A round of the core. It must decide the same as a core that looks at all slots and counts all nodes anew."""
+        if not self.compares:
+            return self.core.decide(self.snapshot, self.now, self.leader_clock())
+        drawn = self.rng.getstate()
+        twin = ControlCore(**{name: copy.copy(part) for name, part in vars(self.core).items()})
+        twin.rotation, twin.volume_homes = pickle.loads(pickle.dumps((twin.rotation, twin.volume_homes)))
+        twin.forget()
+        expected = twin.decide(self.snapshot, self.now, self.leader_clock())
+        self.rng.setstate(drawn)
         decision = self.core.decide(self.snapshot, self.now, self.leader_clock())
+        assert decision == expected
+        return decision
+
+    def round(self) -> None:
+        decision = self.decide()
         if decision.changes:
             result = self.commit("core", decision.changes)
             assert not result.error_kind, f"the core decided what cannot be written: {result.error}"
@@ -185,7 +204,7 @@ class World:
             assert decision.wake_at > self.now, "the core would spin"
             if decision.wake_at < self.wake_scheduled or self.wake_scheduled <= self.now:
                 self.wake_scheduled = decision.wake_at
-                self.after(decision.wake_at - self.now + 1e-6, self.round)
+                self.after(decision.wake_at - self.now + 1e-6, self.deliver)
 
     def run(self, seconds: float) -> None:
         """Lets time pass."""
@@ -211,7 +230,7 @@ class World:
         self.core = ControlCore(self.new_id)
         self.core.touch_all(self.snapshot)
         self.wake_scheduled = float("inf")
-        self.after(0.0, self.round)
+        self.after(0.0, self.deliver)
 
     # --------------------------------------------------------------------------------------------------------- nodes
 

@@ -1,0 +1,64 @@
+"""Remembers which slots of a service the next round has to look at. So a round costs what has changed.
+
+A slot *rests* if no controller has anything to do or to wait for there. Rounds only count the resting slots. A slot wakes
+when one of its tasks or their nodes changes, or when a rolling update gets to it. All other slots with tasks that are wanted or
+still stop are *open*, and each round of the service looks at them.
+
+If the service itself changes, it gets a new agenda, whose first round looks at all slots. The simulations check that every
+round decides the same as one with a new agenda.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from orchestrator.controllers.pace import Turns, config_of, parallelism
+from orchestrator.controllers.service_view import ServiceView, Slot
+from orchestrator.controllers.slots import is_quiet
+from orchestrator.controllers.updates import is_watched
+from orchestrator.store import Snapshot
+from orchestrator.store.states import is_healthy, is_paused
+from orchestrator.store.task_table import SlotKey
+
+
+@dataclass
+class Agenda:
+    resting: set[SlotKey] = field(default_factory=set)
+    _open: set[SlotKey] = field(default_factory=set)
+    _outdated: list[Any] = field(default_factory=list)  # the sorted keys of the resting slots that have an old spec
+    _any_wanted: bool | None = None  # in the last round; None before the first
+
+    def wake(self, key: SlotKey) -> None:
+        self._open.add(key)
+        if key in self.resting:
+            self.resting.remove(key)
+            position = bisect_left(self._outdated, key)
+            if self._outdated[position : position + 1] == [key]:
+                del self._outdated[position]
+
+    def take(self, snapshot: Snapshot, service_id: str) -> set[SlotKey] | None:
+        """Begins a round. Returns the slots to look at, or None for all."""
+        before, self._any_wanted = self._any_wanted, snapshot.tasks.any_wanted(service_id)
+        if before != self._any_wanted:  # the reaper keeps other tasks of a service that wants none
+            self.resting, self._open, self._outdated = set(), set(), []
+            return None
+        if self._outdated and not is_paused(service := snapshot.services[service_id]):
+            for key in reversed(self._outdated[: parallelism(config_of(service), len(self._outdated))]):
+                self.wake(key)
+        keys, self._open = self._open, set()
+        return keys
+
+    def put_back(self, view: ServiceView, slots: Iterable[Slot], turns: Turns) -> None:
+        """Ends a round that looked at `slots`. The service keeps those in `turns`."""
+        for slot in turns.slots:
+            if not is_quiet(view, slot) or slot.leaving or turns.waits_for(slot) or is_watched(view, slot):
+                continue
+            if view.is_dirty(slot.newest):
+                if not is_healthy(slot.newest):
+                    continue  # an update takes these first
+                insort(self._outdated, slot.key)
+            self.resting.add(slot.key)
+        self._open.update(slot.key for slot in slots if (slot.current or slot.leaving) and slot.key not in self.resting)
