@@ -16,23 +16,29 @@ from pathlib import Path
 from swarm.errors import InternalError
 
 from agent.host.layout import is_local
-from agent.network import connections, host_kernel, namespaces, task_kernel, verification
+from agent.network import balancers, connections, host_kernel, namespaces, task_kernel, verification
 from agent.network.connections import TcpSocket
-from agent.network.layout import is_port, subject
+from agent.network.layout import is_port, rotation, subject
 from agent.network.namespaces import NamespaceThreads
 from agent.network.ruleset import Table, difference, replacement
 from agent.network.task_kernel import Tools
+from agent.network.task_rules import Rules
 from agent.network.wiring import Interface, Wiring
+
+AT_ONCE = 64  # containers whose virtual IPs change in one job; each takes a file descriptor
 
 
 @dataclass
 class Attached:
-    """An attached container: its wiring and the tables in its namespace (None if unknown)."""
+    """An attached container: its wiring and the rules in its namespace (None if unknown)."""
 
     wiring: Wiring
     inode: int
-    tables: tuple[Table, ...] | None = None
+    rules: Rules | None = None
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def tables(self) -> tuple[Table, ...]:
+        return self.rules.tables() if self.rules is not None else ()
 
 
 @dataclass(frozen=True)
@@ -53,7 +59,7 @@ class Place:
                 directory.rmdir()
 
 
-TablesOf = Callable[[Wiring], tuple[Table, ...]]
+RulesOf = Callable[[Wiring], Rules]
 
 
 class Containers:
@@ -107,15 +113,15 @@ class Containers:
                 await self._threads.run(task_kernel.reserve, self._tools, path)
         return path
 
-    async def build(self, wiring: Wiring, sysctls: Mapping[str, str], tables_of: TablesOf) -> None:
+    async def build(self, wiring: Wiring, sysctls: Mapping[str, str], rules_of: RulesOf) -> None:
         """Sets up the container's namespace and records it. Cleans up after a failure."""
         container_id = wiring.task_id
         path = self.namespace(container_id)
-        tables = tables_of(wiring)
-        rules = "".join(replacement(table) for table in tables)
+        rules = rules_of(wiring)
+        commands = "".join(replacement(table) for table in rules.tables())
         try:
             with as_swarm_error(f"{subject(container_id)}: its network cannot be set up"):
-                await self._threads.run(task_kernel.build, self._tools, path, wiring, sysctls, rules)
+                await self._threads.run(task_kernel.build, self._tools, path, wiring, sysctls, commands)
                 # Write the record last: after a crash, the next agent removes namespaces that have no record.
                 inode = path.stat().st_ino
                 self._write(wiring)
@@ -124,7 +130,7 @@ class Containers:
             with as_swarm_error(f"{subject(container_id)}: its network cannot be removed"):
                 await self._threads.run(task_kernel.tear_down, path, [one.port for one in wiring.interfaces])
             raise
-        self.attached[container_id] = Attached(wiring, inode, tables)
+        self.attached[container_id] = Attached(wiring, inode, rules)
 
     def _write(self, wiring: Wiring) -> None:
         record = self._record(wiring.task_id)
@@ -133,18 +139,51 @@ class Containers:
         temporary.write_text(wiring.to_json())
         temporary.replace(record)
 
-    async def program(self, container_id: str, tables_of: TablesOf) -> None:
-        """Updates the tables in the container's namespace."""
+    async def program(self, container_ids: list[str], rules_of: RulesOf) -> list[BaseException]:
+        """Updates the tables of these containers. Goes on if one fails, and returns the errors."""
+        rest: list[str] = []
+        for start in range(0, len(container_ids), AT_ONCE):
+            rest += await self._rebalance(container_ids[start : start + AT_ONCE], rules_of)
+        results = await asyncio.gather(*(self._write_tables(id_, rules_of) for id_ in rest), return_exceptions=True)
+        return [result for result in results if result is not None]
+
+    async def _rebalance(self, container_ids: list[str], rules_of: RulesOf) -> list[str]:
+        """Updates the containers in which only virtual IPs change. Returns the others."""
+        rest: list[str] = []
+        transactions: dict[Path, bytes] = {}
+        changing: dict[Path, tuple[Attached, Rules]] = {}
+        async with contextlib.AsyncExitStack() as locks:
+            for container_id in sorted(container_ids):
+                attached = await locks.enter_async_context(self._locked(container_id))
+                if attached is None:
+                    continue
+                old, new = attached.rules, rules_of(attached.wiring)
+                if old is None or not old.same_but_for_backends(new):
+                    rest.append(container_id)
+                elif messages := balancers.transaction(old.backends(), new.backends(), rotation(container_id)):
+                    path = self.namespace(container_id)
+                    transactions[path], changing[path], attached.rules = messages, (attached, new), None
+                else:
+                    attached.rules = new
+            failed = await self._threads.run(task_kernel.rebalance, self._tools, transactions) if transactions else ()
+            for path, (attached, new) in changing.items():
+                if path in failed:
+                    rest.append(attached.wiring.task_id)
+                else:
+                    attached.rules = new
+        return rest
+
+    async def _write_tables(self, container_id: str, rules_of: RulesOf) -> None:
         async with self._locked(container_id) as attached:
             if attached is None:
                 return
-            tables = tables_of(attached.wiring)
-            before = {table.identity: table for table in attached.tables or ()}
-            commands = "".join(difference(before.get(table.identity), table) for table in tables)
+            rules = rules_of(attached.wiring)
+            before = {table.identity: table for table in attached.tables()}
+            commands = "".join(difference(before.get(table.identity), table) for table in rules.tables())
             if commands:
-                attached.tables = None
+                attached.rules = None
                 await self._threads.run(task_kernel.program, self._tools, self.namespace(container_id), commands)
-                attached.tables = tables
+            attached.rules = rules
 
     async def rewire(self, container_id: str, change: Callable[[Wiring], Wiring]) -> None:
         """Adds and removes interfaces of a container that may run."""
@@ -206,7 +245,7 @@ class Containers:
         found = []
         for container_id in list(self.attached):
             async with self._locked(container_id) as attached:
-                for table in (attached.tables or ()) if attached is not None else ():
+                for table in attached.tables() if attached is not None else ():
                     if await self._threads.run(verify_table, self._tools, self.namespace(container_id), table):
                         found.append(f"the nftables table {table.identity} of {subject(container_id)} was changed")
         return found

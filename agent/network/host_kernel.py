@@ -21,6 +21,7 @@ from agent.network.netlink import NetlinkSocket, Request
 from agent.network.overlay_plan import HostChanges, HostState, Overlay
 from agent.network.rtnetlink import NTF_SELF, NUD_PERMANENT, Link
 
+LOOPBACK_INDEX = 1
 SYSCTLS = {"net.ipv4.ip_forward": "1", "net.bridge.bridge-nf-call-iptables": "0"}
 
 
@@ -39,14 +40,9 @@ def underlay(address: str) -> Underlay:
     interface's MTU says nothing about the network.
     """
     with NetlinkSocket() as netlink:
-        links = {link.index: link for link in rtnetlink.list_links(netlink)}
-        own = [
-            links.get(index) for index, cidr in rtnetlink.list_addresses(netlink) if cidr.partition("/")[0] == address
-        ]
-        carrier = next((link for link in own if link is not None and link.name != "lo"), None)
-        if carrier is None:
-            carrier = links.get(rtnetlink.default_route_link(netlink))
-        return Underlay(carrier.mtu if carrier else 0, bool(own))
+        own = [index for index, cidr in rtnetlink.list_addresses(netlink) if cidr.partition("/")[0] == address]
+        carrier = next((index for index in own if index != LOOPBACK_INDEX), 0) or rtnetlink.default_route_link(netlink)
+        return Underlay(rtnetlink.get_link(netlink, carrier).mtu if carrier else 0, bool(own))
 
 
 def our_links() -> list[Link]:
@@ -131,7 +127,8 @@ def _as_wanted(overlay: Overlay, links: dict[str, Link], addresses: list[tuple[i
 def carry_out(changes: HostChanges) -> None:
     """Applies the changes to the kernel. Raises OSError or its subclass KernelRefused."""
     with NetlinkSocket() as netlink:
-        links = {link.name: link for link in rtnetlink.list_links(netlink)}
+        reshaped = changes.removed_overlays or changes.changed_overlays or changes.added_overlays
+        links = {link.name: link for link in rtnetlink.list_links(netlink)} if reshaped else {}
         removed = [
             links[name].index
             for vni in changes.removed_overlays
@@ -141,9 +138,7 @@ def carry_out(changes: HostChanges) -> None:
         remove_links(netlink, removed)
         for overlay in (*changes.changed_overlays, *changes.added_overlays):
             _realise(netlink, overlay, links)
-        if changes.changed_overlays or changes.added_overlays:
-            links = {link.name: link for link in rtnetlink.list_links(netlink)}
-        netlink.execute(_entry_requests(changes, {name: link.index for name, link in links.items()}))
+        netlink.execute(_entry_requests(changes, {name: index for index, name in socket.if_nameindex()}))
 
 
 def remove_links(netlink: NetlinkSocket, indexes: Iterable[int]) -> None:

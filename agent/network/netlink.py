@@ -31,6 +31,7 @@ NLMSG_DONE = 3
 NLA_F_NESTED = 0x8000
 NLA_TYPE_MASK = 0x3FFF
 
+SO_SNDBUFFORCE = 32
 SOL_NETLINK = 270
 NETLINK_EXT_ACK = 11
 NLM_F_CAPPED = 0x100
@@ -143,8 +144,8 @@ class NetlinkSocket:
         for request in batch:
             self._sequence += 1
             waiting[self._sequence] = request
-            flags = request.flags | NLM_F_REQUEST | NLM_F_ACK
-            frames.append(_frame(request.type, flags, self._sequence, request.payload))
+            flags = request.flags | NLM_F_ACK
+            frames.append(frame(request.type, flags, self._sequence, request.payload))
         self._socket.send(b"".join(frames))
         first: KernelRefused | None = None
         while waiting:
@@ -157,20 +158,26 @@ class NetlinkSocket:
                     first = first or KernelRefused(number, request.what, _extended_message(flags, payload))
         return first
 
+    def get(self, kind: int, payload: bytes) -> bytes:
+        """The payload of the answer to a request for one object."""
+        return next(self._answers(kind, payload, 0))
+
     def dump(self, kind: int, payload: bytes, flags: int = NLM_F_DUMP) -> list[bytes]:
         """The payloads of all answers to a dump request."""
+        return list(self._answers(kind, payload, flags))
+
+    def _answers(self, kind: int, payload: bytes, flags: int) -> Iterator[bytes]:
         self._sequence += 1
-        self._socket.send(_frame(kind, NLM_F_REQUEST | flags, self._sequence, payload))
-        found: list[bytes] = []
+        self._socket.send(frame(kind, flags, self._sequence, payload))
         while True:
             for answer, _, sequence, body in self._receive():
                 if sequence != self._sequence:
                     continue
                 if answer == NLMSG_DONE:
-                    return found
+                    return
                 if answer == NLMSG_ERROR:
                     raise KernelRefused(-_ERROR.unpack_from(body)[0], "list kernel objects", "")
-                found.append(body)
+                yield body
 
     def _receive(self) -> Iterator[tuple[int, int, int, bytes]]:
         data = self._socket.recv(RECEIVE_BYTES)
@@ -183,9 +190,22 @@ class NetlinkSocket:
             offset += (length + 3) & ~3
 
 
-def _frame(kind: int, flags: int, sequence: int, payload: bytes) -> bytes:
+def transact(connection: socket.socket, messages: bytes, what: str) -> None:
+    """Sends a transaction of nftables. The kernel carries it out during the call, and answers only if it fails."""
+    if len(messages) > BATCH_BYTES:
+        connection.setsockopt(socket.SOL_SOCKET, SO_SNDBUFFORCE, len(messages))
+    connection.send(messages)
+    try:
+        answer = connection.recv(_HEADER.size + _ERROR.size, socket.MSG_DONTWAIT)
+    except BlockingIOError:
+        return
+    raise KernelRefused(-_ERROR.unpack_from(answer, _HEADER.size)[0], what, "")
+
+
+def frame(kind: int, flags: int, sequence: int, payload: bytes) -> bytes:
+    """One request with its header."""
     length = _HEADER.size + len(payload)
-    return _HEADER.pack(length, kind, flags, sequence, 0) + payload + b"\0" * (-length % 4)
+    return _HEADER.pack(length, kind, flags | NLM_F_REQUEST, sequence, 0) + payload + b"\0" * (-length % 4)
 
 
 def _batches(requests: list[Request]) -> Iterator[list[Request]]:

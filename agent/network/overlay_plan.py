@@ -88,14 +88,27 @@ def _prefix_length(subnet: str) -> int:
     return ipaddress.IPv4Network(subnet).prefixlen
 
 
-def tunnel_ends(view: NetworkView) -> dict[str, dispatcher.NodePeer]:
-    """The other nodes that this host has tunnels with, by node id."""
-    return {peer.node_id: peer for peer in view.peers if peer.node_id != view.node_id and _is_ipv4(peer.address)}
+@dataclass(frozen=True)
+class Tunnels:
+    """What follows from the nodes of a view. There may be thousands, and most views have the same as the one before."""
+
+    source: tuple[int, tuple[dispatcher.NodePeer, ...]] | None = None
+    ends: Mapping[str, str] = field(default_factory=dict)  # other node → its address
+    bridges: Mapping[str, str] = field(default_factory=dict)  # MAC of its bridges → its address
+
+    @classmethod
+    def of(cls, view: NetworkView) -> Tunnels:
+        peers = [peer for peer in view.peers if peer.node_id != view.node_id and _is_ipv4(peer.address)]
+        bridges = {names.bridge_mac(peer.number): peer.address for peer in peers if peer.number}
+        return cls((view.node_number, view.peers), {peer.node_id: peer.address for peer in peers}, bridges)
+
+    def fit(self, view: NetworkView) -> bool:
+        return self.source == (view.node_number, view.peers)
 
 
-def desired(view: NetworkView, overlays: Mapping[str, Overlay]) -> HostState:
+def desired(view: NetworkView, overlays: Mapping[str, Overlay], tunnels: Tunnels | None = None) -> HostState:
     """Returns the state that the view requires. `overlays`: the networks that this host sets up, by id."""
-    ends = tunnel_ends(view)
+    tunnels = tunnels or Tunnels.of(view)
     forwards: dict[tuple[int, str], str] = {}
     neighbours: dict[tuple[int, str], str] = {}
     for seen in view.overlays:
@@ -103,17 +116,15 @@ def desired(view: NetworkView, overlays: Mapping[str, Overlay]) -> HostState:
         if overlay is None:
             continue
         for endpoint in seen.endpoints:
-            peer = ends.get(endpoint.node_id)
-            if peer is None or not endpoint.address:
+            end = tunnels.ends.get(endpoint.node_id)
+            if end is None or not endpoint.address:
                 continue
             mac = (endpoint.mac or names.endpoint_mac(endpoint.address)).lower()
-            forwards[overlay.vni, mac] = peer.address
+            forwards[overlay.vni, mac] = end
             neighbours[overlay.vni, endpoint.address] = mac
         if overlay.ingress:
             # Replies from published ports go to the bridge of the node that the client connected to.
-            for peer in ends.values():
-                if peer.number:
-                    forwards[overlay.vni, names.bridge_mac(peer.number)] = peer.address
+            forwards.update({(overlay.vni, mac): end for mac, end in tunnels.bridges.items()})
     return HostState({overlay.vni: overlay for overlay in overlays.values()}, forwards, neighbours)
 
 
@@ -133,6 +144,8 @@ def changes(old: HostState, new: HostState) -> HostChanges:
     Removing a device also removes its entries. A changed tunnel device is replaced, so all its entries are added
     again.
     """
+    if old == new:
+        return HostChanges()
     removed = tuple(vni for vni in old.overlays if vni not in new.overlays)
     added = tuple(overlay for vni, overlay in new.overlays.items() if vni not in old.overlays)
     changed = tuple(

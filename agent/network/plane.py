@@ -40,12 +40,12 @@ from agent.network.local_plane import LocalPlane
 from agent.network.namespaces import NamespaceThreads
 from agent.network.netlink import NetlinkSocket
 from agent.network.nft import NftContexts
-from agent.network.overlay_plan import HostState, Overlay, changes, desired, overlay_of, tunnel_ends
+from agent.network.overlay_plan import HostState, Overlay, Tunnels, changes, desired, overlay_of
 from agent.network.port_claims import PortClaims
 from agent.network.resolver_client import ResolverClient
 from agent.network.ruleset import Table, difference, removal
 from agent.network.task_kernel import Tools
-from agent.network.task_rules import Backends, balancing, bridge_macs, task_tables, withdrawn
+from agent.network.task_rules import Backends, Rules, balancing, bridge_macs, withdrawn
 from agent.network.wiring import Networks, OpenPort, Wiring, connect, wire
 
 HOST_RESOLV_CONF = Path("/etc/resolv.conf")
@@ -79,6 +79,7 @@ class LinuxDataPlane:
         self._overlays: dict[str, Overlay] = {}
         self._virtual_ips: dict[str, Backends] = {}
         self._macs: dict[int, str] = {}
+        self._tunnels = Tunnels()
         self._port_backends: set[tuple[str, str]] = set()  # published ports, each with one of its backends
         self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be forgotten
         self._withdrawn_ports: set[str] = set()  # the same for published ports
@@ -182,22 +183,20 @@ class LinuxDataPlane:
             self._in_force = newest
 
     async def _put_in_force(self, view: NetworkView) -> None:
+        if not self._tunnels.fit(view):
+            self._tunnels, self._macs = Tunnels.of(view), bridge_macs(view)
         async with self._shaping:
             await self._program_overlays(view)
         virtual_ips = balancing(view)
         for network_id, backends in withdrawn(self._virtual_ips, virtual_ips).items():
             self._withdrawn.setdefault(network_id, set()).update(backends)
-        self._virtual_ips, self._macs = virtual_ips, bridge_macs(view)
+        self._virtual_ips = virtual_ips
         await self._program_host_table(view)
-        # Program every container even if one fails; the first error is raised at the end.
-        results = await asyncio.gather(
-            *(self._program_task(task_id) for task_id in list(self._containers.attached)), return_exceptions=True
-        )
+        errors = await self._containers.program(list(self._containers.attached), self._rules_of)
         await self._forget_flows()
         await self._resolver.set_networks(network_records(view))
-        for result in results:
-            if isinstance(result, BaseException):
-                raise result
+        if errors:
+            raise errors[0]
 
     async def _program_overlays(self, view: NetworkView) -> None:
         under = await self._threads.run(host_kernel.underlay, view.address)
@@ -212,7 +211,7 @@ class LinuxDataPlane:
                 known = self._overlays.get(interface.network_id)
                 if known is not None:
                     overlays.setdefault(interface.network_id, known)
-        wanted = desired(view, overlays)
+        wanted = desired(view, overlays, self._tunnels)
         if self._host is None:
             self._host = await self._threads.run(host_kernel.read, tuple(overlays.values()))
         difference_ = changes(self._host, wanted)
@@ -223,10 +222,9 @@ class LinuxDataPlane:
 
     async def _program_host_table(self, view: NetworkView) -> None:
         ports = published_ports(view, self._containers.wirings())
-        ends = [peer.address for peer in tunnel_ends(view).values()]
         self._claims.containers = self.local.ports()
         ports = await self._threads.run(self._claims.claim, ports)
-        table = host_table(ports, self._overlays.values(), ends, view.node_id)
+        table = host_table(ports, self._overlays.values(), self._tunnels.ends.values(), view.node_id)
         commands = difference(self._host_table, table)
         if commands:
             self._host_table = None
@@ -256,10 +254,11 @@ class LinuxDataPlane:
                     await self._program_host_table(view)
 
     async def _program_task(self, task_id: str) -> None:
-        await self._containers.program(task_id, self._tables_of)
+        for error in await self._containers.program([task_id], self._rules_of):
+            raise error
 
-    def _tables_of(self, wiring: Wiring) -> tuple[Table, ...]:
-        return task_tables(wiring, self._virtual_ips, self._macs)
+    def _rules_of(self, wiring: Wiring) -> Rules:
+        return Rules(wiring, self._virtual_ips, self._macs)
 
     async def _forget_flows(self) -> None:
         """Makes conntrack forget flows to backends that were withdrawn since the last call."""
@@ -284,7 +283,7 @@ class LinuxDataPlane:
                 async with self._applying:
                     self._in_force = self._host = self._host_table = None
                     for attached in self._containers.attached.values():
-                        attached.tables = None
+                        attached.rules = None
                 await self.local.repair()
                 await self._apply_newest()
                 await self._threads.run(verification.connect_ports, self._containers.interfaces())
@@ -357,7 +356,7 @@ class LinuxDataPlane:
 
     async def _build(self, wiring: Wiring, sysctls: dict[str, str]) -> None:
         task_id = wiring.task_id
-        await self._containers.build(wiring, sysctls, self._tables_of)
+        await self._containers.build(wiring, sysctls, self._rules_of)
         try:
             await self._resolver.set_container(task_id, self._resolver_container(self._containers.attached[task_id]))
             with as_swarm_error(f"{subject(task_id)}: its virtual IPs cannot be set up"):

@@ -266,6 +266,10 @@ def list_links(netlink: NetlinkSocket) -> list[Link]:
     return [_decode_link(body) for body in netlink.dump(RTM_GETLINK, _link())]
 
 
+def get_link(netlink: NetlinkSocket, index: int) -> Link:
+    return _decode_link(netlink.get(RTM_GETLINK, _link(index)))
+
+
 def _decode_link(body: bytes) -> Link:
     _, _, index, flags, _ = _IFINFO.unpack_from(body)
     found = attributes(body[_IFINFO.size :])

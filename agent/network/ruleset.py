@@ -116,15 +116,17 @@ def _elements(verb: str, table: str, name: str, elements: list[str]) -> Iterable
         yield f"{verb} element {table} {name} {{ {', '.join(elements[start : start + ELEMENTS_PER_COMMAND])} }}"
 
 
-def balanced(backends: Iterable[str], rotation: int) -> str:
-    """The target of a `dnat to` rule: the backends in turn.
-
-    `rotation` selects the first backend, so that not every load balancer starts with the same one.
-    """
+def turned(backends: Iterable[str], rotation: int) -> tuple[str, ...]:
+    """The backends in their order. `rotation` selects the first, so that not every load balancer starts with the same."""
     ordered = sorted(backends)
-    start = rotation % len(ordered)
-    turned = ordered[start:] + ordered[:start]
-    if len(turned) == 1:
-        return turned[0]
-    choices = ", ".join(f"{index} : {address}" for index, address in enumerate(turned))
-    return f"numgen inc mod {len(turned)} map {{ {choices} }}"
+    start = rotation % len(ordered) if ordered else 0
+    return (*ordered[start:], *ordered[:start])
+
+
+def balanced(backends: Iterable[str], rotation: int) -> str:
+    """The target of a `dnat to` rule: the backends in turn."""
+    ordered = turned(backends, rotation)
+    if len(ordered) == 1:
+        return ordered[0]
+    choices = ", ".join(f"{index} : {address}" for index, address in enumerate(ordered))
+    return f"numgen inc mod {len(ordered)} map {{ {choices} }}"

@@ -7,6 +7,7 @@ This module decides nothing: it applies a `Wiring` and the commands for its `Tab
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import re
 import socket
@@ -24,11 +25,14 @@ from agent.network.layout import (
     MARK_MASK,
     MARK_PREFIX,
     port_alias,
+    subject,
 )
 from agent.network.namespaces import NamespaceThreads, write_sysctl
-from agent.network.netlink import NetlinkSocket, Request
+from agent.network.netlink import NETLINK_NETFILTER, NetlinkSocket, Request, transact
 from agent.network.nft import NftContexts
 from agent.network.wiring import Interface, Wiring
+
+log = logging.getLogger(__name__)
 
 # Set before any interface exists, so that every interface inherits them. Unprivileged programs may use low ports and
 # ping, as in other container engines. rp_filter would drop packets to published ports, because the route back to the
@@ -176,6 +180,21 @@ def program(tools: Tools, path: Path, commands: str) -> None:
     """Runs nftables commands inside the namespace, as one transaction."""
     with tools.threads.inside(path), tools.contexts.open() as nft:
         nft.run(commands)
+
+
+def rebalance(tools: Tools, transactions: Mapping[Path, bytes]) -> set[Path]:
+    """Runs a transaction of `balancers` in each namespace. Returns the namespaces in which it failed."""
+    failed = set()
+    with contextlib.ExitStack() as sockets:  # closing waits for the kernel, but only once for all
+        for path, messages in transactions.items():
+            try:
+                with tools.threads.inside(path):
+                    inner = sockets.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER))
+                transact(inner, messages, "change its virtual IPs")
+            except OSError as error:
+                log.warning("the tables of %s are written anew: %s", subject(path.name), error)
+                failed.add(path)
+    return failed
 
 
 def program_host(tools: Tools, commands: str) -> None:

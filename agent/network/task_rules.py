@@ -16,8 +16,9 @@ servers answer from it and some programs listen only there.
 
 from __future__ import annotations
 
-import ipaddress
+import socket
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 
 from swarm import names
 
@@ -36,6 +37,39 @@ from agent.network.ruleset import Chain, ElementSet, Table, balanced
 from agent.network.wiring import Interface, Wiring
 
 Backends = Mapping[str, tuple[str, ...]]  # virtual IP → addresses of the serving tasks
+
+NUMBERS_AHEAD = 32  # containers know node numbers in blocks of this size, so most nodes that join change no container
+
+
+@dataclass(frozen=True)
+class Rules:
+    """All that the tables of one container follow from."""
+
+    wiring: Wiring
+    virtual_ips: Mapping[str, Backends]  # by network
+    macs: Mapping[int, str]
+
+    def tables(self) -> tuple[Table, ...]:
+        return task_tables(self.wiring, self.virtual_ips, self.macs)
+
+    def backends(self) -> Backends:
+        return _backends(self.wiring, self.virtual_ips)
+
+    def same_but_for_backends(self, other: Rules) -> bool:
+        same_nodes = self.macs is other.macs or self.wiring.ingress is None or self.macs == other.macs
+        return same_nodes and self.wiring is other.wiring
+
+
+def chain_of(virtual_ip: str) -> str:
+    return f"vip_{socket.inet_aton(virtual_ip).hex()}"
+
+
+def _backends(wiring: Wiring, virtual_ips: Mapping[str, Backends]) -> Backends:
+    found: dict[str, tuple[str, ...]] = {}
+    for interface in wiring.interfaces:
+        if not interface.ingress:
+            found.update(virtual_ips.get(interface.network_id, {}))
+    return found
 
 
 def balancing(view: NetworkView) -> dict[str, Backends]:
@@ -72,6 +106,9 @@ def _all_backends(backends: Iterable[tuple[str, ...]]) -> set[str]:
 def bridge_macs(view: NetworkView) -> dict[int, str]:
     """The bridge MAC of every node, including this one, by node number."""
     numbers = {peer.number for peer in view.peers if peer.number} | {view.node_number}
+    if len(numbers) > NUMBERS_AHEAD:
+        blocks = {number // NUMBERS_AHEAD for number in numbers}
+        numbers = {block * NUMBERS_AHEAD + offset for block in blocks for offset in range(NUMBERS_AHEAD)} - {0}
     return {number: names.bridge_mac(number) for number in sorted(numbers)}
 
 
@@ -81,15 +118,12 @@ def task_tables(wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mappi
     leading: dict[str, str] = {}
     addresses: dict[str, str] = {}
     start = rotation(wiring.task_id)
-    for interface in wiring.interfaces:
-        if interface.ingress:
-            continue
-        for address, backends in virtual_ips.get(interface.network_id, {}).items():
-            addresses[address] = ""
-            if backends:
-                name = f"vip_{int(ipaddress.IPv4Address(address)):08x}"
-                chains[name] = Chain((f"dnat to {balanced(backends, start)}",))
-                leading[address] = f"goto {name}"
+    for address, backends in _backends(wiring, virtual_ips).items():  # `balancers` must write the same
+        addresses[address] = ""
+        if backends:
+            name = chain_of(address)
+            chains[name] = Chain((f"dnat to {balanced(backends, start)}",))
+            leading[address] = f"goto {name}"
     chains["output_nat"] = Chain(
         (
             *(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import socket
 
 import pytest
@@ -175,3 +176,24 @@ async def test_only_what_changed_is_programmed() -> None:
         await lab.deploy()
         await lab.serve_tcp(lab.inside(task), "late")
         assert await _answers(lab, client, 1, "10.0.16.4") == ["late"]
+
+
+async def test_changes_of_virtual_ips_leave_the_same_tables_as_writing_them_anew() -> None:
+    rng = random.Random(1)
+    async with laboratory(1) as lab:
+        (host,) = lab.hosts
+        for slot in (1, 2):
+            lab.task(host, "c", slot)
+        await lab.deploy()
+        for step in range(15):
+            for number, name in rng.sample(list(enumerate(("db", "web", "cache"))), 2):
+                lab.services.pop((BACKEND.id, name), None)
+                for task_id in [one for one in lab.tasks if one.startswith(name)]:
+                    lab.forget(task_id)
+                if rng.random() < 0.8:
+                    lab.service(name, f"10.0.16.{number + 2}")
+                for slot in range(1500 if step == 7 else rng.randrange(4)):
+                    lab.task(host, name, slot)
+            await lab.apply()
+            assert await host.call("verify", repair=False) == []
+        assert "written anew" not in (host.directory / "log").read_text()

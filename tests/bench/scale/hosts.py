@@ -19,13 +19,16 @@ import socket
 import struct
 import sys
 import time
+import zlib
 from collections import Counter
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 from swarm.clock import SystemClock, timestamp
 from swarm.identity.peers import TlsMaterial
 from swarm.rpc.channels import open_channel
+from swarm.sections import digest, peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -44,6 +47,16 @@ class Plan:
     hosts: list[tuple[str, TlsMaterial, bytes]]  # the node's id, its certificates, its serialized description
 
 
+@cache
+def peers_in(packed):
+    """The name and digest of a packed section of peers. All hosts get the same bytes, so only one unpacks them."""
+    changes = dispatcher.Assignments.FromString(zlib.decompress(packed)).changes
+    if not changes[0].HasField("peer"):
+        return {}
+    fragments = (dispatcher.Assignments(changes=[change]).SerializeToString() for change in changes)
+    return {peer_section(changes[0].peer.node_id): digest(fragments)}
+
+
 class Host:
     """A `SessionHandler`. All hosts add to the same `totals`."""
 
@@ -54,6 +67,7 @@ class Host:
         self.tasks = {}  # id → the state that was last reported
         self.fresh = None  # the tasks of a complete set that is still arriving
         self.seen = (0, 0)
+        self.sections = {}  # digests of the peers that came packed; a real agent keeps all sections
         self.free_at = 0.0
         self.client = SessionClient(
             self,
@@ -85,6 +99,7 @@ class Host:
             seen_epoch=self.seen[0],
             seen_index=self.seen[1],
             cluster_id=self.plan.cluster_id,
+            holdings=dispatcher.Holdings(sections=self.sections),
         )
 
     def settings(self, settings): ...
@@ -100,6 +115,8 @@ class Host:
     async def assignments(self, message):
         if message.complete and self.fresh is None:
             self.fresh = set()
+        for packed in message.packed:
+            self.sections.update(peers_in(packed))
         for change in message.changes:
             if change.HasField("task"):
                 if self.fresh is not None:

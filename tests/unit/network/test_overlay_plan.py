@@ -151,7 +151,7 @@ def test_an_address_of_the_loopback_interface_has_the_mtu_of_the_way_out(
     addresses = [(1, "127.0.0.1/8"), (1, "203.0.113.1/32"), (3, "192.0.2.1/24")]
     dumped = [rtnetlink.Link(index, name, "", "", 0, mtu, "", True) for index, name, mtu in links]
     monkeypatch.setattr(host_kernel, "NetlinkSocket", MagicMock())
-    monkeypatch.setattr(rtnetlink, "list_links", lambda _: dumped)
+    monkeypatch.setattr(rtnetlink, "get_link", lambda _, index: dumped[index - 1])
     monkeypatch.setattr(rtnetlink, "list_addresses", lambda _: addresses)
     monkeypatch.setattr(rtnetlink, "default_route_link", lambda _: 2)
     assert host_kernel.underlay(address) == expected
