@@ -166,6 +166,10 @@ class NodeTable(Table[Node]):
         """The nodes with containers that people run by hand on networks of the swarm."""
         return self._find("attachments", True)
 
+    def with_volume(self, name: str) -> tuple[Node, ...]:
+        """The nodes that report a volume of this name."""
+        return self._find("volume", name)
+
     def name_of(self, node_id: str) -> str:
         """The node's name, or its id if there is no such node any more."""
         node = self.get(node_id)
@@ -180,6 +184,7 @@ class NodeTable(Table[Node]):
             keys.append(("number", obj.number))
         if obj.attachments or obj.description.attachments:
             keys.append(("attachments", True))
+        keys += [("volume", name) for name in {used.name for used in obj.description.used_volumes}]
         return keys
 
 

@@ -38,7 +38,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "UpdateNode", "RemoveNode", "CreateService", "UpdateService", "RemoveService", "CreateNetwork", "RemoveNetwork",
             "CheckImages", "CheckStack", "CheckLogin",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
-            "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService",
+            "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
         )
     },
     **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "ExplainService", "ListEvents")},
@@ -54,6 +54,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.NodeAgent/TaskLogs": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeCopies/Receive": _NODE,
     **{"/swarm.v1.NodeVolumes/" + method: _MANAGER_OR_LOCAL for method in ("List", "Remove", "Transfer")},
+    **{"/swarm.v1.NodeVolumes/" + method: _MANAGER_OR_LOCAL for method in ("BackUp", "ListBackups")},
     **{
         service + method: callers
         for service, looking, changing in (
