@@ -146,6 +146,7 @@ class Member:
         self._parts.images.logins.expect()
         server = await self._listen()
         self.volumes.admit = self._leases.admit
+        self.volumes.changed = self.homes.changed
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.role.run())
@@ -216,6 +217,7 @@ class Member:
         self.role.describe(description)
         description.attachments.extend(self.data_plane.attachments.requests())
         description.volumes.extend(self.homes.held())
+        description.used_volumes.extend(self.homes.used)
         return description
 
     def hello(self) -> dispatcher.SessionHello:

@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
+from pathlib import Path
 from typing import Any
 
 from swarm.clock import Clock
-from swarm.errors import InvalidArgument
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from swarm.host.restic import Restic
 from swarm.names import is_volume_name
 from swarm.rpc.streams import first_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import NodeVolumesServicer
 
+from agent.host.disk import disk_error
 from agent.volumes import archive
 from agent.volumes.freezing import Freezer
-from agent.volumes.snapshots import snapshot
+from agent.volumes.generations import name_aside, take_up
+from agent.volumes.snapshots import CONTENT, snapshot
 from agent.volumes.store import VolumeStore
+
+PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the tasks
 
 
 class NodeVolumesService(NodeVolumesServicer):
@@ -36,10 +43,22 @@ class NodeVolumesService(NodeVolumesServicer):
         self, requests: AsyncIterator[control.VolumeTransfer], context: Any
     ) -> AsyncIterator[control.VolumeTransfer]:
         start = (await first_of(requests, "start")).start
-        transfer = self._restore(start.name, requests) if start.restore else self._backup(start.name)
+        restore = self._restore_staged if start.staged else self._restore
+        transfer = restore(start, requests) if start.restore else self._backup(start.name)
         async with aclosing(transfer) as answers:
             async for answer in answers:
                 yield answer
+
+    async def BackUp(self, request: control.BackupRepository, context: Any) -> control.Backup:
+        restic, name = Restic(request), _checked(request.volume)
+        await restic.prepare()
+        async with snapshot(self._volumes, name, self._freezer, self._clock) as path:
+            made = await restic.back_up(path, self._clock.wall())
+        await restic.remove_old()
+        return made
+
+    async def ListBackups(self, request: control.BackupRepository, context: Any) -> control.ListBackupsResponse:
+        return control.ListBackupsResponse(backups=await Restic(request).backups())
 
     async def _backup(self, name: str) -> AsyncGenerator[control.VolumeTransfer, None]:
         size = 0
@@ -53,16 +72,54 @@ class NodeVolumesService(NodeVolumesServicer):
         yield control.VolumeTransfer(end=size)
 
     async def _restore(
-        self, name: str, requests: AsyncIterator[control.VolumeTransfer]
+        self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
     ) -> AsyncGenerator[control.VolumeTransfer, None]:
         """Unpacks the whole archive first and then replaces the volume, so an incomplete archive changes nothing."""
         volumes = self._volumes
-        async with volumes.at_rest(_checked(name)), volumes.scratch() as directory:
-            content = directory / "new"
-            content.mkdir(mode=0o755)
-            size = await archive.unpack(_until_end(requests), content)
-            volumes.replace(name, content)
+        async with volumes.at_rest(_checked(start.name)), volumes.scratch() as directory:
+            size = await _fetch(start, requests, directory)
+            volumes.replace(start.name, directory / CONTENT)
         yield control.VolumeTransfer(end=size)
+
+    async def _restore_staged(
+        self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
+    ) -> AsyncGenerator[control.VolumeTransfer, None]:
+        """Fetches the contents while tasks may run, waits until the caller has stopped them, and keeps the old contents."""
+        volumes, name, aside = self._volumes, _checked(start.name), ""
+        async with volumes.scratch() as directory:
+            size, content = await _fetch(start, requests, directory), directory / CONTENT
+            yield control.VolumeTransfer(ready=True)
+            try:
+                async with asyncio.timeout(PROCEED_TIMEOUT):
+                    volume = (await first_of(requests, "proceed")).proceed
+            except TimeoutError as error:
+                raise DeadlineExceeded("the tasks did not stop; the volume was left as it was") from error
+            if volume.spec.name == name:  # or else the first task of a new home would put the restored contents aside
+                await take_up(volumes, volume, volume.home.node_id, self._clock)
+            async with volumes.at_rest(name) as path:
+                try:
+                    volumes.replace(name, content)
+                    if content.exists():
+                        aside = name_aside(volumes, name, self._clock.wall())
+                        volumes.keep(aside, content)
+                except OSError as error:
+                    raise disk_error(error, path) from error
+        yield control.VolumeTransfer(aside=aside)
+        yield control.VolumeTransfer(end=size)
+
+
+async def _fetch(
+    start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer], directory: Path
+) -> int:
+    """Puts the files of a backup or of the caller's archive into `directory / CONTENT`. Returns the archive's size."""
+    content = directory / CONTENT
+    if not start.backup_id:
+        content.mkdir(mode=0o755)
+        return await archive.unpack(_until_end(requests), content)
+    await Restic(start.repository).restore(start.backup_id, directory)
+    if content.is_symlink() or not content.is_dir():
+        raise FailedPrecondition(f"{start.backup_id} is no backup of a volume; choose another one")
+    return 0
 
 
 async def _until_end(requests: AsyncIterator[control.VolumeTransfer]) -> AsyncIterator[bytes]:

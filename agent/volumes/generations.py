@@ -44,9 +44,11 @@ def choose(volume: types.Volume, own: About | None, copy: About | None) -> Choic
     return Choice.OWN
 
 
-def name_aside(name: str, now: float) -> str:
-    """The name of a volume for older contents. `now`: seconds since the epoch."""
-    return f"{name}.before-{datetime.fromtimestamp(now, UTC):%Y-%m-%dT%H%M%S}"
+def name_aside(store: VolumeStore, name: str, now: float) -> str:
+    """A free name for older contents of a volume. `now`: seconds since the epoch."""
+    while store.path(aside := f"{name}.before-{datetime.fromtimestamp(now, UTC):%Y-%m-%dT%H%M%S}").exists():
+        now += 1
+    return aside
 
 
 async def take_up(store: VolumeStore, volume: types.Volume, node_id: str, clock: Clock) -> None:
@@ -57,6 +59,11 @@ async def take_up(store: VolumeStore, volume: types.Volume, node_id: str, clock:
         return
     if volume.home.node_id != node_id or volume.home.HasField("leaving_since"):
         raise FailedPrecondition(f"the volume {volume.spec.name} belongs to another node now, or moves there")
+    async with store.taking_up(volume.spec.name):
+        await _take_up(store, volume, clock)
+
+
+async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> None:
     name, own = volume.spec.name, own_contents(store, volume.spec.name)
     copy = store.copies.complete(name)
     has_moved = copy is not None and not store.copies.content(name).exists()  # in an earlier attempt
@@ -70,7 +77,7 @@ async def take_up(store: VolumeStore, volume: types.Volume, node_id: str, clock:
             return
         async with store.unused(name) as place, store.copies.hold(name):
             if place.exists():
-                store.rename(name, name_aside(name, clock.wall()))
+                store.rename(name, name_aside(store, name, clock.wall()))
             if choice is Choice.COPY:
                 store.replace(name, store.copies.content(name))
             write_about(_about_file(place), about)

@@ -11,6 +11,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -33,6 +34,7 @@ log = logging.getLogger(__name__)
 EVERY = 60.0  # seconds between two rounds, unless the volume says otherwise
 RETRY = 10.0  # seconds after a failed round
 CHECK_PERIOD = 10.0  # seconds between two looks at what this node has
+MOVE_PERIOD = 2.0  # the same while a volume moves away
 TELL_PERIOD = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
 COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
 NEVER = float("inf")
@@ -46,6 +48,8 @@ class Progress:
     reached: frozenset[str] = frozenset()  # the nodes that it reached
     problem: str = ""
     froze: float = 0.0  # seconds
+    moved: int = 0  # bytes that this round has sent to the next home
+    size: int = 0  # bytes of a volume that moves
     settled: Timestamp = field(
         default_factory=Timestamp
     )  # `leaving_since` of the last round, after which nothing uses it
@@ -88,6 +92,7 @@ class Homes:
         self._changed = asyncio.Event()
         self._told: Sequence[types.HeldVolume] = ()
         self._told_at = -NEVER
+        self.used = store.used()  # as the managers were told
 
     def changed(self) -> None:
         """Call this after new assignments, and when a copy has arrived."""
@@ -99,27 +104,31 @@ class Homes:
         running: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
+                changed = self._changed  # also notices changes during this pass
                 await self._adopt()
-                for volume in self.mine():
+                mine = self.mine()
+                for volume in mine:
                     if volume.id not in running or running[volume.id].done():
                         running[volume.id] = group.create_task(self._keep(volume.id))
-                held = await asyncio.to_thread(self.held)
-                if differs(self._told, held, self._clock.monotonic() - self._told_at):
-                    self._told, self._told_at = held, self._clock.monotonic()
+                held, used = await asyncio.to_thread(lambda: (self.held(), self._store.used()))
+                if used != self.used or differs(self._told, held, self._clock.monotonic() - self._told_at):
+                    self._told, self._told_at, self.used = held, self._clock.monotonic(), used
                     self._tell()
-                await self._wait(CHECK_PERIOD)
+                if not changed.is_set():
+                    await self._wait(MOVE_PERIOD if any(each.home.next_node_id for each in mine) else CHECK_PERIOD)
 
     async def _adopt(self) -> None:
-        """Takes up volumes that got their home while containers used them already."""
-        known = {about.volume_id for about in self._store.own()}
+        """Takes up volumes without waiting for a new task: containers may use them already, or their service is stopped."""
+        known = {volume.id for volume in self.mine()}
         for volume in self._mirror().every(types.Volume):
-            home = volume.home
-            is_new = home.node_id == self._node_id and home.generation == 1 and volume.id not in known
-            if is_new and not home.HasField("leaving_since") and self._store.path(volume.spec.name).exists():
+            home, name = volume.home, volume.spec.name
+            if home.node_id != self._node_id or volume.id in known or home.HasField("leaving_since"):
+                continue
+            if self._store.path(name).exists() if home.generation == 1 else self._store.copies.complete(name):
                 try:
                     await take_up(self._store, volume, self._node_id, self._clock)
                 except SwarmError as error:
-                    log.warning("the volume %s cannot be copied yet: %s", volume.spec.name, error)
+                    log.warning("the volume %s cannot be copied yet: %s", name, error)
 
     def held(self) -> Sequence[types.HeldVolume]:
         """What this node has of volumes that have a home. Reads files."""
@@ -142,6 +151,7 @@ class Homes:
         progress = self._progress.get(about.volume_id, Progress())
         held = types.HeldVolume(name=about.volume, generation=about.generation, problem=progress.problem)
         held.volume_id = about.volume_id
+        held.moved_bytes, held.size_bytes = progress.moved, progress.size
         held.leased = self.is_leased(about.volume_id)
         if progress.froze:
             held.froze.CopyFrom(duration(round(progress.froze + 0.05, 1)))
@@ -171,6 +181,8 @@ class Homes:
         while volume := next((volume for volume in self.mine() if volume.id == volume_id), None):
             delay = progress.due(volume) - self._clock.monotonic()
             if delay > 0:
+                if not copied_to(volume):
+                    progress.problem, progress.reached = "", frozenset()
                 await self._wait(delay)
                 continue
             progress.began, before = self._clock.monotonic(), progress.problem
@@ -185,8 +197,12 @@ class Homes:
 
     async def _round(self, volume: types.Volume, progress: Progress) -> None:
         name, home, peers = volume.spec.name, volume.home, self._mirror().peers
+        progress.moved = 0
+        if not home.HasField("leaving_since"):
+            progress.size = (await self._store.size(name) or 0) if home.next_node_id else 0
+        paces = {} if home.HasField("leaving_since") else {home.next_node_id: partial(self._pace, volume, progress)}
         targets = {
-            id_: Target(f"node {peers[id_].name}", lambda peer=peers[id_]: self._connect(peer))  # type: ignore[misc]
+            id_: Target(f"node {peers[id_].name}", partial(self._connect, peers[id_]), paces.get(id_))
             for id_ in copied_to(volume)
             if id_ in peers
         }
@@ -213,6 +229,15 @@ class Homes:
         progress.froze = made.froze
         if home.HasField("leaving_since") and not progress.problem:
             progress.settled.CopyFrom(home.leaving_since)
+
+    async def _pace(self, volume: types.Volume, progress: Progress, size: int) -> None:
+        """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was given up."""
+        current = self._mirror().find(types.Volume, volume.id)
+        if current is None or volume.home.next_node_id not in copied_to(current):
+            raise FailedPrecondition("the move was given up")
+        progress.moved += size
+        if current.home.rate and not current.home.HasField("leaving_since"):
+            await asyncio.sleep(size / current.home.rate)
 
     @asynccontextmanager
     async def _prepared(self, users: Sequence[str], commands: types.VolumeCopies) -> AsyncIterator[None]:
@@ -249,6 +274,6 @@ def differs(told: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], 
 def _without_times(held: types.HeldVolume) -> types.HeldVolume:
     rest = types.HeldVolume()
     rest.CopyFrom(held)
-    for name in ("contents_at", "used_at", "backed_up_at", "froze"):
+    for name in ("contents_at", "froze"):
         rest.ClearField(name)
     return rest

@@ -19,6 +19,7 @@ from agent.volumes.rounds import CLOCK_TICK, MAX_FROZEN, SYNC_TIMEOUT
 from agent.volumes.rsync import CHANGED_MEANWHILE, local_copy
 from agent.volumes.store import VolumeStore
 
+CONTENT = "content"  # the name of a snapshot's directory, also in backups
 COPY_TIMEOUT = 6 * 3600.0  # seconds
 
 
@@ -31,7 +32,7 @@ async def snapshot(store: VolumeStore, name: str, freezer: Freezer, clock: Clock
         source = store.local(name)
         (size,) = await tree_sizes([source])
         check_room(directory, size)
-        content = directory / "content"
+        content = directory / CONTENT
         since = clock.wall() - CLOCK_TICK
         try:
             await run(["sync", "--file-system", source], timeout=SYNC_TIMEOUT)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -21,6 +22,7 @@ from google.protobuf.message import DecodeError
 from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
 from swarm.host.process import run
+from swarm.specs.volumes import binds
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -35,6 +37,8 @@ from agent.volumes.subpaths import release_subpaths
 COPY_TIMEOUT = 600.0
 RELEASE_TIMEOUT = 10.0  # for tasks that are just ending
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
+MAX_REPORTED = 200  # volumes; a node's description has a limited size
+_REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that people chose
 _USED = "volumes"  # the file in a container's directory
 
 
@@ -47,6 +51,7 @@ class VolumeStore:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._released = asyncio.Event()
         self.copies = CopyStore(self._directory)
+        self.changed: Callable[[], None] = lambda: None  # called when `used` may have another answer
         self.admit: Callable[[str], Awaitable[None]] = welcome  # waits until containers may use the volume of this name
 
     # ------------------------------------------------------------------------------------------------------ for containers
@@ -62,6 +67,7 @@ class VolumeStore:
                 if spec.name not in await asyncio.to_thread(self._names):
                     await self._make(spec, None if spec.options else image)
                 await self._mount(spec.name, image)
+                self._touch(spec.name)
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be made: {error}") from error
 
@@ -72,6 +78,20 @@ class VolumeStore:
         """What the contents in the places of volumes are, if a volume has its home here or had it."""
         found = (read_about(path) for path in sorted(self._directory.glob(".*.about")))
         return [about for about in found if about is not None]
+
+    def used(self) -> list[types.UsedVolume]:
+        """The named volumes with data of their own, the last used first. Reads files."""
+        found = []
+        for name in filter(_REPORTED.fullmatch, self._names()):
+            with suppress(OSError):  # it was removed meanwhile
+                if binds(self._spec(name)):
+                    found.append((self._used_at(name), name))
+        newest = sorted(found, reverse=True)[:MAX_REPORTED]
+        return [types.UsedVolume(name=name, used_at=timestamp(at)) for at, name in newest]
+
+    def taking_up(self, name: str) -> asyncio.Lock:
+        """The lock for deciding which contents become the volume."""
+        return self._lock(f".{name}")
 
     def subpaths(self, container_id: str) -> Path:
         """Where directories inside volumes are mounted while the container is made."""
@@ -84,6 +104,7 @@ class VolumeStore:
         self._list(container_id).unlink(missing_ok=True)
         for name in used:
             async with self._lock(name):
+                self._touch(name)
                 if not self.users(name):
                     await self._unmount(name)
         for volume in self._directory.glob(f"anonymous.{container_id}.*"):
@@ -105,10 +126,11 @@ class VolumeStore:
             try:
                 made = self._spec_file(name) if self._spec_file(name).exists() else self.path(name)
                 volume.created_at.CopyFrom(timestamp(made.stat().st_mtime))
+                volume.used_at.CopyFrom(timestamp(self._used_at(name)))
             except FileNotFoundError:
                 continue  # it was removed meanwhile
             volume.tasks.extend(users.get(name, ()))
-            if sizes and (size := await self._size(name)) is not None:
+            if sizes and (size := await self.size(name)) is not None:
                 volume.size_bytes = size
             found.append(volume)
         return found
@@ -137,11 +159,13 @@ class VolumeStore:
                     return 0
                 raise NotFound(f"there is no volume {name} on this node")
             await self._unmount(name)
-            size = await self._size(name) or 0
+            size = await self.size(name) or 0
             async with self.scratch() as directory:
                 path.rename(directory / "removed")
                 self._spec_file(name).unlink(missing_ok=True)
                 self.path(f".{name}.about").unlink(missing_ok=True)
+                self._used_file(name).unlink(missing_ok=True)
+            self.changed()
             return size
 
     @asynccontextmanager
@@ -186,6 +210,7 @@ class VolumeStore:
         else:
             self._write_spec(types.VolumeSpec(name=name))
             content.rename(self.path(name))
+        self._touch(name)
 
     def rename(self, name: str, new: str) -> None:
         """The caller holds the volume with `unused`. Raises OSError."""
@@ -194,6 +219,11 @@ class VolumeStore:
         self._write_spec(spec)
         self.path(name).rename(self.path(new))
         self._spec_file(name).unlink(missing_ok=True)
+
+    def keep(self, name: str, content: Path) -> None:
+        """Makes a new volume of the directory `content`. Raises OSError, also if a volume of this name has files."""
+        content.rename(self.path(name))
+        self._write_spec(types.VolumeSpec(name=name))
 
     def scratch(self) -> AbstractAsyncContextManager[Path]:
         """A directory for new content, on the disk of the volumes."""
@@ -207,7 +237,21 @@ class VolumeStore:
     def _spec_file(self, name: str) -> Path:
         return self._directory / f".{name}.spec"
 
-    async def _size(self, name: str) -> int | None:
+    def _used_file(self, name: str) -> Path:
+        return self._directory / f".{name}.used"
+
+    def _touch(self, name: str) -> None:
+        if _REPORTED.fullmatch(name):
+            with suppress(OSError):  # a full disk must not keep a container from ending
+                self._used_file(name).touch()
+            self.changed()
+
+    def _used_at(self, name: str) -> float:
+        """Older versions noted less, or nothing. Raises FileNotFoundError."""
+        noted = (path for path in (self._used_file(name), self._spec_file(name)) if path.exists())
+        return next(noted, self.path(name)).stat().st_mtime
+
+    async def size(self, name: str) -> int | None:
         """How many bytes a volume has. None if it has so many files that counting takes too long."""
         with suppress(DeadlineExceeded):
             (size,) = await tree_sizes([self.path(name)])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -28,6 +28,7 @@ class Target:
 
     name: str  # for messages
     connect: Callable[[], grpc.aio.Channel]
+    pace: Callable[[int], Awaitable[None]] | None = None  # awaited with the size of each piece, unless containers wait
 
 
 @dataclass(frozen=True)
@@ -51,7 +52,7 @@ async def send(target: Target, start: CopyTransfer.Start, source: Path, steps: S
                 await _begin(call, start, target.name)
                 steps.ready.set()
                 await steps.go.wait()
-                return await _send(call, source, target.name, steps, changing)
+                return await _send(call, source, target, steps, changing)
             finally:
                 call.cancel()
     finally:
@@ -70,15 +71,17 @@ async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> None:
         raise from_rpc(error, peer) from error
 
 
-async def _send(call: Any, source: Path, peer: str, steps: Steps, changing: bool) -> int:
+async def _send(call: Any, source: Path, target: Target, steps: Steps, changing: bool) -> int:
     async with rsync.sender(source) as end:
-        answers = asyncio.create_task(_answers(call, end, peer))
+        answers = asyncio.create_task(_answers(call, end, target.name))
         try:
             size = 0
             with contextlib.suppress(*_CALL_ENDED):  # `answers` says why
                 while data := await end.read():
                     await call.write(CopyTransfer(data=data))
                     size += len(data)
+                    if changing and target.pace is not None:
+                        await target.pace(len(data))
             raise_if_cancelled()
             try:
                 await end.ended(rsync.CHANGED_MEANWHILE if changing else ())

@@ -12,9 +12,6 @@ services:
       test: pg_isready -h 127.0.0.1
       interval: 2s
       start_period: 60s
-    deploy:
-      placement: &placement
-        constraints: ["node.hostname == ${NODE:-w1}"]
 
   backup:
     image: examples
@@ -30,10 +27,10 @@ services:
     deploy:
       mode: replicated-job
       x-schedule: "30 2 * * *"
-      placement: *placement
 
 volumes:
   data:
+    x-copies: 1
   backups:
 
 secrets:

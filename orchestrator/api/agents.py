@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 import grpc
-from swarm.errors import SwarmError, Unavailable, from_rpc
+from swarm.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1 import types_pb2
 
@@ -41,3 +41,14 @@ async def ask_agents(
         else:
             found.append((node, answer))
     return found, missing
+
+
+async def ask_agent(node: types_pb2.Node, ask: Callable[[types_pb2.Node], Awaitable[AnswerT]]) -> AnswerT:
+    """Calls `ask` for one node. Raises a SwarmError that names the node."""
+    answers, missing = await ask_agents([node], ask)
+    if missing:
+        raise FailedPrecondition(missing[0])
+    ((_, answer),) = answers
+    if isinstance(answer, SwarmError):
+        raise type(answer)(f'node "{node_name(node)}": {answer}')
+    return answer

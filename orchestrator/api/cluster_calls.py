@@ -10,7 +10,7 @@ from swarm.identity.tokens import new_secret
 from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.api import views
+from orchestrator.api import backups, views
 from orchestrator.api.calls import Calls, Context, there
 from orchestrator.api.hidden import shown
 from orchestrator.api.validation import check_cluster_spec
@@ -50,6 +50,7 @@ class ClusterCalls(Calls):
         def decide(snapshot: Snapshot) -> list[Change]:
             cluster = copy_of(require_cluster(snapshot))
             check_may_allow_snapshots(cluster.spec, request.spec, current_peer())
+            backups.check_swarm_plan(snapshot, cluster.spec, request.spec, current_peer())
             cluster.spec.CopyFrom(request.spec)
             cluster.meta.version = request.version
             return [Update(unlock_key.renewed(cluster))]

@@ -14,7 +14,7 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import add_ControlServicer_to_server
 
-from orchestrator.api import lists, moving, networks, nodes, plain
+from orchestrator.api import backups, lists, moving, networks, nodes, plain
 from orchestrator.api.calls import Context, there
 from orchestrator.api.cluster_calls import ClusterCalls
 from orchestrator.api.forwarding import Place
@@ -59,7 +59,8 @@ class ControlService(ClusterCalls, ServiceCalls):
 
         def decide(snapshot: Snapshot) -> list[Change]:
             node = find_node(snapshot, request.reference)
-            return nodes.update_node(node, request.spec, request.version, self._consensus.status(), snapshot)
+            changes = nodes.update_node(node, request.spec, request.version, self._consensus.status(), snapshot)
+            return changes + moving.follow_drain(snapshot, node, request.spec, self._clock.wall(), ids=self._ids)
 
         written = await self._write(types_pb2.Node, request.request_id, decide)
         return control_pb2.UpdateNodeResponse(node=written or find_node(self._store.snapshot(), request.reference))
@@ -205,6 +206,19 @@ class ControlService(ClusterCalls, ServiceCalls):
     ) -> control_pb2.ObjectResponse:
         written = await self._write(
             types_pb2.Volume, request.request_id, lambda snapshot: moving.promote(snapshot, request)
+        )
+        return control_pb2.ObjectResponse(object=packed(there(written)))
+
+    async def ListBackups(
+        self, request: control_pb2.ListBackupsRequest, context: Context
+    ) -> control_pb2.ListBackupsResponse:
+        return await self._volumes.backups(await self._read(), request, self._node_id)
+
+    async def RequestBackup(
+        self, request: control_pb2.RequestBackupRequest, context: Context
+    ) -> control_pb2.ObjectResponse:
+        written = await self._write(
+            types_pb2.Volume, request.request_id, lambda snapshot: backups.request_backup(snapshot, request.volume)
         )
         return control_pb2.ObjectResponse(object=packed(there(written)))
 

@@ -11,12 +11,14 @@ from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.ids import IdSource
 from swarm.since import level_of_node
 from swarm.specs.modes import mode_name
+from swarm.specs.volumes import DRIVER
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.lookup import find, find_node, find_service, find_task
-from orchestrator.api.volumes import check_one_home, homes_of
+from orchestrator.api.volumes import check_one_home, homes_of, mounts_volume
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
+from orchestrator.controllers.volume_homes import refuge
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
 from orchestrator.scheduler.homes import local_volumes
 from orchestrator.scheduler.volumes import NEEDS, begin, copies_of, is_lost, newest_copy, way_out
@@ -45,8 +47,7 @@ def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> li
         newest = newest_copy(snapshot, volume)
         if newest is None:
             raise FailedPrecondition(
-                f'no node that is up has a copy of volume "{name}"; to begin with an empty one: '
-                f"{way_out(snapshot, volume)}"
+                f'no node that is up has a copy of volume "{name}"; to go on without one: {way_out(snapshot, volume)}'
             )
         node = newest.node
     _check_can_receive(node)
@@ -82,12 +83,9 @@ def move(
     _check_can_receive(node)
     changes: list[Change] = []
     for name in volumes:
-        volume = snapshot.table(kinds.VOLUME).by_name(name)
-        changed = copy_of(volume) if volume is not None else types_pb2.Volume(id=ids())
-        changed.spec.name = name
-        if not changed.home.node_id:
-            begin(changed, _only_home(snapshot, service, name), now)
+        changed = _with_home(snapshot, service, name, now, ids)
         if changed.home.node_id == node.id:
+            changes += _stay(changed)
             continue
         if is_lost(snapshot, changed):
             raise FailedPrecondition(
@@ -95,17 +93,90 @@ def move(
                 f"the node, or: {way_out(snapshot, changed)}"
             )
         _check_can_receive(snapshot.nodes[changed.home.node_id])
-        changed.home.next_node_id = node.id
+        changed.home.next_node_id, changed.home.rate = node.id, request.rate
         changed.home.ClearField("leaving_since")
         answer.volumes.append(changed)
-        changes.append(Update(changed) if volume is not None else Create(changed))
+        changes.append(_written(snapshot, changed))
     return changes, answer
 
 
+def follow_drain(
+    snapshot: Snapshot, node: types_pb2.Node, spec: types_pb2.NodeSpec, now: float, *, ids: IdSource
+) -> list[Change]:
+    """Moves the volumes of a node that `spec` drains, or keeps them there if it ends the drain.
+
+    The volumes of a service move together or not at all."""
+    drained, drains = (each.availability == types_pb2.AVAILABILITY_DRAIN for each in (node.spec, spec))
+    if drained and not drains and node.status.state == types_pb2.NODE_STATE_READY:
+        here = (volume for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node.id)
+        return [change for volume in here for change in _stay(copy_of(volume))]
+    if drained or not drains or not _can_send(node) or features.level_of(snapshot.cluster) < NEEDS.level:
+        return []
+    changes: list[Change] = []
+    for service_id in sorted({task.service_id for task in snapshot.tasks.on_node(node.id)}):
+        service = snapshot.services.get(service_id)
+        volumes = _movable(snapshot, service, node, now, ids) if service is not None and not service.removing else []
+        if not volumes:
+            continue
+        target = refuge(snapshot.with_changes([_written(snapshot, volume) for volume in volumes]), volumes[0])
+        for volume in volumes if target else ():
+            volume.home.next_node_id = target
+            changes.append(_written(snapshot, volume))
+            snapshot = snapshot.with_changes(changes[-1:])
+    return changes
+
+
+def _can_send(node: types_pb2.Node) -> bool:
+    return node.status.state == types_pb2.NODE_STATE_READY and level_of_node(node.description) >= NEEDS.level
+
+
+def _movable(
+    snapshot: Snapshot, service: types_pb2.Service, node: types_pb2.Node, now: float, ids: IdSource
+) -> list[types_pb2.Volume]:
+    """The volumes of a service that have yet to leave the node. Empty if one of them cannot move."""
+    names = sorted(set(local_volumes(snapshot, service.spec.task, with_fresh=False)))
+    try:
+        volumes = [_with_home(snapshot, service, name, now, ids) for name in names]
+    except FailedPrecondition:  # the tasks wait for the node, and say so
+        return []
+    return [volume for volume in volumes if volume.home.node_id == node.id and not volume.home.next_node_id]
+
+
+def _with_home(
+    snapshot: Snapshot, service: types_pb2.Service, name: str, now: float, ids: IdSource
+) -> types_pb2.Volume:
+    """A copy of the volume's object with a home, or a new object. Raises FailedPrecondition."""
+    declared = snapshot.table(kinds.VOLUME).by_name(name)
+    if declared is not None:
+        volume = copy_of(declared)
+    else:
+        labels = next(mount.volume.spec.labels for mount in service.spec.task.container.mounts if mount.source == name)
+        volume = types_pb2.Volume(id=ids(), spec=types_pb2.VolumeSpec(name=name, driver=DRIVER, labels=labels))
+    if not volume.home.node_id:
+        begin(volume, _only_home(snapshot, service, name), now)
+    return volume
+
+
+def _written(snapshot: Snapshot, volume: types_pb2.Volume) -> Change:
+    return Update(volume) if volume.id in snapshot.table(kinds.VOLUME) else Create(volume)
+
+
+def _stay(volume: types_pb2.Volume) -> list[Change]:
+    """Gives up the volume's move, if there is one."""
+    if not volume.home.next_node_id:
+        return []
+    volume.home.next_node_id = ""
+    volume.home.ClearField("leaving_since")
+    return [Update(volume)]
+
+
 def _only_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
-    check_one_home(snapshot, name)
     if "{{" in name:
         raise FailedPrecondition(f"each task has its own volume {name}; such volumes cannot move yet")
+    check_one_home(snapshot, name)
+    for other in snapshot.services:
+        if mode_name(other.spec).startswith("global") and mounts_volume(other.spec.task, name):
+            raise FailedPrecondition(f'volume "{name}" cannot move: service "{other.spec.name}" needs it on every node')
     homes = homes_of(snapshot, service, name)
     if not homes:
         raise FailedPrecondition(

@@ -19,7 +19,7 @@ from swarm.specs.checks import check_labels, check_name
 from swarm.specs.volumes import check_volume_spec
 from swarm.v1 import control_pb2
 
-from orchestrator.api import logins, volumes
+from orchestrator.api import backups, logins, volumes
 from orchestrator.api.hidden import keep_hidden, shown, values_at
 from orchestrator.api.listing import Predicate, matching, page
 from orchestrator.api.lists import COMMON_FILTERS, by_name
@@ -52,7 +52,7 @@ class Checks:
 
 
 PLAIN: dict[Kind[Any], Checks] = {
-    kinds.SECRET: Checks(spec=check_file_spec(1, MAX_SECRET_BYTES)),
+    kinds.SECRET: Checks(spec=check_file_spec(1, MAX_SECRET_BYTES), removal=backups.check_secret_removal),
     kinds.CONFIG: Checks(spec=check_file_spec(0, MAX_CONFIG_BYTES)),
     kinds.VOLUME: Checks(
         spec=check_volume_spec, creation=volumes.check_new, update=volumes.check_update, removal=volumes.check_removal

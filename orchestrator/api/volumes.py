@@ -15,6 +15,7 @@ from swarm.specs.templates import expanded, values_of
 from swarm.specs.volumes import has_home
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.api.backups import check_secret
 from orchestrator.api.lookup import name_of_task
 from orchestrator.api.usage import check_unused
 from orchestrator.scheduler.homes import home_of, local_volumes
@@ -38,8 +39,9 @@ def name_declared(snapshot: Snapshot, container: types.ContainerSpec) -> None:
 
 
 def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
-    """Checks a new declaration. A volume that a service uses already can only get copies. Raises InUse, FailedPrecondition."""
-    if spec.copies.count and not spec.options:
+    """Checks a new declaration. A volume that a service uses already can only get copies and backups. Raises SwarmError."""
+    check_secret(snapshot, spec.backups)
+    if (spec.copies.count or spec.backups.target) and not spec.options:
         check_one_home(snapshot, spec.name)
     else:
         check_unused(snapshot, f'volume "{spec.name}" exists already: it', lambda task: mounts_volume(task, spec.name))
@@ -48,7 +50,8 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
 def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpec) -> None:
     if old.options != new.options or old.driver != new.driver:
         raise InvalidArgument(f'options: those of volume "{old.name}" cannot change; create another volume')
-    if new.copies.count and not old.copies.count:
+    check_secret(snapshot, new.backups)
+    if new.copies.count or new.backups.target:
         check_one_home(snapshot, new.name)
 
 

@@ -10,19 +10,23 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
-from swarm.errors import InvalidArgument, NotFound, SwarmError
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.host.restic import LOOK_TIMEOUT
 from swarm.rpc.streams import first_of, relayed
+from swarm.since import level_of_node
 from swarm.specs.fields import label_matches
 from swarm.specs.volumes import DRIVER
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 
-from orchestrator.api.agents import AgentChannel, ask_agents
+from orchestrator.api.agents import AgentChannel, ask_agent, ask_agents
+from orchestrator.api.backups import backed_up
 from orchestrator.api.listing import Predicate, matching, page
 from orchestrator.api.lookup import find_node, name_of_task
 from orchestrator.api.usage import check_unused
 from orchestrator.api.volumes import check_idle, mounts_volume, services_using, tasks_using
-from orchestrator.scheduler.volumes import copies_of
+from orchestrator.controllers.volume_backups import repository
+from orchestrator.scheduler.volumes import NEEDS, copies_of, is_lost, report_of
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
@@ -93,14 +97,31 @@ class NodeVolumes:
     ) -> AsyncGenerator[control_pb2.VolumeTransfer, None]:
         """Copies an archive from a node to the caller, or from the caller to a node."""
         first = await first_of(requests, "start")
-        node = await self._holder(snapshot, first.start)
-        if first.start.restore:
-            check_idle(snapshot, node, first.start.name)
+        start, node = first.start, await self._holder(snapshot, first.start)
+        if node.status.state == types_pb2.NODE_STATE_DOWN:
+            raise FailedPrecondition(f'node "{node_name(node)}" is down; choose another one with --node')
+        if start.staged and level_of_node(node.description) < NEEDS.level:
+            raise FailedPrecondition(
+                f'node "{node_name(node)}" runs a version that cannot restore like this; update it'
+            )
+        if start.restore and not start.staged:
+            check_idle(snapshot, node, start.name)
+        if start.backup_id:
+            start.repository.CopyFrom(repository(snapshot, backed_up(snapshot, start.name).spec.backups, start.name))
         async with aclosing(
             relayed(self._agent(node).Transfer, first, requests, f'node "{node_name(node)}"')
         ) as answers:
             async for answer in answers:
                 yield answer
+
+    async def backups(
+        self, snapshot: Snapshot, request: control_pb2.ListBackupsRequest, own_id: str
+    ) -> control_pb2.ListBackupsResponse:
+        """Lets a node look into the volume's repository. `own_id`: this manager's node. Raises SwarmError."""
+        volume = backed_up(snapshot, request.volume)
+        node = find_node(snapshot, request.node or (own_id if is_lost(snapshot, volume) else volume.home.node_id))
+        place = repository(snapshot, volume.spec.backups, volume.spec.name)
+        return await ask_agent(node, lambda node: self._agent(node).ListBackups(place, timeout=LOOK_TIMEOUT))
 
     async def _holder(self, snapshot: Snapshot, start: control_pb2.VolumeTransfer.Start) -> types_pb2.Node:
         """The node that the caller named, or the only one that has the volume. Raises NotFound, InvalidArgument."""
@@ -155,6 +176,8 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
     summary = control_pb2.VolumeSummary(id=volume.id, spec=volume.spec)
     if volume.home.node_id:
         summary.home.CopyFrom(volume.home)
+        summary.backup.CopyFrom(volume.backup)
+        summary.froze.CopyFrom(report_of(snapshot.nodes.get(volume.home.node_id), volume).froze)
         for copy in copies_of(snapshot, volume):
             summary.copies.add(node_id=copy.node.id, node_name=node_name(copy.node), contents_at=copy.held.contents_at)
     return summary

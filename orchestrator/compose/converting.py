@@ -11,6 +11,7 @@ from typing import Any
 
 from swarm.errors import InvalidArgument
 from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
+from swarm.specs.backups import set_keep
 from swarm.specs.networks import set_options
 from swarm.specs.quantities import duration
 from swarm.specs.services import changed_spec, check_service_spec, new_spec, settings
@@ -56,7 +57,7 @@ class Stack:
     name: str
     builds: list[Build] = field(default_factory=list)
     networks: list[types.NetworkSpec] = field(default_factory=list)
-    volumes: list[types.VolumeSpec] = field(default_factory=list)  # those that say something about copies
+    volumes: list[types.VolumeSpec] = field(default_factory=list)  # those that say something about copies or backups
     secrets: list[types.FileSpec] = field(default_factory=list)
     configs: list[types.FileSpec] = field(default_factory=list)
     services: list[types.ServiceSpec] = field(default_factory=list)  # each after those that it depends on
@@ -83,9 +84,10 @@ def converted(project: Project, environment: Mapping[str, str], files: Files, pr
             with problems.at(entry):
                 stack.networks.append(_network(entry, project.name))
     for entry in model.value.get("volumes", Node({})).value.values():
-        if entry.value and entry.get("x-copies"):
-            with problems.at(entry.value["x-copies"]):
+        if keys := [key for key in ("x-backups", "x-copies") if entry.value and entry.get(key)]:
+            with problems.at(entry.value[keys[0]] if len(keys) == 1 else entry):
                 stack.volumes.append(_volume(entry, project.name))
+    stack.external += [("secret", volume.backups.secret) for volume in stack.volumes if volume.backups.secret]
     for kind, specs in (("secrets", stack.secrets), ("configs", stack.configs)):
         for entry in model.value.get(kind, Node({})).value.values():
             if entry.get("external"):
@@ -151,7 +153,7 @@ def _network(entry: Node, stack: str) -> types.NetworkSpec:
 
 def _volume(entry: Node, stack: str) -> types.VolumeSpec:
     if entry.get("external"):
-        raise InvalidArgument("the volume is external; `swarmctl volume update --copies` changes its copies")
+        raise InvalidArgument("the volume is external; `swarmctl volume update` changes its copies and backups")
     copies = entry.get("x-copies")
     spec = types.VolumeSpec(
         name=entry.get("name"),
@@ -159,7 +161,12 @@ def _volume(entry: Node, stack: str) -> types.VolumeSpec:
         options=entry.get("driver_opts") or {},
         labels={**(entry.get("labels") or {}), STACK_LABEL: stack},
     )
-    if int(copies["count"]):
+    if backups := entry.get("x-backups"):
+        spec.backups.target, spec.backups.secret = backups["to"], backups["secret"]
+        spec.backups.schedule = backups.get("schedule", "")
+        if "keep" in backups:
+            set_keep(spec.backups, backups["keep"], "keep")
+    if copies and int(copies["count"]):
         spec.copies.count = int(copies["count"])
         spec.copies.before, spec.copies.after = copies.get("before", ""), copies.get("after", "")
         for key in ("every", "failover"):

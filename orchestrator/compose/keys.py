@@ -347,6 +347,7 @@ VOLUME_OF_STACK = syntaxes.Declaration({
     "x-copies": Record({
         "count": Number(), "every": Text(), "failover": Text(), "before": Text(), "after": Text(),
     }, "count", ("count",)),
+    "x-backups": Record({"to": Text(), "secret": Text(), "schedule": Text(), "keep": Text()}, needed=("to", "secret")),
 })  # fmt: skip
 _FILE = {
     "name": Text(), "external": Boolean(), "file": File(), "environment": Text(), "content": Text(), "labels": _labels(),

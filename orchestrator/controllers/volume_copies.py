@@ -41,11 +41,16 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
     copies = copies_of(snapshot, volume)
     complete = {copy.node.id for copy in copies if copy.held.generation == volume.home.generation}
     good.sort(key=lambda node_id: node_id not in complete)  # if there are too many, those with a complete copy stay
+    demands = demands_on(snapshot, volume) if wanted else ()
+    unfit = [id_ for id_ in good if returns_by[id_] == float("inf") and not can_run(snapshot.nodes[id_], demands)]
+    good.sort(key=lambda node_id: node_id in unfit)
     good = good[:wanted]
+    if good and good[-1] in unfit and any(can_run(node, demands) for node in rank(snapshot, volume, {home, *present})):
+        good.pop()  # the tasks could not go on with this copy
     ranked = rank(snapshot, volume, {home, *present}) if len(good) < wanted else []
     while len(good) < wanted and ranked:
         taken = {zone for node_id in (home, *good) if (zone := _zone(snapshot.nodes.get(node_id)))}
-        best = min(ranked, key=lambda node: _zone(node) in taken)  # the first of the best
+        best = min(ranked, key=lambda node: (not can_run(node, demands), _zone(node) in taken))  # the first of the best
         ranked.remove(best)
         good.append(best.id)
     if len(complete.intersection(good)) < wanted:
@@ -55,11 +60,24 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
 
 
 def rank(snapshot: Snapshot, volume: Volume, without: Collection[str]) -> list[Node]:
-    """The nodes that can receive the volume, best first: those that can run its tasks, then those with the fewest copies."""
+    """The nodes that can receive the volume, best first.
+
+    These can run its tasks, hold copies of the tasks' other volumes, and have the fewest copies."""
     demands = demands_on(snapshot, volume)
     held = Counter(copy.node_id for other in snapshot.table(kinds.VOLUME) for copy in other.copies)
+    beside = {copy.node_id for other in siblings(snapshot, volume) for copy in other.copies}
     nodes = [node for node in snapshot.nodes if node.id not in without and can_receive(node)]
-    return sorted(nodes, key=lambda node: (not can_run(node, demands), held[node.id], node.id))
+    return sorted(nodes, key=lambda node: (not can_run(node, demands), node.id not in beside, held[node.id], node.id))
+
+
+def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
+    """The other volumes of the services that use this one. A task needs them all on one node."""
+    found: dict[str, Volume] = {}
+    for service in snapshot.services:
+        used = {each.id: each for each in volumes_with_home(snapshot, service.spec.task)}
+        if used.pop(volume.id, None) is not None and not service.removing:
+            found |= used
+    return list(found.values())
 
 
 def can_receive(node: Node | None) -> bool:

@@ -25,14 +25,13 @@ from swarm.specs.volumes import has_home
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_STATE_DOWN,
-    HeldVolume,
     Node,
     Volume,
     VolumeCopy,
 )
 
-from orchestrator.controllers.volume_copies import can_receive, can_run, choose_copies, demands_on, rank
-from orchestrator.scheduler.volumes import begin, copies_of, is_lost, volumes_with_home
+from orchestrator.controllers.volume_copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
+from orchestrator.scheduler.volumes import begin, copies_of, is_lost, report_of, volumes_with_home
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
 
 RECENT = (
@@ -59,6 +58,7 @@ class VolumeHomes:
                 wakes += [decide_home(snapshot, changed, now, waited), _renew_copies(snapshot, changed, now)]
                 if changed != volume:
                     changes.append(Update(changed))
+                    snapshot = snapshot.with_changes(changes[-1:])  # the volume's siblings follow it
         return Decision(tuple(changes), earliest(wakes))
 
     def _waited(self, volume: Volume, steady: float) -> float:
@@ -118,7 +118,7 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
             home.node_id = ""  # nothing is left of the contents: the next task begins anew
         return None
     fails_over = volume.spec.copies.HasField("failover")
-    is_leased = fails_over if node is None else _report(node, volume).leased
+    is_leased = fails_over if node is None else report_of(node, volume).leased
     if is_leased and not home.HasField("leaving_since"):
         home.leaving_since.CopyFrom(timestamp(now))
         return now + TAKEN_AFTER
@@ -130,6 +130,9 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
     if due > now:
         return due
     wanted = [copy for copy in copies if promoted in ("", copy.node.id)]
+    beside = _places_of_siblings(snapshot, volume)
+    demands = demands_on(snapshot, volume)
+    wanted.sort(key=lambda copy: (not can_run(copy.node, demands), copy.node.id not in beside))
     reachable = next((copy for copy in wanted if copy.is_reachable), None)
     if reachable is not None:
         begin(volume, reachable.node.id, now, reachable.held.contents_at)
@@ -146,16 +149,15 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
     target = snapshot.nodes.get(home.next_node_id)
     if target is None or not can_receive(target):
         # The target is lost, or the old home came back before a copy took over.
-        home.next_node_id = ""
+        home.next_node_id, home.rate = "", 0
         home.ClearField("leaving_since")
         if node.spec.availability == AVAILABILITY_DRAIN:
-            home.next_node_id = _refuge(snapshot, volume)
+            home.next_node_id = refuge(snapshot, volume)
         return None
-    held, problem = _report(target, volume), _report(node, volume).problem
+    held, problem = report_of(target, volume), report_of(node, volume).problem
     if not home.HasField("leaving_since"):
-        recent = max(RECENT, 2 * seconds_of(volume.spec.copies.every))
-        is_recent = held.generation == home.generation and seconds_of(held.contents_at) > now - recent
-        if is_recent and not problem:
+        together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]
+        if all(_has_arrived(node, target, each, now) for each in (volume, *together)):
             home.leaving_since.CopyFrom(timestamp(now))
             return now + SETTLING
         return None
@@ -170,17 +172,25 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
     return now + patience - waited
 
 
-def _refuge(snapshot: Snapshot, volume: Volume) -> str:
-    """Where a volume goes from a drained node: to its newest copy, or else to another node that can run its tasks."""
-    demands = demands_on(snapshot, volume)
+def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
+    """Whether the target has a recent copy, so that little is left to send."""
+    held, recent = report_of(target, volume), max(RECENT, 2 * seconds_of(volume.spec.copies.every))
+    is_recent = held.generation == volume.home.generation and seconds_of(held.contents_at) > now - recent
+    return is_recent and not report_of(node, volume).problem
+
+
+def _places_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:
+    return {other.home.next_node_id or other.home.node_id for other in siblings(snapshot, volume)}
+
+
+def refuge(snapshot: Snapshot, volume: Volume) -> str:
+    """Where a volume goes from a drained node: with the other volumes of its tasks, to its newest copy, or else to any
+    node that can run its tasks. Empty if there is none."""
+    demands = [demand for each in (volume, *siblings(snapshot, volume)) for demand in demands_on(snapshot, each)]
     nodes = [copy.node for copy in copies_of(snapshot, volume)] + rank(snapshot, volume, {volume.home.node_id})
+    beside = _places_of_siblings(snapshot, volume)
+    nodes.sort(key=lambda node: node.id not in beside)
     return next((node.id for node in nodes if can_receive(node) and can_run(node, demands)), "")
-
-
-def _report(node: Node, volume: Volume) -> HeldVolume:
-    """What the node says about its contents of the volume. Empty if it says nothing."""
-    reports = (held for held in node.description.volumes if held.volume_id in ("", volume.id))
-    return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
 
 
 def _renew_copies(snapshot: Snapshot, volume: Volume, now: float) -> float | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.findings.backups import backup_findings
 from orchestrator.findings.finding import SEVERITIES, Observed
 from orchestrator.findings.managers import manager_findings
 from orchestrator.findings.nodes import node_findings
@@ -27,6 +28,7 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *node_findings(snapshot, observed, now),
         *service_findings(snapshot, now),
         *volume_findings(snapshot, now),
+        *backup_findings(snapshot, now),
         *swarm_findings(snapshot, observed, now),
     ]
     return sorted(found, key=lambda finding: SEVERITIES.index(finding.severity))  # the sort is stable

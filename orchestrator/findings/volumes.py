@@ -31,6 +31,7 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield found
         if volume.home.HasField("contents_at") and now - seconds_of(volume.home.since) < MENTIONED_FOR:
             yield _replaced(snapshot, volume)
+        yield from _older(snapshot, volume, now)
 
 
 def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
@@ -53,7 +54,7 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
         volume.spec.name,
         "moving",
         f"cannot move from {source} to {target}: {problem}" if problem else f"moves from {source} to {target}",
-        f"to keep it on {source}: swarmctl node update --availability active {source}" if problem else "",
+        f"to keep it on {source}: end the drain, or: swarmctl service move SERVICE {source}" if problem else "",
         severity=WARNING if problem else NOTE,
     )
 
@@ -81,16 +82,36 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
 
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
-    contents = f"with its contents of {show_time(at, '')}" if at else "with an empty volume"
+    contents = f"with its contents of {show_time(at, '')}" if at else "with an empty or restored volume"
     return finding(
         "volume",
         name,
         "copy-in-use",
         f"went on {contents} on {snapshot.nodes.name_of(volume.home.node_id)}, because its node was lost",
-        f"when that node is back, later contents are there in a volume {name}.before-TIME: swarmctl volume ls",
+        f"when that node is back, it still has the later contents of {name}: swarmctl volume ls",
         since=seconds_of(volume.home.since),
         severity=NOTE,
     )
+
+
+def _older(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Finding]:
+    """Names the contents that earlier homes still have."""
+    name, home = volume.spec.name, volume.home
+    others = sorted(
+        f"{snapshot.nodes.name_of(node.id)} (last used {show_time(seconds_of(used.used_at), '')})"
+        for node in snapshot.nodes.with_volume(name)
+        for used in node.description.used_volumes
+        if used.name == name and node.id != home.node_id
+    )
+    if others and now - seconds_of(home.since) < MENTIONED_FOR:
+        yield finding(
+            "volume",
+            name,
+            "other-contents",
+            f"is in use on {snapshot.nodes.name_of(home.node_id)}; other contents are on {', '.join(others)}",
+            f"if you no longer need them: swarmctl volume rm --node NODE {name}",
+            severity=NOTE,
+        )
 
 
 def _problem(snapshot: Snapshot, volume: types.Volume) -> str:

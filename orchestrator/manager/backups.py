@@ -6,6 +6,7 @@ import asyncio
 import shutil
 import tempfile
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from swarm.errors import ResourceExhausted, is_disk_full
@@ -28,13 +29,19 @@ class Backups:
 
     async def chunks(self) -> AsyncIterator[bytes]:
         """Yields a snapshot of the state that this manager has applied. Raises Unavailable, ResourceExhausted."""
+        async with self.saved() as path:
+            with path.open("rb") as stream:
+                while chunk := await asyncio.to_thread(stream.read, CHUNK_BYTES):
+                    yield chunk
+
+    @asynccontextmanager
+    async def saved(self) -> AsyncIterator[Path]:
+        """The same as a file, which is removed at the end of the context."""
         directory = self._scratch()
         try:
             path = directory / "snapshot"
             await self._consensus.save_snapshot(path, timeout=SAVE_TIMEOUT)
-            with path.open("rb") as stream:
-                while chunk := await asyncio.to_thread(stream.read, CHUNK_BYTES):
-                    yield chunk
+            yield path
         finally:
             shutil.rmtree(directory, ignore_errors=True)
 

@@ -59,6 +59,7 @@ from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.offline import commit_cut
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.roles import RoleKeeper
+from orchestrator.manager.scheduled_backups import ScheduledBackups
 from orchestrator.manager.upgrades import FeatureKeeper
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.raft import RaftConfig, RaftNode
@@ -117,6 +118,7 @@ class Manager:
             probe=lambda node: Probe(agent_address(node), self._clock.monotonic),
         )
         self._unlisted = UnlistedCertificates(self.store, self._transactions, clock=self._clock)
+        self._backups = Backups(self.consensus, places.manager)
         self._leader_work = LeaderWork(
             self.consensus.leadership,
             self._prepare_to_lead,
@@ -128,6 +130,9 @@ class Manager:
                 RotationKeeper(self.store, self._transactions, clock=self._clock, new_secret=new_secret).run,
                 self._notifier.run,
                 self._unlisted.run,
+                ScheduledBackups(
+                    self.store, self._transactions, self._channels.to_agent, self._backups.saved, self._clock
+                ).run,
             ],
             monotonic=self._clock.monotonic,
             rng=self._rng,
@@ -199,7 +204,7 @@ class Manager:
             rng=self._rng,
             node_id=self._node_id,
             version=VERSION,
-            save_snapshot=Backups(self.consensus, self._options.places.manager).chunks,
+            save_snapshot=self._backups.chunks,
             health=self._health,
             enrolment_port=self._options.enrolment_port,
         )

@@ -3,6 +3,8 @@
 A slot that has run with a named volume is bound to that node, because the volume exists only there. Caches are fresh volumes:
 their label `swarm.fresh=true` says that an empty one elsewhere will do. Volumes with options, such as NFS, bind nothing, and
 neither do anonymous volumes and directories of the host: the task only prefers the node where its slot ran last.
+
+Nodes report their volumes. So a new slot finds a volume that a removed service left, or that somebody restored.
 """
 
 from __future__ import annotations
@@ -11,10 +13,11 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from swarm.specs.templates import expanded, values_of
 from swarm.specs.volumes import binds, is_directory
-from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Task, TaskSpec
+from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Node, NodeDescription, ServiceSpec, Task, TaskSpec
 
-from orchestrator.scheduler.filters import Demand
+from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.volumes import copies_of, volumes_with_home
 from orchestrator.store import Snapshot, kinds
@@ -46,7 +49,7 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
 
 
 def home_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Home | None:
-    """Where the slot of a task last used one of the volumes of `spec`, or else where it ran last. None if it never ran."""
+    """Where the slot of a task last used one of the volumes of `spec`, or else where it ran last. None if any node will do."""
     earlier = _earlier(snapshot, task)
     ran = [other for other in earlier if has_run(other) and other.node_id in snapshot.nodes]
     volumes = list(local_volumes(snapshot, spec, with_fresh=False))
@@ -58,7 +61,35 @@ def home_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Home | None:
             there = [each for each in earlier if each.node_id == other.node_id]
             is_stopping = any(not is_wanted(each) and not is_confirmed_stopped(each) for each in there)
             return Home(other.node_id, volume, is_stopping)
+    for volume in volumes if task.slot and not task.node_id else ():
+        if left := _left_behind(snapshot, task, spec, volume):
+            return left
     return Home(ran[-1].node_id) if ran else None
+
+
+def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Home | None:
+    """A node that has the volume although no service uses it there. Slot 1 gets the one that was used last."""
+    service = snapshot.services.get(task.service_id)
+    name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
+    place, holders = 0 if ".Task.Slot" in source else task.slot - 1, snapshot.nodes.with_volume(name)
+    if place >= len(holders):
+        return None
+    constraints = demand_of(spec).constraints
+
+    def rank(node: Node) -> tuple[bool, int, str]:
+        used_at = next(used.used_at for used in node.description.used_volumes if used.name == name)
+        return all(each.allows(node) for each in constraints), used_at.ToNanoseconds(), node.id
+
+    node, is_stopping = sorted(holders, key=rank, reverse=True)[place], False
+    for other in snapshot.tasks.on_node(node.id):
+        revision, owner = snapshot.revisions.get(other.revision_id), snapshot.services.get(other.service_id)
+        if revision is None or source not in local_volumes(snapshot, revision.spec.task):
+            continue
+        if owner is None or owner.removing:
+            is_stopping |= not is_confirmed_stopped(other)
+        elif name == source and has_run(other):
+            return None  # it belongs to another slot or service
+    return Home(node.id, name, is_stopping)
 
 
 def data_on(snapshot: Snapshot, node_id: str) -> Mapping[str, str]:

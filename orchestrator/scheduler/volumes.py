@@ -67,20 +67,19 @@ def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
     return node is None or node.status.state == NODE_STATE_DOWN
 
 
+def report_of(node: Node | None, volume: Volume) -> HeldVolume:
+    """What the node says about its contents of the volume. Empty if it says nothing."""
+    reports = (held for held in (node or Node()).description.volumes if held.volume_id in ("", volume.id))
+    return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
+
+
 def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[Copy]:
     """All complete copies of a volume outside its home, the newest first. Some of their nodes may be down.
 
     Only nodes that the managers chose count, so no other node can claim a volume."""
     chosen = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} - {volume.home.node_id}
-    found = [
-        Copy(node, held)
-        for node in snapshot.nodes
-        for held in node.description.volumes
-        if held.name == volume.spec.name
-        and held.volume_id in ("", volume.id)
-        and held.HasField("contents_at")
-        and node.id in chosen
-    ]
+    nodes = (snapshot.nodes[node_id] for node_id in chosen if node_id in snapshot.nodes)
+    found = [Copy(node, held) for node in nodes if (held := report_of(node, volume)).HasField("contents_at")]
     return sorted(found, key=lambda copy: (copy.age_key, copy.node.id), reverse=True)
 
 
@@ -129,6 +128,9 @@ def waits_at_home(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> s
 def way_out(snapshot: Snapshot, volume: Volume) -> str:
     """The command that lets the services of a lost volume go on, and what they lose by it."""
     name, copy = volume.spec.name, newest_copy(snapshot, volume)
+    if copy is None and volume.spec.backups.target and volume.backup.HasField("contents_at"):
+        at = show_time(seconds_of(volume.backup.contents_at), "")
+        return f"swarmctl volume restore --at latest --restart --node NODE {name} (continues from the backup of {at})"
     if copy is None:
         return f"swarmctl volume promote --empty --node NODE {name} (no node that is up has a copy)"
     at = show_time(seconds_of(copy.held.contents_at), "")

@@ -44,6 +44,8 @@ def manager_page(
         _add_services(page, snapshot, counters)
         _add_certificates(page, snapshot.cluster)
         for volume in snapshot.table(VOLUME):
+            if volume.spec.backups.target:
+                page.add(table.VOLUME_BACKUP, seconds_of(volume.backup.contents_at), volume.spec.name)
             for copy in copies_of(snapshot, volume) if volume.home.node_id else ():
                 page.add(table.VOLUME_COPY, seconds_of(copy.held.contents_at), volume.spec.name, node_name(copy.node))
         for found in {(each.type, each.name, each.kind, each.severity) for each in findings}:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import subprocess
 from collections.abc import Callable, Generator, Iterator
 from itertools import count
 from pathlib import Path
@@ -122,3 +123,15 @@ def own_lab(give_web: Callable[[TestLab], None]) -> Iterator[TestLab]:
         asyncio.run(labs.down(name, print))
     left = inventory.take(name).added_since(before)
     assert not left, f"`lab down` left behind: {left}"
+
+
+@pytest.fixture(scope="session")
+def examples(session_lab: TestLab, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A copy of compose-examples. The lab has the image that they start from."""
+    directory = tmp_path_factory.mktemp("examples")
+    subprocess.run(["cp", "-r", f"{Path(__file__).parents[2]}/compose-examples/.", directory], check=True)
+    archive = directory / "base.tar"
+    with archive.open("wb") as stream:
+        subprocess.run([directory / "base/make"], stdout=stream, check=True, timeout=300)
+    session_lab.swarmctl("image", "import", "--quiet", str(archive), "examples", timeout=180)
+    return directory

@@ -106,18 +106,6 @@ def deploy(lab: TestLab, examples: Path, name: str, *flags: str) -> None:
     lab.swarmctl("stack", "deploy", "--quiet", *flags, "-c", file, name, timeout=180)
 
 
-@pytest.fixture(scope="module")
-def examples(session_lab: TestLab, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A copy of compose-examples. The lab has the image that they start from."""
-    directory = tmp_path_factory.mktemp("examples")
-    subprocess.run(["cp", "-r", f"{SOURCE}/.", directory], check=True)
-    archive = directory / "base.tar"
-    with archive.open("wb") as stream:
-        subprocess.run([directory / "base/make"], stdout=stream, check=True, timeout=300)
-    session_lab.swarmctl("image", "import", "--quiet", str(archive), "examples", timeout=180)
-    return directory
-
-
 def test_every_example_works(lab: TestLab, examples: Path) -> None:
     assert {path.name for path in SOURCE.iterdir()} - ELSEWHERE == set(EXAMPLES)
     certificate = ("-keyout", "key.pem", "-out", "certificate.pem")

@@ -1,4 +1,4 @@
-"""Volumes with copies on real hosts: they move with their service, and no two hosts ever use one at the same time."""
+"""Volumes with copies on real hosts. `test_database` has lost hosts and partitions."""
 
 from __future__ import annotations
 
@@ -9,15 +9,14 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
-from tests.support.faults import unplugged
 from tests.support.lab import TestLab, eventually
 
 COUNT = "i=$(wc -l < /data/log 2>/dev/null || echo 0); while :; do i=$((i+1)); echo $i >> /data/log; sleep 0.05; done"
 
 
-def create(lab: TestLab, name: str, **copies: object) -> str:
+def create(lab: TestLab, name: str) -> str:
     """Starts a service that counts in a file of its volume. Returns its host once another one has a copy."""
-    spec = types.VolumeSpec(name=name, copies=types.VolumeCopies(count=1, every=duration(2), **copies))  # type: ignore[arg-type]
+    spec = types.VolumeSpec(name=name, copies=types.VolumeCopies(count=1, every=duration(2)))
     with open_blocking_local(lab.host("m1").control_socket) as channel:
         ControlStub(channel).CreateObject(control.CreateObjectRequest(kind="volume", spec=packed(spec)))
     mount = f"type=volume,source={name},target=/data"
@@ -58,14 +57,3 @@ def test_a_drained_host_hands_on_its_volume_without_losing_a_write(lab: TestLab)
         assert after[: len(before)] == before
     finally:
         lab.swarmctl("node", "update", "--availability", "active", home)
-
-
-def test_a_host_that_was_cut_off_stops_before_another_one_begins(lab: TestLab) -> None:
-    home = create(lab, "ledger", failover=duration(1))
-    with unplugged(lab, home):
-        target = moved(lab, "ledger", home)
-        last = counted(lab, "ledger", home)
-        eventually(lambda: len(counted(lab, "ledger", target)) > 20)
-        assert counted(lab, "ledger", home) == last
-    after = counted(lab, "ledger", target)
-    assert after == list(range(1, len(after) + 1))

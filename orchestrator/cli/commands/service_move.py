@@ -1,4 +1,4 @@
-"""`swarmctl service move`."""
+"""`swarmctl service move` and `swarmctl node drain`."""
 
 from __future__ import annotations
 
@@ -8,12 +8,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 from swarm.clock import seconds_of
-from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from swarm.names import task_name
+from swarm.specs.modes import mode_name
+from swarm.specs.quantities import byte_count
+from swarm.specs.volumes import binds
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion, output, progress, words
+from orchestrator.cli.commands.nodes import change_node
+from orchestrator.cli.commands.volumes import all_volumes
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.plain import PlainCommands
@@ -25,6 +30,7 @@ if TYPE_CHECKING:
     from orchestrator.cli.caller import Caller
 
 PAUSE = 0.5  # seconds between two looks at a volume
+MIN_RATE = 64 << 10  # bytes per second
 _VOLUMES = PlainCommands("volume")
 
 
@@ -33,6 +39,9 @@ class MoveFlags(WaitFlags):
     """The flags of `service move`."""
 
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would move, and move nothing")] = False
+    rate: Annotated[
+        str, typer.Option("--rate", metavar="BYTES", help="Limit for each volume per second while tasks run, as in 20m")
+    ] = "0"
 
 
 @takes(MoveFlags)
@@ -51,8 +60,11 @@ def move(
     The volumes are copied while the tasks run. Then the tasks stop, the last differences follow, and the tasks start on the
     other node. If anything fails before that, they go on where they were.
     """
+    seconds, rate = wait_seconds(options), byte_count(options.rate, "--rate")
+    if 0 < rate < MIN_RATE:
+        raise InvalidArgument(f"--rate {options.rate} is too slow; write at least 64k, or 0 for no limit")
     managers = session(context).control()
-    request = control.MoveServiceRequest(reference=service, node=node, dry_run=options.dry_run)
+    request = control.MoveServiceRequest(reference=service, node=node, dry_run=options.dry_run, rate=rate)
     answer = managers.call(lambda stub: stub.MoveService, request)
     moving = [task_name(task.service_name, task.slot, task.node_id) for task in answer.tasks]
     moving += [f"volume {volume.spec.name}" for volume in answer.volumes]
@@ -62,17 +74,68 @@ def move(
         output.note(f"{service} is on {node} already")
     if not moving or options.dry_run or options.detach:
         return
-    seconds = wait_seconds(options)
     ends = time.monotonic() + seconds if seconds is not None else float("inf")
     for volume in answer.volumes:
-        _wait_for(managers, volume, ends)
+        _wait_for(managers, volume, ends, quiet=options.quiet)
     progress.wait(managers, answer.service, quiet=options.quiet, timeout=seconds)
     if answer.volumes and (gap := _gap(managers, answer.service)) is not None:
-        output.line(f"The service was down for {words.duration(gap)}")
+        output.line(f"The service was down for {gap:.1f}s")
 
 
-def _wait_for(managers: Caller[ControlStub], volume: types.Volume, ends: float) -> None:
+@takes(WaitFlags)
+def drain(
+    context: typer.Context,
+    node: Annotated[str, typer.Argument(metavar="NODE", help="Name or id", autocompletion=completion.names_of("node"))],
+    *,
+    options: WaitFlags,
+) -> None:
+    """Move all tasks away from a node, and wait for those that take volumes along.
+
+    `swarmctl node update --availability active NODE` ends the drain.
+    """
+    managers, seconds = session(context).control(), wait_seconds(options)
+    ends = time.monotonic() + seconds if seconds is not None else float("inf")
+    drained = change_node(managers, node, lambda spec: setattr(spec, "availability", types.AVAILABILITY_DRAIN))
+    moving = []
+    for volume in all_volumes(managers, [control.Filter(key="node", value=drained.id)], sizes=False):
+        if volume.home.node_id == drained.id and volume.home.next_node_id:
+            moving.append(volume)
+            output.line(f"volume {volume.spec.name} → {_description(managers, volume.home.next_node_id).hostname}")
+        elif volume.services and volume.home.node_id in ("", drained.id) and binds(volume.spec):
+            output.note(
+                f"The volume {volume.spec.name} stays on {node}; `swarmctl status` names tasks that wait for it"
+            )
+    if not options.detach:
+        for volume in moving:
+            _wait_for(managers, volume, ends, quiet=options.quiet)
+        for name in sorted({name for volume in moving for name in volume.services}):
+            service = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=name)).summary.service
+            if mode_name(service.spec) == "replicated" and not service.stopped:
+                progress.wait(managers, service, quiet=options.quiet, timeout=seconds)
+                output.line(f"{name} was down for {_gap(managers, service) or 0:.1f}s")
+    output.line(node)
+
+
+def _description(managers: Caller[ControlStub], node_id: str) -> types.NodeDescription:
+    return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=node_id)).node.description
+
+
+def _state(managers: Caller[ControlStub], name: str, home: types.VolumeHome) -> str:
+    """How far a move is."""
+    reports = _description(managers, home.node_id).volumes
+    held = next((each for each in reports if each.name == name), types.HeldVolume())
+    if held.problem:
+        return f"{held.problem}; trying again"
+    if home.HasField("leaving_since"):
+        return "the tasks stop, and the last differences follow"
+    return f"{words.size(held.moved_bytes)} sent, of {words.size(held.size_bytes)}" if held.size_bytes else "copying"
+
+
+def _wait_for(
+    managers: Caller[ControlStub], volume: types.Volume | control.VolumeSummary, ends: float, *, quiet: bool
+) -> None:
     """Waits until the volume has its new home. Raises FailedPrecondition if the managers gave the move up."""
+    shown = ""
     while True:
         home = _VOLUMES.get(managers, volume.id).home
         if home.node_id == volume.home.next_node_id:
@@ -84,6 +147,9 @@ def _wait_for(managers: Caller[ControlStub], volume: types.Volume, ends: float) 
             )
         if time.monotonic() > ends:
             raise DeadlineExceeded(f"volume {volume.spec.name} is still being copied; the move goes on")
+        if not quiet and (state := _state(managers, volume.spec.name, home)) != shown:
+            shown = state
+            output.note(f"volume {volume.spec.name}: {state}")
         time.sleep(PAUSE)
 
 

@@ -387,6 +387,8 @@ def _put_object(managers: Caller[ControlStub], kind: str, spec: Any, present: An
         managers.call(lambda stub: stub.CreateObject, request)
         output.line(f"Creating {kind} {spec.name}")
         return
+    if kind == "volume" and present.spec.backups.target and not spec.backups.target:
+        spec.backups.CopyFrom(present.spec.backups)  # backups end only if somebody says so
     update = control.UpdateObjectRequest(
         kind=kind, reference=present.id, spec=packed(spec), version=present.meta.version
     )

@@ -16,6 +16,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import output
+from orchestrator.cli.backup_flags import BackupFlags
 from orchestrator.cli.commands.unlocking import show_unlock_key
 from orchestrator.cli.invocation import retry_conflicts, session
 from orchestrator.cli.lazy import takes
@@ -238,7 +239,7 @@ def leave(
 
 
 @dataclass
-class UpdateFlags(ClusterFlags):
+class UpdateFlags(BackupFlags, ClusterFlags):
     """The flags of `swarm update`."""
 
     autolock: Annotated[
@@ -248,6 +249,7 @@ class UpdateFlags(ClusterFlags):
 
     def apply(self, spec: types.ClusterSpec) -> None:
         super().apply(spec)
+        self.set_backups(spec)
         if self.autolock is not None:
             if self.autolock not in ("true", "false"):
                 raise InvalidArgument(f"--autolock {self.autolock!r}: write true or false")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from swarm.clock import seconds_of
@@ -13,13 +13,20 @@ from swarm.leases import TAKEN_AFTER
 from swarm.rpc.messages import unpacked
 from swarm.specs.quantities import duration
 from swarm.specs.schedules import show_time
+from swarm.specs.volumes import MAX_COPIES
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion, output
+from orchestrator.cli.backup_flags import BackupFlags
 from orchestrator.cli.invocation import for_each, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.plain import ChangeFlags, PlainCommands, change_labels
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.cli.caller import Caller
 
 NONE = "none"  # as a value of --failover
 PAUSE = 0.5  # seconds between two looks at the volume
@@ -33,7 +40,9 @@ _VOLUMES = PlainCommands("volume")
 class CopyFlags:
     """The flags for copies of a volume on other nodes."""
 
-    copies: Annotated[int | None, typer.Option("--copies", metavar="N", help="Keep copies on N other nodes")] = None
+    copies: Annotated[
+        int | None, typer.Option("--copies", metavar="N", min=0, max=MAX_COPIES, help="Keep copies on N other nodes")
+    ] = None
     every: Annotated[
         str | None, typer.Option("--every", metavar="DURATION", help="Time between two copies; default 1m")
     ] = None
@@ -57,7 +66,7 @@ class CopyFlags:
 
 
 @dataclass
-class VolumeChanges(ChangeFlags, CopyFlags):
+class VolumeChanges(ChangeFlags, BackupFlags, CopyFlags):
     """The flags of `volume update`."""
 
 
@@ -89,12 +98,13 @@ def update(
     *,
     options: VolumeChanges,
 ) -> None:
-    """Change the labels and the copies of declared volumes."""
+    """Change the labels, copies and backups of declared volumes."""
     managers = session(context).control()
 
     def apply(spec: types.VolumeSpec) -> None:
         change_labels(spec, options)
         set_copies(spec, options)
+        options.set_backups(spec)
 
     def update_one(name: str) -> None:
         _VOLUMES.change(managers, name, apply)
@@ -119,23 +129,27 @@ def promote(
 ) -> None:
     """Go on with a copy of a volume whose node is lost.
 
-    What the node has written since then is missing. If the node comes back, it keeps its contents as a volume of their own.
+    What the node has written since then is missing. If the node comes back, it keeps its old contents.
     """
     managers = session(context).control()
-    request = control.PromoteVolumeRequest(reference=volume, node=node, empty=empty)
-    before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
-    ends = time.monotonic() + PROMOTED_WITHIN
-    while True:
-        home = _VOLUMES.get(managers, before.id).home
-        if home.generation > before.home.generation:
-            break
-        if not home.promoted_node_id:
-            raise FailedPrecondition(f"the node of volume {volume} is back, so the volume goes on there")
-        if time.monotonic() > ends:
-            raise DeadlineExceeded(f"volume {volume} still waits for its copy; `swarmctl status` says why")
-        time.sleep(PAUSE)
+    home = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty)).home
     name = managers.call(
         lambda stub: stub.GetNode, control.GetRequest(reference=home.node_id)
     ).node.description.hostname
     at = seconds_of(home.contents_at)
     output.line(f"{volume} goes on on {name}, " + (f"with its contents of {show_time(at, '')}" if at else "empty"))
+
+
+def promoted(managers: Caller[ControlStub], request: control.PromoteVolumeRequest) -> types.Volume:
+    """Gives a volume another home, and waits until it has it. Raises SwarmError."""
+    before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
+    ends = time.monotonic() + PROMOTED_WITHIN
+    while True:
+        volume: types.Volume = _VOLUMES.get(managers, before.id)
+        if volume.home.generation > before.home.generation:
+            return volume
+        if not volume.home.promoted_node_id:
+            raise FailedPrecondition(f"the node of volume {request.reference} is back, so the volume goes on there")
+        if time.monotonic() > ends:
+            raise DeadlineExceeded(f"volume {request.reference} still waits for its copy; `swarmctl status` says why")
+        time.sleep(PAUSE)

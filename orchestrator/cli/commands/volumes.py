@@ -1,20 +1,20 @@
-"""`swarmctl volume create | ls | inspect | rm | prune | backup | restore`."""
+"""`swarmctl volume create | ls | inspect | rm | prune`."""
 
 from __future__ import annotations
 
 import secrets
-import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import IO, TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
-from swarm.errors import AlreadyExists, InternalError, InvalidArgument, NotFound, SwarmError
+from swarm.errors import AlreadyExists, NotFound
 from swarm.specs.fields import assignments
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion, output, words
+from orchestrator.cli.backup_flags import BackupFlags
 from orchestrator.cli.commands.volume_copies import CopyFlags, set_copies
 from orchestrator.cli.invocation import FilterFlag, PruneFilterFlag, filters, for_each, inspect_each, pages, session
 from orchestrator.cli.lazy import takes
@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 COLUMNS = ("DRIVER", "VOLUME NAME", "NODES", "USED BY")
 SIZES_TIMEOUT = 300.0
 REMOVE_TIMEOUT = 600.0
-TRANSFER_TIMEOUT = 7 * 86400.0
-PIECE_BYTES = 256 << 10
 ANONYMOUS = "anonymous."
 
 _names = completion.names_of("volume")
@@ -44,7 +42,7 @@ _VOLUMES = PlainCommands("volume")
 
 
 @dataclass
-class VolumeFlags(NewFlags, CopyFlags):
+class VolumeFlags(NewFlags, BackupFlags, CopyFlags):
     """The flags of `volume create`."""
 
     driver: Annotated[str, typer.Option("--driver", "-d", metavar="local", help="Volume driver")] = "local"
@@ -72,21 +70,22 @@ def create(
     name = name or secrets.token_hex(32)
     spec = types.VolumeSpec(driver=options.driver, options=assignments(options.opt or (), "--opt"))
     set_copies(spec, options)
+    options.set_backups(spec)
     try:
         _VOLUMES.new(context, name, options, spec)
     except AlreadyExists:  # as in Docker, it is no error if the volume is the same
         found = _VOLUMES.get(session(context).control(), name)
         if (found.spec.driver, dict(found.spec.options)) != (spec.driver, dict(spec.options)):
             raise
-        if spec.copies != found.spec.copies:
-            raise
+        if any(spec.HasField(key) and getattr(spec, key) != getattr(found.spec, key) for key in ("copies", "backups")):
+            raise AlreadyExists(f'volume "{name}" exists already; `swarmctl volume update` changes it') from None
     output.line(name)
 
 
 @takes(VolumeListOptions)
 def ls(context: typer.Context, filter_: FilterFlag = None, *, options: VolumeListOptions) -> None:
     """List the volumes of the swarm, and the nodes that hold them."""
-    found = _listed(session(context).control(), filters(filter_), sizes=options.size)
+    found = all_volumes(session(context).control(), filters(filter_), sizes=options.size)
     output.print_list(
         options,
         (*COLUMNS, *(("SIZE",) if options.size else ())),
@@ -108,13 +107,19 @@ def _row(volume: control.VolumeSummary, options: VolumeListOptions) -> list[str 
 
 
 def _nodes(volume: control.VolumeSummary) -> Cell:
-    """The nodes that have the volume. If only some of them use it, says which. Then the copies, with their age."""
+    """The nodes that have the volume. Says which are in use, and how old the others are. Then the copies, with their age."""
     names = [node.node_name for node in volume.nodes]
-    used = [node.node_name for node in volume.nodes if node.tasks]
-    marked = [f"{name} (in use)" if name in used else name for name in names]
+    used = [node for node in volume.nodes if node.tasks]
+    marked = [node.node_name + _use(node, volume) for node in volume.nodes]
     shown = marked if len(used) < len(names) > 1 else names
     copies = [f"{copy.node_name} (copy, {words.ago(output.since(copy.contents_at))})" for copy in volume.copies]
     return Cell(", ".join([*shown, *copies]), value=", ".join(names))
+
+
+def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
+    if node.tasks or node.node_id == volume.home.node_id:
+        return " (in use)"
+    return f" (used {words.ago(output.since(node.used_at))})" if node.HasField("used_at") else ""
 
 
 def inspect(
@@ -124,7 +129,7 @@ def inspect(
 ) -> None:
     """Show volumes in full."""
     output.check_format(form, ("json",), templates=True)
-    found = {volume.spec.name: volume for volume in _listed(session(context).control(), [], sizes=False)}
+    found = {volume.spec.name: volume for volume in all_volumes(session(context).control(), [], sizes=False)}
 
     def get(name: str) -> control.VolumeSummary:
         if name not in found:
@@ -193,62 +198,13 @@ def prune(
 def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
     """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all."""
     dangling = [*wanted, control.Filter(key="dangling", value="true")]
-    names = [volume.spec.name for volume in _listed(managers, dangling, sizes=False)]
+    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
     return [name for name in names if every or name.startswith(ANONYMOUS)]
 
 
-def backup(context: typer.Context, volume: Name, node: Node = "") -> None:
-    """Write a volume to stdout as a tar archive. Tasks may use it.
-
-    The archive shows one moment. Containers are frozen only while the last differences are copied.
-    """
-    if sys.stdout.isatty():
-        raise InvalidArgument("the archive does not go to a terminal; write `swarmctl volume backup NAME > FILE`")
-    start = control.VolumeTransfer(start=control.VolumeTransfer.Start(name=volume, node=node))
-    size = 0
-    try:
-        for answer in _transfer(context, iter([start])):
-            if answer.WhichOneof("part") == "end":
-                sys.stdout.buffer.flush()
-                if answer.end == size:
-                    return
-                break
-            size += len(answer.data)
-            sys.stdout.buffer.write(answer.data)
-    except SwarmError:
-        if size:
-            output.note("The archive is incomplete; delete it and make another.")
-        raise
-    raise InternalError(f"the archive broke off after {size} bytes; make it again")
-
-
-def restore(context: typer.Context, volume: Name, node: Node = "") -> None:
-    """Replace a volume's content with a tar archive from stdin. Its tasks must be stopped.
-
-    The volume stays as it is until the whole archive has arrived.
-    """
-    if sys.stdin.isatty():
-        raise InvalidArgument("the archive does not come from a terminal; write `swarmctl volume restore NAME < FILE`")
-    start = control.VolumeTransfer.Start(name=volume, node=node, restore=True)
-    for _ in _transfer(context, _sent(start, sys.stdin.buffer)):
-        output.line(volume)
-
-
-def _sent(start: control.VolumeTransfer.Start, archive: IO[bytes]) -> Iterator[control.VolumeTransfer]:
-    yield control.VolumeTransfer(start=start)
-    size = 0
-    while piece := archive.read(PIECE_BYTES):
-        size += len(piece)
-        yield control.VolumeTransfer(data=piece)
-    yield control.VolumeTransfer(end=size)
-
-
-def _transfer(context: typer.Context, requests: Iterator[control.VolumeTransfer]) -> Iterator[control.VolumeTransfer]:
-    managers = session(context).control()
-    return managers.send_stream(lambda stub: stub.TransferVolume, requests, timeout=TRANSFER_TIMEOUT)
-
-
-def _listed(managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool) -> list[control.VolumeSummary]:
+def all_volumes(
+    managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool
+) -> list[control.VolumeSummary]:
     """All volumes that pass the filters. Names the nodes that did not answer."""
     timeout: dict[str, Any] = {"timeout": SIZES_TIMEOUT} if sizes else {}
 
@@ -262,6 +218,13 @@ def _listed(managers: Caller[ControlStub], wanted: list[control.Filter], *, size
     return [volume for answer in answers for volume in answer.volumes]
 
 
+def summary_of(managers: Caller[ControlStub], name: str) -> control.VolumeSummary:
+    """What the swarm knows of a volume. Empty if there is none."""
+    request = control.ListVolumesRequest(filters=[control.Filter(key="name", value=name)])
+    found = managers.call(lambda stub: stub.ListVolumes, request).volumes
+    return next((volume for volume in found if volume.spec.name == name), control.VolumeSummary())
+
+
 def of_service(managers: Caller[ControlStub], service: str) -> list[str]:
     """The names of the volumes that a service uses."""
-    return [volume.spec.name for volume in _listed(managers, [], sizes=False) if service in volume.services]
+    return [volume.spec.name for volume in all_volumes(managers, [], sizes=False) if service in volume.services]

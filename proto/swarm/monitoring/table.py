@@ -53,6 +53,11 @@ FINDING = _cluster.gauge(
     "finding",
     "severity",
 )
+VOLUME_BACKUP = _cluster.gauge(
+    "swarm_volume_backup_timestamp_seconds",
+    "Time that the newest backup of a volume shows; 0 if it has none.",
+    "volume",
+)
 VOLUME_COPY = _cluster.gauge(
     "swarm_volume_copy_timestamp_seconds",
     "Time that a node's copy of a volume shows; reported every two minutes.",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from swarm.clock import seconds_of
 from swarm.names import FRESH_LABEL, is_volume_name
+from swarm.specs.backups import check_plan
 from swarm.specs.checks import check_labels, check_text, refuse
 from swarm.v1 import types_pb2 as types
 
@@ -35,7 +36,11 @@ def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
 
     _check_copies(spec, prefix)
     if spec.HasField("backups"):
-        raise refuse(f"{prefix}backups", "this version makes no backups yet")
+        if prefix:
+            raise refuse(f"{prefix}backups", "declare the volume: swarmctl volume create --backup-to TARGET NAME")
+        if not binds(spec):
+            raise refuse("backups", f"a volume with options or the label {FRESH_LABEL}=true has no data of its own")
+        check_plan(spec.backups)
 
 
 def _check_copies(spec: types.VolumeSpec, prefix: str) -> None:

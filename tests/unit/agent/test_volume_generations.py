@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories
 from agent.volumes.copies import About, write_about
-from agent.volumes.generations import name_aside, take_up
+from agent.volumes.generations import take_up
 from agent.volumes.homes import NEVER, Progress, differs
 from agent.volumes.store import VolumeStore
 
@@ -66,7 +66,7 @@ async def test_a_copy_becomes_the_volume_and_older_contents_are_kept_aside(node:
     node.write("older")
     node.receive("copy")
     assert await node.take_up(volume(2, contents_at=COPIED_AT)) == "copy"
-    aside = node.store.path(name_aside("data", CLOCK.wall()))
+    (aside,) = node.store.path("data").parent.glob("data.before-*")
     assert (aside / "note").read_text() == "older"
     assert not node.store.copies.held()
     assert {found.spec.name for found in await node.store.listed(sizes=False)} == {"data", aside.name}

@@ -10,7 +10,9 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api import moving, volumes
-from orchestrator.store import Change, Create, Snapshot, Update, features
+from orchestrator.controllers.volume_copies import choose_copies
+from orchestrator.scheduler.homes import home_of
+from orchestrator.store import Change, Create, Snapshot, Update, features, kinds
 
 
 def node(number: int, *, down: bool = False, copy_at: float = 0.0) -> types.Node:
@@ -133,3 +135,49 @@ def test_a_volume_in_use_can_get_copies_but_no_options() -> None:
     volumes.check_new(snapshot, spec)
     with pytest.raises(FailedPrecondition, match="different ones"):
         volumes.check_new(world(node(1), node(2), service(), task(1, "n1"), task(2, "n2")), spec)
+
+
+def drain(snapshot: Snapshot) -> dict[str, str]:
+    """Drains n1. Returns where each volume goes."""
+    spec = types.NodeSpec(availability=types.AVAILABILITY_DRAIN)
+    changes = moving.follow_drain(snapshot, snapshot.nodes["n1"], spec, 2000.0, ids=iter("abc").__next__)
+    return {each.spec.name: each.home.next_node_id for each in snapshot.with_changes(changes).table(kinds.VOLUME)}
+
+
+def test_a_drain_sends_all_volumes_of_a_service_to_one_node() -> None:
+    db = service()
+    db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="wal", target="/wal")
+    assert drain(world(node(1), node(2), db, task(1, "n1"))) == {"data": "n2", "wal": "n2"}
+    copied = world(node(1), node(2), node(3, copy_at=1900), db, task(1, "n1"), volume())
+    assert drain(copied) == {"data": "n3", "wal": "n3"}
+
+
+def test_a_drain_leaves_volumes_that_cannot_move() -> None:
+    assert not drain(world(node(1), node(2, down=True), service(), task(1, "n1")))
+    assert not drain(world(node(1, down=True), node(2), service(), task(1, "n1")))
+    assert not drain(world(node(1), node(2), node(3), service(), task(1, "n1"), task(2, "n2")))
+
+
+def test_a_move_ends_with_the_drain_or_with_a_move_back() -> None:
+    drained, leaving = node(1), volume()
+    drained.spec.availability, leaving.home.next_node_id = types.AVAILABILITY_DRAIN, "n2"
+    snapshot = world(node(1), node(2), service(), task(1, "n1"), leaving)
+    for changes in (moving.follow_drain(snapshot, drained, node(1).spec, 0, ids=str), move(snapshot, where="w1")[0]):
+        assert not snapshot.with_changes(changes).table(kinds.VOLUME)["v"].home.next_node_id
+
+
+def test_a_copy_goes_to_a_node_that_can_run_the_tasks_as_soon_as_there_is_one() -> None:
+    db, data = service(), volume()
+    db.spec.task.placement.constraints.append("node.id!=n2")
+    del data.copies[1:]
+    assert choose_copies(world(node(1), node(2, copy_at=1900), db, data), data, 2000).nodes == ["n2"]
+    assert choose_copies(world(node(1), node(2, copy_at=1900), node(3), db, data), data, 2000).nodes == ["n2", "n3"]
+
+
+@pytest.mark.parametrize(("source", "names"), [("data", ("data", "data")), ("d{{.Task.Slot}}", ("d2", "d1"))])
+def test_new_slots_find_the_volumes_that_a_removed_service_left(source: str, names: tuple[str, str]) -> None:
+    nodes, db = [node(1), node(2, down=True)], service(volume=source)
+    for at, (each, name) in enumerate(zip(nodes, names, strict=True)):
+        each.description.used_volumes.add(name=name, used_at=timestamp(at))
+    homes = [home_of(world(*nodes, db), task(slot, ""), db.spec.task) for slot in (1, 2, 3)]
+    assert [home and home.node_id for home in homes] == ["n2", "n1", None]

@@ -445,3 +445,13 @@ def test_a_volume_may_have_copies_on_other_nodes() -> None:
     assert spec.copies.count == 1 and not spec.copies.HasField("failover")
     with pytest.raises(InvalidArgument, match="the shortest time between two copies is 1s"):
         stack(text % "{count: 1, every: 100ms}")
+
+
+def test_a_volume_may_have_scheduled_backups() -> None:
+    text = "services: {db: {image: x, volumes: ['rows:/rows']}}\nvolumes: {rows: {x-backups: {secret: vault, %s}}}"
+    found = stack(text % "to: /backups, schedule: '@hourly', keep: 'last=2,daily=5'")
+    plan = found.volumes[0].backups
+    assert (plan.target, plan.schedule, plan.keep_last, plan.keep_daily) == ("/backups", "@hourly", 2, 5)
+    assert ("secret", "vault") in found.external
+    with pytest.raises(InvalidArgument, match="is not a schedule"):
+        stack(text % "to: /backups, schedule: often")

@@ -1,0 +1,38 @@
+"""Scheduled backups that failed or are missing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.clock import seconds_of
+from swarm.specs.schedules import show_time
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Volume
+
+from orchestrator.controllers.volume_backups import due_at, obstacle, subjects
+from orchestrator.findings.finding import finding
+from orchestrator.store import Snapshot
+
+LATE = 3600.0  # seconds after its planned time at which a backup counts as missing
+
+
+def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    """`now` is the wall-clock time."""
+    for subject in subjects(snapshot):
+        if not isinstance(subject, Volume):
+            type_, name, what, command = "swarm", "", "The swarm's state was", "swarm update --backup-to TARGET"
+        elif subject.home.node_id:
+            type_, name, what, command = "volume", subject.spec.name, "was", f"volume backups --now {subject.spec.name}"
+        else:
+            continue  # it has no data yet
+        due = due_at(snapshot, subject) or seconds_of(subject.meta.updated_at)
+        if subject.backup.problem:
+            kind, why = "backup-failed", subject.backup.problem
+        elif now > due + LATE:
+            kind, why = "backup-missing", obstacle(snapshot, subject) or "the next backup is not complete yet"
+        else:
+            continue
+        last = seconds_of(subject.backup.contents_at)
+        when = f"last backed up at {show_time(last, '')}" if last else "never backed up"
+        advice = f"remove the cause; then wait for the next attempt, or: swarmctl {command}"
+        yield finding(type_, name, kind, f"{what} {when}: {why}", advice)

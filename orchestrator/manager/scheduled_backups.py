@@ -1,0 +1,101 @@
+"""The leader starts the backups that are due (`controllers.volume_backups`) and stores how they went.
+
+A volume's home makes its backup and gets the secret with the call. The leader backs up the swarm's state itself. If the
+leadership ends, running backups end too, and the next leader repeats them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+
+from swarm.clock import Clock, timestamp
+from swarm.errors import SwarmError
+from swarm.host.restic import DATA_TIMEOUT, Restic
+from swarm.v1.control_pb2 import Backup
+from swarm.v1.node_pb2_grpc import NodeVolumesStub
+from swarm.v1.types_pb2 import Volume
+
+from orchestrator.api.agents import AgentChannel, ask_agent
+from orchestrator.controllers.volume_backups import Subject, due_at, obstacle, repository, secret_id, subjects
+from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
+
+log = logging.getLogger(__name__)
+
+PERIOD = 2.0  # seconds between two looks at the plans
+
+
+class ScheduledBackups:
+    """`saved` provides a file with the swarm's snapshot."""
+
+    def __init__(
+        self,
+        store: Store,
+        transactions: Transactions,
+        agent_channel: AgentChannel,
+        saved: Callable[[], AbstractAsyncContextManager[Path]],
+        clock: Clock,
+    ) -> None:
+        self._store = store
+        self._transactions = transactions
+        self._agent_channel = agent_channel
+        self._saved = saved
+        self._clock = clock
+
+    async def run(self) -> None:
+        """Runs until cancelled. Each node makes one backup at a time, because each needs room for a copy."""
+        running: dict[str, asyncio.Task[None]] = {}  # by the ids of the busy nodes and subjects
+        async with asyncio.TaskGroup() as group:
+            while True:
+                running = {id_: task for id_, task in running.items() if not task.done()}
+                snapshot, now = self._store.snapshot(), self._clock.wall()
+                due = [each for each in subjects(snapshot) if due_at(snapshot, each) <= now]
+                for subject in sorted(due, key=lambda each: each.backup.attempted_at.seconds):
+                    ids = (subject.id, subject.home.node_id) if isinstance(subject, Volume) else (subject.id,)
+                    if running.keys().isdisjoint(ids) and not obstacle(snapshot, subject):
+                        running |= dict.fromkeys(ids, group.create_task(self._attempt(snapshot, subject)))
+                await asyncio.sleep(PERIOD)
+
+    async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
+        made, problem, plan = None, "", subject.spec.backups
+        try:
+            made = await self._back_up(snapshot, subject)
+        except (SwarmError, OSError) as error:
+            problem = str(error)
+            log.warning("the backup of %s failed: %s", subject.spec.name, problem)
+
+        def record(newest: Snapshot) -> list[Change]:
+            current = newest.table(kinds.VOLUME).get(subject.id) if isinstance(subject, Volume) else newest.cluster
+            if current is None:
+                return []
+            changed: Subject = copy_of(current)
+            status = changed.backup
+            status.plan.CopyFrom(plan)
+            status.attempted_at.CopyFrom(timestamp(self._clock.wall()))
+            status.problem, status.served = problem, subject.backup.requested
+            status.secret_id = secret_id(snapshot, plan)
+            if made is not None:
+                status.contents_at.CopyFrom(made.contents_at)
+            return [Update(changed)]
+
+        try:
+            await self._transactions.update(record)
+        except SwarmError as error:
+            log.warning("the backup of %s was not recorded and will be repeated: %s", subject.spec.name, error)
+
+    async def _back_up(self, snapshot: Snapshot, subject: Subject) -> Backup:
+        if isinstance(subject, Volume):
+            request = repository(snapshot, subject.spec.backups, subject.spec.name)
+            return await ask_agent(
+                snapshot.nodes[subject.home.node_id],
+                lambda node: NodeVolumesStub(self._agent_channel(node)).BackUp(request, timeout=DATA_TIMEOUT),
+            )
+        restic = Restic(repository(snapshot, subject.spec.backups))
+        await restic.prepare()
+        async with self._saved() as path:
+            made = await restic.back_up(path, self._clock.wall())
+        await restic.remove_old()
+        return made

@@ -1,0 +1,79 @@
+"""The settings of scheduled backups: their target, their secret, and how many are kept. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from swarm.errors import InvalidArgument
+from swarm.specs.checks import check_text, refuse
+from swarm.specs.quantities import count
+from swarm.specs.schedules import Cron
+from swarm.v1.types_pb2 import BackupPlan
+
+SCHEDULE = "@daily"
+KEEP = {"last": 3, "daily": 7, "weekly": 4, "monthly": 6}
+MAX_KEPT = 100_000
+SFTP = re.compile(r"sftp://(?P<user>\w[\w.-]*)@(?P<host>\w[\w.-]*)(:(?P<port>[0-9]{1,5}))?(?P<path>/.*)", re.ASCII)
+_S3 = re.compile(r"s3:(https?://)?\w[\w.-]*(:[0-9]{1,5})?/\w[\w./-]*", re.ASCII)
+_PRIVATE_KEY = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----", re.DOTALL)
+_S3_KEYS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+# Other variables could make restic run programs.
+_KEYS = ("RESTIC_PASSWORD", *_S3_KEYS, "AWS_DEFAULT_REGION", "SSH_HOST_KEY")
+
+
+class Credentials(NamedTuple):
+    """The content of a plan's secret."""
+
+    variables: Mapping[str, str]
+    private_key: str  # for sftp
+
+
+def check_plan(plan: BackupPlan) -> None:
+    """Raises InvalidArgument. The message never repeats the target, because a wrong one may contain a password."""
+    check_text("backups.target", plan.target)
+    if not (plan.target.startswith("/") or _S3.fullmatch(plan.target) or SFTP.fullmatch(plan.target)):
+        raise refuse("backups.target", "write /DIRECTORY, s3:https://HOST/BUCKET or sftp://USER@HOST/DIRECTORY")
+    if not plan.secret:
+        raise refuse("backups.secret", "name a secret with a line RESTIC_PASSWORD=…, as in --backup-secret NAME")
+    Cron().check("backups.schedule", plan.schedule or SCHEDULE)
+
+
+def set_keep(plan: BackupPlan, text: str, where: str) -> None:
+    """Sets the retention from words like `daily=7,weekly=4`. Raises InvalidArgument."""
+    numbers = dict.fromkeys(KEEP, 0)
+    for part in text.split(","):
+        key, _, value = part.strip().partition("=")
+        if key not in KEEP:
+            raise InvalidArgument(f"{where} {part!r} is not known; write some of last=3,daily=7,weekly=4,monthly=6")
+        numbers[key] = count(value, f"{where} {key}", MAX_KEPT)
+    if not any(numbers.values()):
+        raise InvalidArgument(f"{where} {text!r} would keep no backup; write at least last=1")
+    for key, number in numbers.items():
+        setattr(plan, f"keep_{key}", number)
+
+
+def kept(plan: BackupPlan) -> Mapping[str, int]:
+    """How many backups of each kind stay."""
+    return {key: number for key in KEEP if (number := getattr(plan, f"keep_{key}"))} or KEEP
+
+
+def credentials(plan: BackupPlan, secret: bytes) -> Credentials:
+    """Reads lines KEY=VALUE and a private key. Raises InvalidArgument, whose message shows nothing of the content."""
+    text, name = secret.decode(errors="replace"), f'secret "{plan.secret}"'
+    variables = {}
+    for line in map(str.strip, _PRIVATE_KEY.sub("", text).splitlines()):
+        if line and not line.startswith("#"):
+            key, _, value = line.partition("=")
+            if key not in _KEYS or not line.isprintable():
+                raise InvalidArgument(f"{name} must have lines KEY=VALUE with these keys: {', '.join(_KEYS)}")
+            variables[key] = value
+    scheme = plan.target.partition(":")[0]
+    for key in ("RESTIC_PASSWORD", *{"s3": _S3_KEYS, "sftp": ("SSH_HOST_KEY",)}.get(scheme, ())):
+        if not variables.get(key):
+            raise InvalidArgument(f"{name} needs a line {key}=… for backups to {plan.target}")
+    private_key = _PRIVATE_KEY.search(text)
+    if scheme == "sftp" and private_key is None:
+        raise InvalidArgument(f"{name} needs a private SSH key for backups to {plan.target}; append the key's file")
+    return Credentials(variables, f"{private_key[0]}\n" if private_key else "")

@@ -1,0 +1,97 @@
+"""Measures what a round of a volume's copy sends, and for how long it keeps the files still.
+
+    python -m tests.bench.volumes [--gigabytes 10] [--directory /var/tmp]
+
+Half of the volume is in files of 1 MB, and half in files of 1 GB. The agents' code copies it with rsync over TLS on loopback.
+So both ends share one disk and the cores. The time to freeze and thaw a container is not included.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import random
+import shutil
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from swarm.clock import SystemClock
+from swarm.rpc.cancellation import cancelled
+from swarm.rpc.servers import RpcServer
+from swarm.v1.copies_pb2 import CopyTransfer
+from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
+
+from agent.services.copies import NodeCopiesService
+from agent.volumes.rounds import copy_round
+from tests.unit.agent.test_volume_copies import AUTHORITY, Copying
+from tests.unit.identity.certificates import WORKER
+
+MB, PAGE = 10**6, 8192
+
+
+def fill(path: Path, megabytes: int) -> Path:
+    with path.open("wb") as stream:
+        stream.writelines(os.urandom(MB) for _ in range(megabytes))
+    return path
+
+
+def change_pages(files: Sequence[Path], count: int) -> None:
+    for path in random.choices(files, k=count):
+        with path.open("r+b") as stream:
+            stream.seek(random.randrange(path.stat().st_size // PAGE) * PAGE)
+            stream.write(os.urandom(PAGE))
+
+
+async def measure(copying: Copying, title: str, busy: Sequence[Path] = ()) -> None:
+    """One round. Meanwhile a writer changes ten pages a second in the `busy` files."""
+    still = asyncio.Lock()
+
+    async def write() -> None:
+        while busy:
+            async with still:
+                change_pages(busy, 1)
+            await asyncio.sleep(0.1)
+
+    writer, began = asyncio.create_task(write()), time.monotonic()
+    start = CopyTransfer.Start(volume="data", generation=1)
+    made = await copy_round(start, copying.source, {"n2": copying.target()}, lambda: still, SystemClock())
+    await cancelled(writer)
+    figures = f"{made.sent / MB:7.0f} MB sent {time.monotonic() - began:5.0f} s, frozen {made.froze:.2f} s"
+    print(f"{title:<40}{figures}", *made.problems.values(), flush=True)
+
+
+async def run(directory: Path, gigabytes: int) -> None:
+    copying, server, material = Copying(directory), RpcServer(), AUTHORITY.node("n2", WORKER)
+    add_NodeCopiesServicer_to_server(NodeCopiesService(copying.copies, "n2", lambda: [copying.volume]), server.server)
+    copying.port = server.listen_tls("127.0.0.1:0", lambda: material)
+    large = [fill(copying.source / f"large{number}", 1000) for number in range(gigabytes // 2)]
+    small = [fill(copying.source / f"small{number}", 1) for number in range((gigabytes - len(large)) * 1000)]
+    await server.start()
+    try:
+        await measure(copying, "the first copy")
+        for path in random.sample(small, gigabytes * 10):
+            fill(path, 1)
+        await measure(copying, "1 %: small files, and writes go on", small)
+        change_pages(large, gigabytes * 10 * MB // PAGE)
+        await measure(copying, "1 %: pages all over the large files")
+        await measure(copying, "writes go on in one large file", large[:1])
+    finally:
+        await server.stop()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--gigabytes", type=int, default=10)
+    parser.add_argument("--directory", default="/var/tmp")
+    options = parser.parse_args()
+    if not 2 <= options.gigabytes <= shutil.disk_usage(options.directory).free / (3000 * MB):
+        parser.error(f"--gigabytes must be at least 2, and {options.directory} needs three times as much room")
+    with tempfile.TemporaryDirectory(dir=options.directory) as directory:
+        asyncio.run(run(Path(directory), options.gigabytes))
+
+
+if __name__ == "__main__":
+    main()

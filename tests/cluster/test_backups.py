@@ -1,0 +1,97 @@
+"""Scheduled backups with restic, to a real S3 server (MinIO) and a real sftp server (rclone)."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.cluster.programs import program
+from tests.support.lab import TestLab, eventually
+
+PORT = 9000
+PASSWORD = "RESTIC_PASSWORD=open sesame\n"
+
+
+@contextmanager
+def server(lab: TestLab, *command: str | Path, **variables: str) -> Iterator[None]:
+    """Runs a server beside the lab's registry."""
+    words = ["nsenter", f"--net=/run/netns/lab-{lab.name}-switch", *command]
+    with subprocess.Popen(words, env={"PATH": os.environ["PATH"], **variables}) as process:
+        try:
+            eventually(lambda: socket.create_connection((lab.layout.registry_address, PORT), 3), timeout=90).close()
+            yield
+        finally:
+            process.kill()
+
+
+@contextmanager
+def secret(lab: TestLab, content: str) -> Iterator[None]:
+    assert lab.run("secret", "create", "vault", "-", stdin=content).returncode == 0
+    try:
+        yield
+    finally:
+        lab.run("volume", "update", "--backup-to", "none", "data")
+        lab.swarmctl("swarm", "update", "--backup-to", "none")
+        lab.swarmctl("secret", "rm", "vault")
+
+
+def inside(lab: TestLab, line: str) -> str:
+    (task,) = lab.wait_running("db", 1, timeout=90)
+    return lab.inside(task.id, "sh", "-c", line).strip()
+
+
+def test_a_volume_comes_back_from_s3_also_without_its_node(lab: TestLab, tmp_path: Path) -> None:
+    address = f"{lab.layout.registry_address}:{PORT}"
+    minio = (program(tmp_path, "minio", "minio-server"), "server", "--quiet", "--address", address, tmp_path / "s3")
+    settings = {"MINIO_ROOT_USER": "ann", "MINIO_ROOT_PASSWORD": "umbrellas", "HOME": str(tmp_path)}
+    with (
+        server(lab, *minio, **settings, MINIO_UPDATE="off", MINIO_BROWSER="off", MINIO_CALLHOME_ENABLE="off"),
+        secret(lab, f"{PASSWORD}AWS_ACCESS_KEY_ID=ann\nAWS_SECRET_ACCESS_KEY=umbrellas\n"),
+    ):
+        mount = "type=volume,source=data,target=/data"
+        lab.swarmctl("service", "create", "--name", "db", "--mount", mount, "--constraint", "node.role==worker", "web")
+        eventually(lambda: lab.fetch(f"http://{address}/minio/health/cluster") == "", timeout=90)
+        inside(lab, "echo monday > /data/day; chown 7:8 /data; chmod 710 /data")
+        plan = ("--backup-to", f"s3:http://{address}/vault", "--backup-secret", "vault", "--backup-schedule", "@yearly")
+        lab.swarmctl("volume", "create", *plan, "data")
+        eventually(
+            lambda: (lab.json("volume", "inspect", "data")[0]["backup"] or {})["contents_at"], timeout=180, period=1
+        )
+        inside(lab, "echo tuesday > /data/day")
+        _, monday, _ = lab.swarmctl("volume", "backups", "--now", "data", timeout=180).splitlines()
+
+        restore = ("volume", "restore", "data", "--at")
+        assert "add --restart" in lab.refused(*restore, "latest")[1]
+        lab.swarmctl(*restore, monday.split()[1], "--restart", timeout=180)
+        assert inside(lab, "cat /data/day; stat -c '%u %g %a' /data") == "monday\n7 8 710"
+
+        home = lab.running("db")[0].node
+        (other,) = {"w1", "w2"} - {home}
+        lab.kill(home)
+        eventually(lambda: "volume restore --at latest" in lab.run("status").stdout, timeout=90, period=0.5)
+        lab.swarmctl(*restore, "latest", "--restart", "--node", other, timeout=180)
+        assert inside(lab, "cat /data/day") == "tuesday"
+
+
+def test_the_swarm_is_backed_up_over_sftp_and_a_failure_is_a_finding(lab: TestLab, tmp_path: Path) -> None:
+    address, files = f"{lab.layout.registry_address}:{PORT}", tmp_path / "files"
+    files.mkdir()
+    for name in ("host", "user"):
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / name], check=True, timeout=60)
+    keys = ("--key", tmp_path / "host", "--authorized-keys", tmp_path / "user.pub")
+    with (
+        server(lab, program(tmp_path, "rclone"), "serve", "sftp", "--addr", address, *keys, files, HOME=str(tmp_path)),
+        secret(lab, f"{PASSWORD}SSH_HOST_KEY={(tmp_path / 'host.pub').read_text()}{(tmp_path / 'user').read_text()}"),
+    ):
+        lab.swarmctl("swarm", "update", "--backup-to", "/not/mounted", "--backup-secret", "vault")
+        eventually(lambda: "never backed up: there is no directory" in lab.run("status").stdout, timeout=60, period=0.5)
+        assert "is used by backups" in lab.refused("secret", "rm", "vault")[1]
+        lab.swarmctl("swarm", "update", "--backup-to", f"sftp://ann@{address}/vault")
+        eventually(lambda: "backed up" not in lab.run("status").stdout, timeout=180, period=1)
+    restore = ["restic", "--no-cache", "-r", files / "vault/swarm", "restore", "latest", "--target", tmp_path]
+    subprocess.run(restore, env={**os.environ, "RESTIC_PASSWORD": "open sesame"}, check=True, timeout=90)
+    assert "5 nodes" in lab.swarmctl("swarm", "snapshot", "inspect", str(tmp_path / "snapshot"))

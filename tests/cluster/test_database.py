@@ -1,0 +1,125 @@
+"""PostgreSQL of compose-examples/database takes writes all the time, while its node changes, dies and is cut off."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from agent.volumes.copies import CopyStore
+from tests.support.faults import unplugged
+from tests.support.lab import TestLab, eventually
+
+DB, DATA = "database_db", "database_data"
+# Prints the number and the time of each row after the database has confirmed it.
+WRITER = """
+import itertools, time, psycopg2
+cursor, password = None, open("/run/secrets/database_password").read().strip()
+for number in itertools.count():
+    try:
+        if cursor is None:
+            connection = psycopg2.connect(
+                host="db", user="postgres", password=password, connect_timeout=2, tcp_user_timeout=3000,
+                keepalives_idle=1, keepalives_interval=1,
+            )
+            connection.autocommit = True
+            cursor = connection.cursor()
+            cursor.execute("CREATE TABLE IF NOT EXISTS orders (id int PRIMARY KEY)")
+        cursor.execute("INSERT INTO orders VALUES (%s)", [number])
+        print(number, time.time_ns(), flush=True)
+    except psycopg2.Error:
+        cursor = None
+    time.sleep(0.05)
+"""
+
+
+class Shop:
+    """The database, which runs on the workers, and a client on m1."""
+
+    def __init__(self, lab: TestLab) -> None:
+        self.lab = lab
+        self.excused: set[int] = set()  # confirmed after the copy that took over
+
+    def confirmed(self) -> dict[int, int]:
+        lines = self.lab.swarmctl("service", "logs", "--raw", "writer").splitlines()
+        return {int(number): int(at) for number, at in map(str.split, lines)}
+
+    def check(self, host: str) -> None:
+        """The database takes writes on this host, and has all rows that it must have."""
+        eventually(lambda: [task.node for task in self.lab.running(DB)] == [host], timeout=180, period=0.5)
+        before = len(self.confirmed())
+        eventually(lambda: len(self.confirmed()) > before + 10, timeout=90, period=0.5)
+        wanted = self.confirmed().keys() - self.excused
+        rows = self.lab.swarmctl("exec", f"{DB}.1", "psql", "-Atc", "SELECT id FROM orders").split()
+        assert not wanted - set(map(int, rows))
+        print(f"{host}: {len(wanted)} rows compared, {len(self.excused)} were newer than a copy")
+
+    def copied_at(self, host: str) -> int:
+        about = CopyStore(self.lab.host(host).state_directory / "volumes").complete(DATA)
+        return about.contents_at.ToNanoseconds() if about is not None else 0
+
+    def wait_for_copy(self, host: str) -> None:
+        newest = max(self.confirmed().values())
+        eventually(lambda: self.copied_at(host) > newest, timeout=120)
+        eventually(lambda: f"{host} (copy" in self.lab.swarmctl("volume", "ls"))
+
+    def excuse_what_is_newer_than(self, host: str) -> None:
+        copied_at = self.copied_at(host)
+        assert copied_at
+        self.excused |= {number for number, at in self.confirmed().items() if at > copied_at}
+
+
+def test_postgresql_keeps_its_rows(lab: TestLab, examples: Path, tmp_path: Path) -> None:
+    override = tmp_path / "override.yaml"
+    override.write_text(
+        "services: {db: {deploy: {placement: {constraints: [node.role == worker]}}}}\nvolumes: {data: {x-copies: 0}}"
+    )
+    files = ("-c", str(examples / "database/compose.yaml"), "-c", str(override))
+    try:
+        lab.swarmctl("stack", "deploy", "--quiet", *files, "database", timeout=300)
+        lab.swarmctl(
+            "service", "create", "--quiet", "--name", "writer", "--constraint", "node.hostname==m1", "--init",
+            "--network", "database_default", "--secret", "database_password", "examples", "python3", "-c", WRITER,
+            timeout=300,
+        )  # fmt: skip
+        survive(lab, Shop(lab))
+    finally:
+        lab.run("service", "rm", "writer")
+        lab.run("stack", "rm", "database", timeout=180)
+
+
+def survive(lab: TestLab, shop: Shop) -> None:
+    first = lab.running(DB)[0].node
+    (second,) = {"w1", "w2"} - {first}
+    shop.check(first)
+
+    lab.kill(first)  # without a copy
+    eventually(lambda: "waits for its data" in lab.run("status").stdout, timeout=90, period=0.5)
+    assert not lab.running(DB)
+    lab.start(first)
+    shop.check(first)
+
+    assert f"volume {DATA} → {second}" in lab.swarmctl("node", "drain", first, timeout=300)
+    shop.check(second)
+    lab.swarmctl("node", "update", "--availability", "active", first)
+    assert "The service was down for" in lab.swarmctl("service", "move", "--rate", "30m", DB, first, timeout=300)
+    shop.check(first)
+
+    lab.swarmctl("volume", "update", "--copies", "1", "--every", "3s", DATA)
+    shop.wait_for_copy(second)
+    lab.kill(first)
+    eventually(lambda: f"volume promote {DATA}" in lab.run("status").stdout, timeout=90, period=0.5)
+    shop.excuse_what_is_newer_than(second)
+    lab.swarmctl("volume", "update", "--failover", "1s", DATA)
+    lab.swarmctl("volume", "promote", DATA)
+    lab.start(first)
+    shop.check(second)
+
+    lab.wait_ready()
+    shop.wait_for_copy(first)
+    (cut_off,) = lab.running(DB)
+    with unplugged(lab, second):
+        shop.excuse_what_is_newer_than(first)
+        eventually(lambda: [task.node for task in lab.running(DB)] == [first], timeout=180, period=0.5)
+        assert cut_off.id not in lab.containers(), "two nodes write"
+        shop.check(first)
+    lab.wait_ready()
+    eventually(lambda: f"{second} (used " in lab.swarmctl("volume", "ls"), timeout=90, period=0.5)
