@@ -91,7 +91,7 @@ def test_the_swarm_is_backed_up_over_sftp_and_a_failure_is_a_finding(lab: TestLa
         eventually(lambda: "never backed up: there is no directory" in lab.run("status").stdout, timeout=60, period=0.5)
         assert "is used by backups" in lab.refused("secret", "rm", "vault")[1]
         lab.swarmctl("swarm", "update", "--backup-to", f"sftp://ann@{address}/vault")
-        eventually(lambda: "backed up" not in lab.run("status").stdout, timeout=180, period=1)
+        eventually(lambda: "backed up" not in lab.run("status").stdout, timeout=120, period=1)
     restore = ["restic", "--no-cache", "-r", files / "vault/swarm", "restore", "latest", "--target", tmp_path]
     subprocess.run(restore, env={**os.environ, "RESTIC_PASSWORD": "open sesame"}, check=True, timeout=90)
     assert "5 nodes" in lab.swarmctl("swarm", "snapshot", "inspect", str(tmp_path / "snapshot"))

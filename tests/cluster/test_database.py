@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
+
+import pytest
 
 from agent.volumes.copies import CopyStore
 from tests.support.faults import unplugged
@@ -67,7 +70,8 @@ class Shop:
         self.excused |= {number for number, at in self.confirmed().items() if at > copied_at}
 
 
-def test_postgresql_keeps_its_rows(lab: TestLab, examples: Path, tmp_path: Path) -> None:
+@pytest.fixture
+def shop(lab: TestLab, examples: Path, tmp_path: Path) -> Iterator[Shop]:
     override = tmp_path / "override.yaml"
     override.write_text(
         "services: {db: {deploy: {placement: {constraints: [node.role == worker]}}}}\nvolumes: {data: {x-copies: 0}}"
@@ -80,18 +84,18 @@ def test_postgresql_keeps_its_rows(lab: TestLab, examples: Path, tmp_path: Path)
             "--network", "database_default", "--secret", "database_password", "examples", "python3", "-c", WRITER,
             timeout=300,
         )  # fmt: skip
-        survive(lab, Shop(lab))
+        yield Shop(lab)
     finally:
         lab.run("service", "rm", "writer")
         lab.run("stack", "rm", "database", timeout=180)
 
 
-def survive(lab: TestLab, shop: Shop) -> None:
+def test_without_a_copy_it_waits_for_its_node_and_moves_with_all_rows(lab: TestLab, shop: Shop) -> None:
     first = lab.running(DB)[0].node
     (second,) = {"w1", "w2"} - {first}
     shop.check(first)
 
-    lab.kill(first)  # without a copy
+    lab.kill(first)
     eventually(lambda: "waits for its data" in lab.run("status").stdout, timeout=90, period=0.5)
     assert not lab.running(DB)
     lab.start(first)
@@ -103,6 +107,11 @@ def survive(lab: TestLab, shop: Shop) -> None:
     assert "The service was down for" in lab.swarmctl("service", "move", "--rate", "30m", DB, first, timeout=300)
     shop.check(first)
 
+
+def test_a_copy_takes_over_from_a_node_that_died_or_was_cut_off(lab: TestLab, shop: Shop) -> None:
+    first = lab.running(DB)[0].node
+    (second,) = {"w1", "w2"} - {first}
+    shop.check(first)
     lab.swarmctl("volume", "update", "--copies", "1", "--every", "3s", DATA)
     shop.wait_for_copy(second)
     lab.kill(first)

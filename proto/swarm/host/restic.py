@@ -81,7 +81,9 @@ class Restic:
                 key = files.enter_context(_in_memory(self._credentials.private_key))
                 hosts = files.enter_context(_in_memory(f"backups {variables['SSH_HOST_KEY']}\n"))
                 server = f"-p {sftp['port'] or 22} -l {sftp['user']} {sftp['host']}"
-                options += ["-o", f"sftp.command={_SSH} -i {key} -o UserKnownHostsFile={hosts} {server} -s sftp"]
+                ssh = f"{_SSH} -i {key} -o UserKnownHostsFile={hosts} {server} -s sftp"  # SFTP allows only plain words
+                # Some servers send no exit status, which restic takes for a failure. Real ones show in the protocol.
+                options += ["-o", f"sftp.command=sh -c '{ssh} || true'"]
                 target = f"sftp:{sftp['host']}:{sftp['path']}"
             environment = {**variables, "RESTIC_REPOSITORY": f"{target.rstrip('/')}/{self._path}", "TZ": "UTC"}
             done = await run(["restic", *options, *words], env=environment, cwd=cwd, timeout=timeout, check=False)
@@ -92,9 +94,11 @@ class Restic:
     def _check(self, done: Completed) -> None:
         if done.exit_code != 0:
             lines = done.stderr.decode(errors="replace").strip().splitlines() or [f"exit code {done.exit_code}"]
-            of_ssh = [line for line in lines if line.startswith("subprocess ssh: ")]
+            of_ssh = [line for line in lines if line.startswith("subprocess sh: ")]
             reason = of_ssh[-1] if of_ssh else next((line for line in lines if line.startswith("Fatal: ")), lines[0])
-            reason = reason.removeprefix("Fatal: ").removeprefix("subprocess ")
+            reason = reason.removeprefix("Fatal: ").removeprefix("subprocess sh: ")
+            if "unable to start the sftp session" in reason:  # restic does not always pass on what ssh said
+                reason = "ssh cannot log in; check the address, the user and both keys"
             raise FailedPrecondition(f"{self._plan.target}: {reason[:MAX_COMPLAINT]}")
 
 
