@@ -1,4 +1,4 @@
-"""Volumes with copies on real hosts. `test_database` has lost hosts and partitions."""
+"""Volumes with copies on real hosts. `test_examples_database` has lost hosts and partitions."""
 
 from __future__ import annotations
 
