@@ -12,7 +12,9 @@ the node has committed its removal.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import math
 import random
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
@@ -21,9 +23,11 @@ import grpc
 from swarm.clock import Clock, seconds_of
 from swarm.errors import NodeRemoved, SwarmError, Unavailable, first_error, from_rpc
 from swarm.identity.peers import TlsMaterial
+from swarm.leases import LEASE
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.cancellation import raise_if_cancelled
-from swarm.rpc.channels import open_channel
+from swarm.rpc.channels import open_session_channel
+from swarm.rpc.probe import Probe
 from swarm.rpc.retry import Backoff
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -31,11 +35,18 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherStub
 
 from agent.session.clocks import ClockComparison
 from agent.session.mirror import StaleAssignments
-from agent.session.outbox import Outbox
+from agent.session.outbox import MAX_FLIGHTS, Outbox
 
 log = logging.getLogger(__name__)
 
 CONNECT_TIMEOUT = 3.0  # seconds for TCP and TLS to one manager
+PROBE_TIMEOUT = 1.0  # the last seconds of these also show whether its port is open
+PATIENCE = (
+    6.0,
+    60.0,
+)  # further seconds for a manager that listens but is busy; doubles each time that it is not enough
+LEASE_PERIOD = LEASE / 5  # seconds between two heartbeats of a node that needs leases, at most
+RARE_HEARTBEAT = 2.0  # seconds; with a longer period the managers are busy, and get one batch of statuses at a time
 START_TIMEOUT = 8.0  # seconds for its first message; the manager may first wait for a leader and catch up
 DEFAULT_HEARTBEAT = 1.0
 ACK_PAUSE = 0.03  # seconds between two acknowledgements of networks; limits their number in a burst of changes
@@ -90,7 +101,7 @@ class SessionClient:
         *,
         clock: Clock,
         rng: random.Random,
-        connect: Callable[[str, TlsMaterial, str], grpc.aio.Channel] = open_channel,
+        connect: Callable[[str, TlsMaterial, str], grpc.aio.Channel] = open_session_channel,
     ) -> None:
         self._handler = handler
         self._managers = managers
@@ -102,6 +113,7 @@ class SessionClient:
         self._wake = asyncio.Event()
         self._applied_index = 0
         self._heartbeat = DEFAULT_HEARTBEAT
+        self._patience = PATIENCE[0]
         self._leaving = False
         self._reopen = False
         self._describe = False
@@ -203,11 +215,7 @@ class SessionClient:
         self._reopen = False
         tls = await asyncio.to_thread(self._tls)
         async with self._connect(address, tls, MANAGER_TLS_NAME) as channel:
-            try:
-                async with asyncio.timeout(CONNECT_TIMEOUT):
-                    await channel.channel_ready()
-            except TimeoutError as error:
-                raise Unavailable(f"manager {address} is not reachable within {CONNECT_TIMEOUT:g} s") from error
+            await self._reach(channel, address)
             call: Any = DispatcherStub(channel).Session()
             try:
                 asked = self._clock.wall()
@@ -228,13 +236,33 @@ class SessionClient:
             finally:
                 call.cancel()
 
+    async def _reach(self, channel: grpc.aio.Channel, address: str) -> None:
+        """Waits for the handshake. If thousands of agents connect at once, it takes long. Were they to give up and begin
+        anew, the managers would never finish any."""
+        if await _is_ready(channel, CONNECT_TIMEOUT - PROBE_TIMEOUT):
+            return
+        with contextlib.closing(Probe(address, self._clock.monotonic)) as probe:
+            listens = probe.lives(CONNECT_TIMEOUT)
+            if await _is_ready(channel, PROBE_TIMEOUT):
+                return
+            if not (listens or probe.lives(CONNECT_TIMEOUT)):
+                raise Unavailable(f"manager {address} is not reachable within {CONNECT_TIMEOUT:g} s")
+        if channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+            raise Unavailable(f"manager {address} is not reachable: its port is open, but the handshake failed")
+        if not await _is_ready(channel, self._patience):
+            raise self._too_busy(address)
+
+    def _too_busy(self, address: str) -> Unavailable:
+        self._patience = min(2 * self._patience, PATIENCE[1])
+        return Unavailable(f"manager {address} did not start the session in time")
+
     async def _begin(self, call: Any, address: str, asked: float) -> None:
         """`asked` is the wall-clock time before the hello."""
         try:
-            async with asyncio.timeout(START_TIMEOUT):
+            async with asyncio.timeout(max(START_TIMEOUT, self._patience)):
                 first = await call.read()
         except TimeoutError as error:
-            raise Unavailable(f"manager {address} did not start the session within {START_TIMEOUT:g} s") from error
+            raise self._too_busy(address) from error
         if first is grpc.aio.EOF:
             # The status has the reason. If the status is OK, the manager has a bug.
             raise await _reason(call, address)
@@ -247,6 +275,7 @@ class SessionClient:
         self._take_settings(first.start.settings)
         self.connected_to, self.problem = address, ""
         self._strangers.clear()
+        self._patience = PATIENCE[0]
         self.started += 1
         log.info("session %s with manager %s", first.start.session_id, address)
 
@@ -275,6 +304,8 @@ class SessionClient:
 
     def _take_settings(self, settings: dispatcher.SessionSettings) -> None:
         self._heartbeat = seconds_of(settings.heartbeat_period) or DEFAULT_HEARTBEAT
+        self._outbox.flights = MAX_FLIGHTS if self._heartbeat <= RARE_HEARTBEAT else 1
+        self._wake.set()  # a shorter period counts at once
         self._handler.settings(settings)
 
     async def _send(self, call: Any) -> None:
@@ -282,7 +313,7 @@ class SessionClient:
         acknowledged = 0
         ack_at = 0.0
         said_leaving = False
-        beat_at = self._clock.monotonic() + self._heartbeat
+        beaten = looked = self._clock.monotonic()
         while True:
             self._wake.clear()
             if self._reopen:
@@ -304,13 +335,14 @@ class SessionClient:
             if batch is not None:
                 await call.write(dispatcher.AgentMessage(statuses=batch))
             now = self._clock.monotonic()
-            if now >= beat_at:
-                heartbeat = dispatcher.Heartbeat(lease_request=self._handler.lease_request())
-                await call.write(dispatcher.AgentMessage(heartbeat=heartbeat))
-                self.heartbeats += 1
-                beat_at = now + self._heartbeat
+            if now >= min(beaten + self._heartbeat, looked + LEASE_PERIOD):
+                looked, request = now, self._handler.lease_request()
+                if request or now >= beaten + self._heartbeat:
+                    await call.write(dispatcher.AgentMessage(heartbeat=dispatcher.Heartbeat(lease_request=request)))
+                    self.heartbeats += 1
+                    beaten = now
             due = self._outbox.due_at()
-            until = min(beat_at, now + self._heartbeat) if due is None else min(beat_at, due)
+            until = min(beaten + self._heartbeat, looked + LEASE_PERIOD, math.inf if due is None else due)
             if self._applied_index > acknowledged:
                 until = min(until, ack_at)
             try:
@@ -318,6 +350,13 @@ class SessionClient:
                     await self._wake.wait()
             except TimeoutError:
                 continue
+
+
+async def _is_ready(channel: grpc.aio.Channel, timeout: float) -> bool:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            await channel.channel_ready()
+    return channel.get_state() is grpc.ChannelConnectivity.READY
 
 
 async def _reason(call: Any, address: str) -> SwarmError:

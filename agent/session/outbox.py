@@ -21,6 +21,7 @@ class Outbox:
         self._due: dict[str, float] = {}
         self._under_way: dict[int, dict[str, types.TaskStatus]] = {}  # by sequence number of the batch, in order
         self._sequence = 0
+        self.flights = MAX_FLIGHTS
 
     def __len__(self) -> int:
         """Number of tasks whose status is not acknowledged yet."""
@@ -38,7 +39,7 @@ class Outbox:
 
     def due_at(self) -> float | None:
         """When `take` will have something to send. None if nothing waits, or if too many batches are unacknowledged."""
-        if len(self._under_way) >= MAX_FLIGHTS or not self._due:
+        if len(self._under_way) >= self.flights or not self._due:
             return None
         return min(self._due.values())
 

@@ -27,9 +27,8 @@ from swarm.errors import (
 from swarm.ids import IdSource
 
 from orchestrator.controllers.core import ControlCore
-from orchestrator.store import Change, Decision, Events, Store, Transactions, Watch, split_changes
+from orchestrator.store import SHORT_ENTRY_BYTES, Change, Decision, Events, Store, Transactions, Watch, split_changes
 
-ENTRY_BYTES = 64 * 1024  # for one transaction; larger rounds are split
 COMMIT_TIMEOUT = 10.0  # seconds
 BARRIER_TIMEOUT = 10.0  # seconds
 PAUSE = 0.5  # seconds before a retry if the disk or the queue was full
@@ -115,7 +114,7 @@ class ControlLoop:
         return False
 
     async def _commit(self, changes: Sequence[Change]) -> None:
-        for group in split_changes(changes, ENTRY_BYTES):
+        for group in split_changes(changes, SHORT_ENTRY_BYTES):
             await self._transactions.commit(group, timeout=COMMIT_TIMEOUT)
 
     async def _decide(self, core: ControlCore, events: Events | None) -> Decision:

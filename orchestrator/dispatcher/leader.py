@@ -25,14 +25,15 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.dispatcher.assignments import MirrorDiff
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.leases import Answer, LeaseOffice
-from orchestrator.dispatcher.liveness import Liveness, judge_tick
+from orchestrator.dispatcher.liveness import TICK, Liveness
 from orchestrator.dispatcher.nodes import Cloned, Down, NodeIntents, Ready
 from orchestrator.dispatcher.registry import Claim, SessionRegistry
 from orchestrator.dispatcher.session import Session
+from orchestrator.dispatcher.settings import is_sparse
 from orchestrator.dispatcher.slow_nodes import SlowNodes
 from orchestrator.dispatcher.statuses import StatusBatch, status_changes
 from orchestrator.dispatcher.watermark import AcknowledgementTable
-from orchestrator.store import MAX_ENTRY_BYTES, Change, Transactions, split_changes
+from orchestrator.store import SHORT_ENTRY_BYTES, Change, Transactions, split_changes
 
 log = logging.getLogger(__name__)
 
@@ -175,6 +176,7 @@ class LeaderSide:
     def over(self, node_id: str, session_id: str) -> None:
         """A session ended. The node still counts as alive until it has been silent for too long."""
         if self._registry.end(node_id, session_id):
+            self._liveness.disconnected(node_id, self._hub.clock.monotonic())
             self._acknowledgements.drop(node_id)
             self._watermark_moves.set()
 
@@ -266,18 +268,27 @@ class LeaderSide:
                 relay.close()
 
     async def _judge(self) -> None:
+        nodes = None
         while True:
             now = self._hub.clock.monotonic()
             self._follow_period(now)
-            self._forget_removed()
+            if nodes is not self._hub.snapshot.nodes:
+                nodes = self._hub.snapshot.nodes
+                self._forget_removed()
             silent = [self._hub.snapshot.nodes.get(node_id) for node_id in self._liveness.late(now)]
             slow = self._slow_nodes.among(node for node in silent if node is not None)
-            for node_id in self._liveness.judge(now, slow):
-                log.warning("node %s was silent for %g s: it is down", node_id, self._liveness.allowance)
+            gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
+            for node_id in self._liveness.judge(now, slow, gone):
+                why = (
+                    "its host does not answer"
+                    if node_id in gone
+                    else f"no heartbeat for {self._liveness.allowance:g} s"
+                )
+                log.warning("node %s: %s; it is down", node_id, why)
                 self._down.add(node_id)
                 self._acknowledgements.drop(node_id)
                 self._expected.pop(node_id, None)
-                self._intents.put(node_id, Down(f"no heartbeat for {self._liveness.allowance:g} s"))
+                self._intents.put(node_id, Down(why))
                 self._intents_waiting.set()
             for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
                 del self._expected[node_id]
@@ -285,7 +296,7 @@ class LeaderSide:
             for relay in self._relays.values():
                 relay.alive(self.period, self._hub.clock.wall())
             self._watermark_moves.set()
-            await asyncio.sleep(judge_tick(self.period))
+            await asyncio.sleep(TICK)
 
     def _follow_period(self, now: float) -> None:
         period = self._hub.fitting_period()
@@ -355,7 +366,7 @@ class LeaderSide:
     async def _commit(self, changes: Sequence[Change]) -> bool:
         """Whether all changes were written. Writing a status twice does no harm."""
         try:
-            for part in split_changes(changes, MAX_ENTRY_BYTES // 2):
+            for part in split_changes(changes, SHORT_ENTRY_BYTES):
                 await self._transactions.commit(part, timeout=COMMIT_TIMEOUT)
         except SwarmError as error:
             log.warning("statuses of tasks were not written and are tried again: %s", error)
@@ -378,7 +389,7 @@ class LeaderSide:
             intents = self._intents.take()
             changes = intents.changes(self._hub.store_snapshot(), self._hub.clock.wall())
             try:
-                for part in split_changes(changes, MAX_ENTRY_BYTES // 2):
+                for part in split_changes(changes, SHORT_ENTRY_BYTES):
                     await self._transactions.commit(part, timeout=COMMIT_TIMEOUT)
             except SwarmError as error:
                 self._intents.give_back(intents)

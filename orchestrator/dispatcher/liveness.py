@@ -10,6 +10,11 @@ silent for `MISSED_PERIODS` periods is down. Silence counts only while the leade
 * If the kernel of a silent node still accepts connections for its agent, the agent only gets too little processor time.
   Its tasks run on, so the node gets SLOW_FACTOR times the usual time.
 * If this process itself did not run for a while, that time does not count as silence.
+* If many nodes are silent at once, the managers probably are the cause. Nodes whose agents live then get CROWD_FACTOR times the
+  usual time. The others get one more grace, in which the probes are repeated.
+
+In a large swarm the period is long. There a node is also down if its connection has broken and its host answers no probe. The
+kernel of its manager notices a dead host within 3 s (`swarm.rpc.keepalive`).
 
 This is a pure state machine. The caller passes times as monotonic seconds.
 """
@@ -25,7 +30,12 @@ MAXIMUM_PERIOD = 60.0
 MAXIMUM_BEATS_PER_SECOND = 200.0  # all nodes together
 MISSED_PERIODS = 3
 SLOW_FACTOR = 5
-# Seconds in which an agent notices a silent manager (keepalive: 3.5 s) and opens a session with another one.
+CROWD_FACTOR = 50
+CROWD = 10  # silent nodes, at least, that count as many
+SLOW_SHARE = 1 / 20  # of all nodes: so many whose agents live count as many
+LOST_SHARE = 1 / 3  # the same for the others
+TICK = 0.25  # seconds between two judgements
+# Seconds in which an agent notices a silent manager (its next heartbeat is not delivered) and opens a session with another one.
 RECONNECT_GRACE = 5.0
 # If `judge` is called later than this many ticks, this process was not running and may have missed heartbeats.
 LATE_TICKS = 3.0
@@ -41,7 +51,7 @@ def heartbeat_period(nodes: int, configured: float = 0.0) -> float:
 
 
 def judge_tick(period: float) -> float:
-    """Seconds between two judgements, and between a follower's relays of heartbeats. At most 1 s."""
+    """Seconds between a follower's relays of heartbeats. At most 1 s."""
     return min(period, 4.0) / 4
 
 
@@ -54,6 +64,10 @@ class Liveness:
     _deadlines: dict[str, float] = field(default_factory=dict)
     _via: dict[str, str] = field(default_factory=dict)
     _excused: set[str] = field(default_factory=set)  # nodes that got a grace and were not heard since
+    _broken: dict[str, float] = field(
+        default_factory=dict
+    )  # when the node's connection broke, if it was not heard since
+    _crowded: float = -math.inf  # when many nodes whose agents live were last silent
     _judged: float | None = None
 
     @property
@@ -65,18 +79,27 @@ class Liveness:
         for node_id in node_ids:
             grace = 0.0 if node_id in suspects else RECONNECT_GRACE
             self._deadlines.setdefault(node_id, self.started + self.allowance + grace)
+        for node_id in suspects:
+            self.disconnected(node_id, self.started)
 
     def heard(self, node_id: str, now: float, via: str = "") -> None:
         """Notes a sign of life from `node_id` through the manager `via`. An empty `via` means this manager."""
         self._deadlines[node_id] = now + self.allowance
         self._via[node_id] = via
         self._excused.discard(node_id)
+        self._broken.pop(node_id, None)
+
+    def disconnected(self, node_id: str, now: float) -> None:
+        """The connection with the node has ended."""
+        if node_id in self._deadlines:
+            self._broken.setdefault(node_id, now)
 
     def manager_lost(self, manager_id: str, now: float) -> None:
         """The connection to a follower broke, so its nodes get time to find another manager.
 
         The follower's own node gets no grace, because its silence is expected.
         """
+        self.disconnected(manager_id, now)
         for node_id, via in self._via.items():
             if via != manager_id or node_id == manager_id or node_id in self._excused or node_id not in self._deadlines:
                 continue
@@ -91,6 +114,7 @@ class Liveness:
         """Stops watching the node."""
         self._deadlines.pop(node_id, None)
         self._via.pop(node_id, None)
+        self._broken.pop(node_id, None)
         self._excused.discard(node_id)
 
     def change_period(self, period: float, now: float) -> None:
@@ -101,25 +125,37 @@ class Liveness:
             self._deadlines[node_id] = max(deadline, now + longer)
 
     def late(self, now: float) -> list[str]:
-        """The nodes that have been silent for half of the allowance or longer."""
-        return [node_id for node_id, deadline in self._deadlines.items() if deadline - now <= self.allowance / 2]
+        """The nodes to probe: those that have been silent for half of the allowance, and those without a connection."""
+        limit = now + self.allowance / 2
+        late = [node_id for node_id, deadline in self._deadlines.items() if deadline <= limit]
+        return late + [node_id for node_id in self._broken if self._deadlines[node_id] > limit]
 
-    def judge(self, now: float, slow: Collection[str] = ()) -> list[str]:
+    def judge(self, now: float, slow: Collection[str] = (), gone: Collection[str] = ()) -> list[str]:
         """The nodes that have been silent for too long. Each is returned once, until it is heard again.
 
-        `slow` are silent nodes whose agents live.
+        `slow` are silent nodes whose agents live. `gone` are those whose hosts answer no probe.
         """
         if self._judged is not None:
             absence = now - self._judged - LATE_TICKS * judge_tick(self.period)
             if absence > 0:
                 self._deadlines = {node_id: at + absence for node_id, at in self._deadlines.items()}
+                self._broken = {node_id: at + absence for node_id, at in self._broken.items()}
         self._judged = now
-        spared = (SLOW_FACTOR - 1) * self.allowance
-        down = [
-            node_id
-            for node_id, deadline in self._deadlines.items()
-            if deadline + (spared if node_id in slow else 0.0) <= now
-        ]
+        late, nodes = self.late(now), len(self._deadlines)
+        if len(slow) >= max(CROWD, SLOW_SHARE * nodes):
+            self._crowded = now
+        grace = RECONNECT_GRACE if len(late) >= max(CROWD, LOST_SHARE * nodes) else 0.0
+
+        def due(node_id: str) -> float:
+            if node_id in slow:
+                deadline = self._deadlines[node_id]
+                usual = max(deadline, self._crowded) + (SLOW_FACTOR - 1) * self.allowance
+                return min(usual, deadline + (CROWD_FACTOR - 1) * self.allowance)
+            if node_id in gone and node_id in self._broken:
+                return min(self._deadlines[node_id], self._broken[node_id] + MINIMUM_PERIOD) + grace
+            return self._deadlines[node_id] + grace
+
+        down = [node_id for node_id in late if due(node_id) <= now]
         for node_id in down:
             self.forget(node_id)
         return sorted(down)

@@ -68,6 +68,7 @@ class RelayClient:
         self._queue: asyncio.Queue[dispatcher.RelayUp] | None = None
         self._heard: set[str] = set()
         self._programmed: dict[str, int] = {}
+        self._watermark = 0
         self._programmed_waiting = asyncio.Event()
         self._statuses_waiting = asyncio.Event()
         self._batches: list[StatusBatch] = []  # sent but not acknowledged, in order
@@ -208,6 +209,7 @@ class RelayClient:
                     self._hub.acknowledge(self._batches.pop(0).sequences)
                 self._batch_done.set()
             case "watermark":
+                self._watermark = answer.watermark.index
                 self._hub.announce_watermark(answer.watermark.index)
             case "leases":
                 self._hub.grant(answer.leases.session_id, answer.leases.leases)
@@ -224,11 +226,15 @@ class RelayClient:
         while True:
             self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
             self._heard.clear()
+            before = self._hub.catch_up()
             await asyncio.sleep(judge_tick(self._hub.period))
-            index = self._hub.catch_up()
-            for session in self._hub.sessions():  # indexes that change nothing for a node count as programmed, too
-                if session.acknowledged:
-                    self._programmed.setdefault(session.node_id, session.programmed(index))
+            if self._watermark < before:
+                # The leader may expect a later index of a node than the one that this manager sent it. Indexes that change
+                # nothing for a node count as programmed, too.
+                index = self._hub.catch_up()
+                for session in self._hub.sessions():
+                    if session.acknowledged:
+                        self.programmed(session.node_id, session.programmed(index))
 
     async def _send_programmed(self) -> None:
         while True:

@@ -11,20 +11,23 @@ reports to the `Uplink`, so this module does not know whether this manager leads
 
 A node may start only a limited number of sessions and send a limited number of messages. A node that exceeds its limit
 must wait, and other nodes are not affected.
+
+A message costs a manager far more than a task in it. So if thousands of sessions have news, they take turns, and each gets fewer
+and larger messages.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from typing import Any
 
 import grpc
-from swarm.errors import InvalidArgument, ResourceExhausted, Unauthenticated
+from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated
 from swarm.rpc.cancellation import cancelled
-from swarm.rpc.limits import RateLimit
+from swarm.rpc.limits import RateLimit, SharedRate
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
@@ -38,7 +41,10 @@ log = logging.getLogger(__name__)
 HELLO_TIMEOUT = 10.0  # seconds in which an agent must send its hello
 LEADER_TIMEOUT = 2.0  # seconds that an agent waits here for a leader to be known
 CATCH_UP_TIMEOUT = 1.5  # seconds that an agent waits until this replica has caught up
-MAXIMUM_SESSIONS = 2_000
+MAXIMUM_SESSIONS = 4_000
+SENDINGS = (300, 500)  # times that all sessions together get messages: average per second, and burst
+URGENT_WITHIN = 0.5  # seconds that a change of endpoints may wait for its session's turn
+LONGEST_TURN = 4.0  # seconds that anything else may wait, and at most a third of the heartbeat period
 BEGINNINGS = (1 / 2, 20)  # sessions that one node may start: average per second, and burst
 MESSAGES = (100, 1_000)  # messages that one node may send: the same; a large message counts as several
 MESSAGE_BYTES = 16 << 10  # bytes that count as one message
@@ -53,6 +59,16 @@ class Refusal:
     message: str
 
 
+async def _written(context: grpc.aio.ServicerContext[Any, Any], messages: list[bytes]) -> bool:
+    """Whether the stream has taken the messages."""
+    try:
+        for message in messages:
+            await context.write(message)
+    except (grpc.aio.InternalError, grpc.aio.UsageError):
+        return False
+    return True
+
+
 class SessionServicer:
     """The gRPC service `Dispatcher`. Its responses are already serialized, so `add_to` registers it by hand."""
 
@@ -60,6 +76,7 @@ class SessionServicer:
         self._hub = hub
         self._beginnings = RateLimit(*BEGINNINGS)
         self._messages = RateLimit(*MESSAGES)
+        self._sendings = SharedRate(*SENDINGS)
 
     def add_to(self, server: grpc.aio.Server) -> None:
         handler = grpc.stream_stream_rpc_method_handler(
@@ -72,28 +89,43 @@ class SessionServicer:
         )
 
     async def session(
-        self, requests: AsyncIterator[dispatcher.AgentMessage], context: grpc.aio.ServicerContext[Any, Any]
-    ) -> AsyncIterator[bytes]:
+        self,
+        requests: AsyncIterator[dispatcher.AgentMessage],
+        context: grpc.aio.ServicerContext[Any, Any],
+        check_caller: Callable[[], None],
+    ) -> None:
         node_id = current_peer().name
         hello = await self._hello(requests)
         refusal = await self._refusal(node_id, hello)
         if refusal is not None:
             end = dispatcher.SessionEnd(reason=refusal.reason, message=refusal.message)
-            yield dispatcher.ManagerMessage(end=end).SerializeToString()
+            await _written(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])
             return
         check_move(self._hub.snapshot, node_id, hello.description.address, caller_address(context))
         wait = self._beginnings.take(node_id, self._hub.clock.monotonic())
         if wait:
             raise ResourceExhausted(f"node {node_id} began too many sessions; it may begin another in {wait:.0f} s")
         session = self._hub.begin(node_id, hello)
-        reader = asyncio.create_task(self._read(session, requests))
+        reader = asyncio.create_task(self._read(session, requests, check_caller))
         try:
             while messages := await session.outbox.next():
-                for message in messages:
-                    yield message
+                check_caller()
+                sent = session.to_program
+                if not await _written(context, messages):
+                    return
+                await self._next_turn(session, sent)
         finally:
             self._hub.finish(session)
             await cancelled(reader)
+
+    async def _next_turn(self, session: Session, sent: int) -> None:
+        """`sent` is the index of the last change of endpoints that the session got."""
+        now = self._hub.clock.monotonic
+        turn = now() + self._sendings.pause(now(), min(self._hub.period / 3, LONGEST_TURN))
+        while (left := turn - now()) > 0 and not session.outbox.ended:
+            await asyncio.sleep(min(left, URGENT_WITHIN))
+            if session.to_program != sent:
+                return
 
     @staticmethod
     async def _hello(requests: AsyncIterator[dispatcher.AgentMessage]) -> dispatcher.SessionHello:
@@ -132,17 +164,20 @@ class SessionServicer:
             dispatcher.SESSION_END_REASON_STALE, f"this manager does not know node {node_id} yet; try another one"
         )
 
-    async def _read(self, session: Session, requests: AsyncIterator[dispatcher.AgentMessage]) -> None:
+    async def _read(
+        self, session: Session, requests: AsyncIterator[dispatcher.AgentMessage], check_caller: Callable[[], None]
+    ) -> None:
         """Handles the agent's messages until the stream ends or fails, then ends the session."""
         outbox = session.outbox
         try:
             async for message in requests:
+                check_caller()
                 self._hub.alive(session)
                 await self._pace(session.node_id, 1 + message.ByteSize() / MESSAGE_BYTES)
                 self._take(session, message)
         except ResourceExhausted as error:
             outbox.end(dispatcher.SESSION_END_REASON_OVERLOADED, str(error))
-        except InvalidArgument as error:
+        except SwarmError as error:
             log.warning("the session of node %s ends: %s", session.node_id, error)
             outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, str(error))
         except Exception:

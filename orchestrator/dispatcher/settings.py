@@ -13,7 +13,7 @@ from swarm.clock import duration, seconds_of
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.dispatcher.liveness import heartbeat_period
+from orchestrator.dispatcher.liveness import MINIMUM_PERIOD, heartbeat_period
 from orchestrator.store import Snapshot, kinds
 
 
@@ -72,6 +72,12 @@ class SettingsSource:
             settings.node.ClearField("status")
             settings.node.ClearField("meta")
         return settings
+
+
+def is_sparse(snapshot: Snapshot) -> bool:
+    """Whether heartbeats are rare only because the swarm is large, and not because somebody wants patience with its nodes."""
+    configured = seconds_of(snapshot.cluster.spec.heartbeat_period) if snapshot.cluster is not None else 0.0
+    return configured <= MINIMUM_PERIOD < heartbeat_period(len(snapshot.nodes))
 
 
 def period_of(snapshot: Snapshot, election_timeout: float) -> float:

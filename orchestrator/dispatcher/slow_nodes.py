@@ -16,6 +16,7 @@ class SlowNodes:
     def __init__(self, probe: Callable[[types.Node], Probe]) -> None:
         self._probe = probe
         self._probes: dict[str, Probe] = {}
+        self.gone: set[str] = set()  # the nodes of the last call whose hosts do not answer at all
 
     def among(self, silent: Iterable[types.Node]) -> set[str]:
         """The ids of the silent nodes whose agents live, as far as we know. Call it repeatedly while they are silent."""
@@ -24,4 +25,6 @@ class SlowNodes:
             self._probes[node.id] = before.pop(node.id) if node.id in before else self._probe(node)
         for probe in before.values():
             probe.close()
-        return {node_id for node_id, probe in self._probes.items() if probe.lives(PATIENCE) is not False}
+        slow = {node_id for node_id, probe in self._probes.items() if probe.lives(PATIENCE) is not False}
+        self.gone = {node_id for node_id, probe in self._probes.items() if node_id not in slow and not probe.refused}
+        return slow

@@ -6,6 +6,7 @@ any manager. The address alone proves nothing. `open_local` connects to a socket
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -35,12 +36,30 @@ _OPTIONS: list[tuple[str, int | str]] = [
 ]
 
 
-def open_channel(address: str, tls: TlsMaterial, expected_name: str) -> grpc.aio.Channel:
+# A manager has thousands of sessions, and each ping costs it time. A cut link shows sooner anyway, when TCP cannot deliver a
+# heartbeat. Pings find a manager that hangs, before the leader gives up the nodes behind it.
+_FOR_SESSIONS = {
+    "grpc.keepalive_time_ms": 9000,
+    "grpc.http2.ping_timeout_ms": 7000,
+    "grpc.http2.bdp_probe": 0,  # it would answer most messages with a ping
+    "grpc.http2.lookahead_bytes": 1 << 20,
+    "grpc.min_reconnect_backoff_ms": 60_000,  # the agent decides how long it waits for a handshake
+    "grpc.enable_retries": 0,
+}
+
+
+def open_channel(
+    address: str, tls: TlsMaterial, expected_name: str, options: Mapping[str, int] | None = None
+) -> grpc.aio.Channel:
     """A channel to `address` (HOST:PORT). The server's certificate must be from our CA and carry `expected_name`."""
     credentials = grpc.ssl_channel_credentials(tls.ca, tls.key, tls.certificate)
-    return grpc.aio.secure_channel(
-        address, credentials, options=[*_OPTIONS, ("grpc.ssl_target_name_override", expected_name)]
-    )
+    merged = {**dict(_OPTIONS), **(options or {}), "grpc.ssl_target_name_override": expected_name}
+    return grpc.aio.secure_channel(address, credentials, options=list(merged.items()))
+
+
+def open_session_channel(address: str, tls: TlsMaterial, expected_name: str) -> grpc.aio.Channel:
+    """Like `open_channel`, for the session of an agent."""
+    return open_channel(address, tls, expected_name, _FOR_SESSIONS)
 
 
 def open_enrolment_channel(address: str, ca_pem: bytes, expected_name: str) -> grpc.aio.Channel:

@@ -6,6 +6,7 @@ each key: a node, or a host's address. The time is passed in.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Generator, Hashable
 from contextlib import contextmanager
@@ -43,6 +44,20 @@ class RateLimit:
 
 
 @dataclass
+class SharedRate:
+    """All callers together do `burst` things at once, and `rate` per second in the long run. They take turns."""
+
+    rate: float
+    burst: float
+    _paid: float = -math.inf
+
+    def pause(self, now: float, longest: float) -> float:
+        """Counts an action. Returns the seconds until the caller's next one, at most `longest`."""
+        self._paid = min(max(self._paid, now - self.burst / self.rate) + 1 / self.rate, now + longest)
+        return max(0.0, self._paid - now)
+
+
+@dataclass
 class Slots:
     """At most `each` calls at a time for one key, and `together` for all keys."""
 
@@ -55,7 +70,7 @@ class Slots:
         """Occupies a slot inside the `with` block. Raises Busy if none is free."""
         if self._held[key] >= self.each:
             raise Busy(f"{self._held[key]} calls of {key} are being served already; end some, or repeat in a moment")
-        if self._held.total() >= self.together:
+        if math.isfinite(self.together) and self._held.total() >= self.together:
             raise Busy(f"{self._held.total()} calls are being served already; repeat in a moment")
         self._held[key] += 1
         try:

@@ -7,6 +7,7 @@ the kernel refuses.
 
 from __future__ import annotations
 
+import errno
 import select
 import socket
 from collections.abc import Callable
@@ -25,6 +26,7 @@ class Probe:
         self._began = float("-inf")
         self._connection: socket.socket | None = None
         self._lives: bool | None = None
+        self.refused = False  # whether the last answer came from a host that lives, but where nothing listens
 
     def lives(self, patience: float) -> bool | None:
         """Whether a process listens there; None if that is not known yet.
@@ -43,6 +45,7 @@ class Probe:
         poll.register(self._connection, select.POLLOUT)
         if poll.poll(0) or now - self._began >= patience:
             self._lives = _is_connected(self._connection)
+            self.refused = self._connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED
             self.close()
         return self._lives
 

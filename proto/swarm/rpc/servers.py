@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import ipaddress
 import logging
 import os
@@ -42,13 +43,14 @@ from swarm.errors import (
 from swarm.identity.authorization import authorize
 from swarm.identity.peers import ANONYMOUS_PEER, LOCAL_PEER, Peer, Role, TlsMaterial, peer_from_auth_context
 from swarm.names import SOCKET_GROUP
+from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
+from swarm.rpc.keepalive import probe_callers
 from swarm.rpc.limits import Slots
 from swarm.rpc.streams import Pumped
 
 log = logging.getLogger(__name__)
 
-_RENEWAL_PAUSE = 0.05  # seconds; see _Certificates
 REVOCATION_CHECK_PERIOD = 1.0  # seconds between checks whether a stream's caller is still a member
 # A manager that forwards a call sets these: "ROLE NAME", and of the caller's certificate the serial number and the times
 # "ISSUED EXPIRES". Other callers may not set them.
@@ -65,7 +67,7 @@ _OPTIONS = {
     "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
     "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
     "grpc.so_reuseport": 0,
-    "grpc.keepalive_time_ms": 2000,
+    "grpc.keepalive_time_ms": 60_000,  # for callers that hang; the kernel finds those that are gone (`keepalive`)
     "grpc.keepalive_timeout_ms": 1500,
     "grpc.http2.min_ping_interval_without_data_ms": 500,
     "grpc.http2.max_ping_strikes": 0,
@@ -146,13 +148,16 @@ class RpcServer:
         Returns the bound port. Raises InternalError if the address is taken.
         """
         anonymous = self._guard.anonymous
-        certificates = _Certificates(source, with_clients=not anonymous)
+        certificates = ServerCertificates(source, with_clients=not anonymous)
         credentials = grpc.dynamic_ssl_server_credentials(
             certificates.configuration(),
             certificates.renewed,  # type: ignore[arg-type]  # the stubs do not know of None
             require_client_authentication=not anonymous,
         )
-        return self._bound(address, lambda: self._server.add_secure_port(address, credentials))
+        port = self._bound(address, lambda: self._server.add_secure_port(address, credentials))
+        if not probe_callers(port):
+            log.warning("port %d has no TCP keepalive, so callers whose host is gone are noticed late", port)
+        return port
 
     def listen_unix(self, path: Path) -> None:
         """Listens on a local socket that only root and the group `swarm` (if it exists) can open."""
@@ -188,36 +193,6 @@ class RpcServer:
             path.unlink(missing_ok=True)
 
 
-class _Certificates:
-    """The certificates for new connections. gRPC asks for them on its own threads.
-
-    `renewed` returns a configuration only if the certificate changed. gRPC frees the old configuration when it gets a
-    new one, even while a handshake on another thread is about to use it. With a new configuration for every connection,
-    a few hundred simultaneous connections crash the process. The pause before a change gives handshakes that already
-    began the time to use the old one.
-    """
-
-    def __init__(self, source: Callable[[], TlsMaterial], *, with_clients: bool) -> None:
-        self._source = source
-        self._with_clients = with_clients
-        self._shown = source()
-
-    def configuration(self) -> grpc.ServerCertificateConfiguration:
-        return grpc.ssl_server_certificate_configuration(
-            [(self._shown.key, self._shown.certificate)],
-            root_certificates=self._shown.ca if self._with_clients else None,
-        )
-
-    def renewed(self) -> grpc.ServerCertificateConfiguration | None:
-        """The new configuration, or None if nothing changed."""
-        tls = self._source()
-        if tls == self._shown:
-            return None
-        time.sleep(_RENEWAL_PAUSE)
-        self._shown = tls
-        return self.configuration()
-
-
 class _Guard(grpc.aio.ServerInterceptor):
     """Checks the caller and converts errors, around every handler."""
 
@@ -247,6 +222,8 @@ class _Guard(grpc.aio.ServerInterceptor):
             "response_serializer": handler.response_serializer,
         }
         # Register every method as one with a stream of requests. Otherwise gRPC reads the request before it calls us.
+        if inspect.iscoroutinefunction(handler.stream_stream):
+            return grpc.stream_stream_rpc_method_handler(self._writing(method, handler), **codec)
         if handler.response_streaming:
             return grpc.stream_stream_rpc_method_handler(self._streaming(method, handler), **codec)
         return grpc.stream_unary_rpc_method_handler(self._unary(method, handler), **codec)
@@ -312,20 +289,28 @@ class _Guard(grpc.aio.ServerInterceptor):
             expires_at=float(expires_at),
         )
 
+    @contextlib.asynccontextmanager
+    async def _admitted(
+        self, method: str, context: grpc.aio.ServicerContext[Any, Any]
+    ) -> AsyncIterator[tuple[Peer, ...]]:
+        """Surrounds the work of a handler."""
+        try:
+            peers = self._admit(method, context)
+            with self._slot(peers[0], context):
+                yield peers
+        except SwarmError as error:
+            await _abort(context, error)
+        except grpc.aio.AbortError:
+            raise
+        except Exception as error:  # noqa: BLE001 – the last fence: the caller gets a sentence, the log the traceback
+            await _abort(context, _unexpected(method, error))
+
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
-            try:
-                peers = self._admit(method, context)
-                with self._slot(peers[0], context):
-                    if handler.request_streaming:
-                        return await handler.stream_unary(requests, context)
-                    return await handler.unary_unary(await first_request(requests), context)
-            except SwarmError as error:
-                await _abort(context, error)
-            except (asyncio.CancelledError, grpc.aio.AbortError):
-                raise
-            except Exception as error:  # noqa: BLE001 – the last fence: the caller gets a sentence, the log the traceback
-                await _abort(context, _unexpected(method, error))
+            async with self._admitted(method, context):
+                if handler.request_streaming:
+                    return await handler.stream_unary(requests, context)
+                return await handler.unary_unary(await first_request(requests), context)
 
         return serve
 
@@ -333,22 +318,25 @@ class _Guard(grpc.aio.ServerInterceptor):
         async def serve(
             requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]
         ) -> AsyncIterator[Any]:
-            try:
-                peers = self._admit(method, context)
-                with self._slot(peers[0], context):
-                    if handler.request_streaming:
-                        answers = handler.stream_stream(requests, context)
-                    else:
-                        answers = handler.unary_stream(await first_request(requests), context)
-                    async with contextlib.aclosing(self._while_welcome(method, peers, answers)) as welcome:
-                        async for answer in welcome:
-                            yield answer
-            except SwarmError as error:
-                await _abort(context, error)
-            except (asyncio.CancelledError, GeneratorExit, grpc.aio.AbortError):
-                raise
-            except Exception as error:  # noqa: BLE001 – as above
-                await _abort(context, _unexpected(method, error))
+            async with self._admitted(method, context) as peers:
+                if handler.request_streaming:
+                    answers = handler.stream_stream(requests, context)
+                else:
+                    answers = handler.unary_stream(await first_request(requests), context)
+                async with contextlib.aclosing(self._while_welcome(method, peers, answers)) as welcome:
+                    async for answer in welcome:
+                        yield answer
+
+        return serve
+
+    def _writing(self, method: str, handler: Any) -> Any:
+        """For a handler that calls `context.write` itself. It needs no second task and no timer, so thousands can run.
+
+        It gets a third argument, which it must call for each message: that raises if the caller is no longer welcome."""
+
+        async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> None:
+            async with self._admitted(method, context) as peers:
+                await handler.stream_stream(requests, context, lambda: self._still_allowed(method, peers))
 
         return serve
 
@@ -367,14 +355,13 @@ class _Guard(grpc.aio.ServerInterceptor):
                 except TimeoutError:
                     if not period.expired():
                         raise  # the timeout came from the handler
-                    self._still_welcome(peers)
                     self._still_allowed(method, peers)
                 else:
-                    self._still_welcome(peers)
                     self._still_allowed(method, peers)
                     yield answer
 
     def _still_allowed(self, method: str, peers: tuple[Peer, ...]) -> None:
+        self._still_welcome(peers)
         caller = self._as_it_is(peers[0])
         if caller is not peers[0]:
             if len(peers) > 1:

@@ -27,7 +27,7 @@ from pathlib import Path
 
 from swarm.clock import SystemClock, timestamp
 from swarm.identity.peers import TlsMaterial
-from swarm.rpc.channels import open_channel
+from swarm.rpc.channels import open_session_channel
 from swarm.sections import digest, peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -80,7 +80,7 @@ class Host:
 
     def connect(self, *where, **options):
         """A channel that counts what managers send."""
-        channel = open_channel(*where, **options)
+        channel = open_session_channel(*where, **options)
         stream = channel.stream_stream
 
         def read(data):
