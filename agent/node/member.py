@@ -81,6 +81,7 @@ class Member:
         self.session = parts.new_session(
             self, lambda: self.record.managers, self.tls.read, clock=self.clock, rng=parts.new_rng()
         )
+        self.session.crowd = lambda: len(self.assigned.mirror.peers)
         self.role = NodeRole(parts, self.tls, lambda: self.record, self.session)
         self.data_plane = parts.data_plane
         self.assigned = Assigned(

@@ -48,6 +48,7 @@ PATIENCE = (
 LEASE_PERIOD = LEASE / 5  # seconds between two heartbeats of a node that needs leases, at most
 RARE_HEARTBEAT = 2.0  # seconds; with a longer period the managers are busy, and get one batch of statuses at a time
 START_TIMEOUT = 8.0  # seconds for its first message; the manager may first wait for a leader and catch up
+CONNECTIONS_PER_SECOND = 400  # of all agents together, after the power came back or a manager ended
 DEFAULT_HEARTBEAT = 1.0
 ACK_PAUSE = 0.03  # seconds between two acknowledgements of networks; limits their number in a burst of changes
 CONFLICT_PAUSE = 10.0  # seconds before retrying, if another host uses the same node id
@@ -90,6 +91,11 @@ class SessionEnded(SwarmError):
         self.reason = reason
 
 
+class _TooBusy(Unavailable):
+    def __init__(self, address: str) -> None:
+        super().__init__(f"manager {address} did not start the session in time")
+
+
 class SessionClient:
     """`run` runs until cancelled. It raises NodeRemoved if the managers say that this node was removed."""
 
@@ -123,6 +129,7 @@ class SessionClient:
         self.problem = ""  # why there is no session
         self.started = 0  # number of sessions that began
         self.heartbeats = 0
+        self.crowd: Callable[[], int] = lambda: 0  # how many other agents the swarm has
 
     # ------------------------------------------------------------------------------------------- what is to be said
 
@@ -162,6 +169,7 @@ class SessionClient:
     async def run(self) -> None:
         delays = BACKOFF.delays(self._rng)
         last = ""
+        await self._queue_up(self.crowd())
         while True:
             began = self.started
             for address in self._candidates(last):
@@ -173,7 +181,12 @@ class SessionClient:
                     break  # the session worked for a while, so try all managers again
             if self.started != began:
                 delays = BACKOFF.delays(self._rng)
+                await self._queue_up(self.crowd() / max(1, len(self._managers())))
             await asyncio.sleep(next(delays))
+
+    async def _queue_up(self, agents: float) -> None:
+        """Waits for a random time, because so many agents may want to connect at this moment."""
+        await asyncio.sleep(self._rng.uniform(0.0, agents / CONNECTIONS_PER_SECOND))
 
     def _candidates(self, last: str) -> list[str]:
         """All managers in random order; the one whose session ended last comes last."""
@@ -200,6 +213,11 @@ class SessionClient:
                 log.error("manager %s ended the session: %s", address, ended)
                 return CONFLICT_PAUSE
             log.info("manager %s ended the session: %s", address, ended)
+        except _TooBusy as error:
+            self.problem = str(error)
+            log.info("%s", error)
+            self._patience = min(2 * self._patience, PATIENCE[1])
+            return self._rng.uniform(0.0, self._patience * min(1.0, self.crowd() / CONNECTIONS_PER_SECOND))
         except (SwarmError, OSError) as error:  # OSError: this host is short of file descriptors or memory
             self.problem = str(error)
             log.info("no session with manager %s: %s", address, error)
@@ -250,11 +268,7 @@ class SessionClient:
         if channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             raise Unavailable(f"manager {address} is not reachable: its port is open, but the handshake failed")
         if not await _is_ready(channel, self._patience):
-            raise self._too_busy(address)
-
-    def _too_busy(self, address: str) -> Unavailable:
-        self._patience = min(2 * self._patience, PATIENCE[1])
-        return Unavailable(f"manager {address} did not start the session in time")
+            raise _TooBusy(address)
 
     async def _begin(self, call: Any, address: str, asked: float) -> None:
         """`asked` is the wall-clock time before the hello."""
@@ -262,7 +276,7 @@ class SessionClient:
             async with asyncio.timeout(max(START_TIMEOUT, self._patience)):
                 first = await call.read()
         except TimeoutError as error:
-            raise self._too_busy(address) from error
+            raise _TooBusy(address) from error
         if first is grpc.aio.EOF:
             # The status has the reason. If the status is OK, the manager has a bug.
             raise await _reason(call, address)

@@ -30,6 +30,7 @@ from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.volumes_on_nodes import NodeVolumes
 from orchestrator.consensus import Consensus
 from orchestrator.store import Change, Snapshot, Store, StoreObject, Transactions
+from orchestrator.store.aside import aside
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 WRITE_TIMEOUT = 10.0  # seconds to commit
@@ -106,11 +107,11 @@ class Calls(ControlServicer):
 
         If the request accepts a stale answer, `show` gets the snapshot of this manager's replica."""
         if not request.stale:
-            return show(await self._read())
+            return await aside(await self._read(), show)
         snapshot = self._store.snapshot()
         if snapshot.cluster is None:
             raise Unavailable("this manager has not received the cluster's state yet; ask another one")
-        answer = show(snapshot)
+        answer = await aside(snapshot, show)
         answer.replica.CopyFrom(views.replica(snapshot, self._consensus.leadership(), self._node_id))
         return answer
 

@@ -27,29 +27,40 @@ def matching(
     objects: Iterable[T], filters: Sequence[control_pb2.Filter], predicates: Mapping[str, Predicate[T]]
 ) -> list[T]:
     """The objects that match `filters`. Raises InvalidArgument if a filter's key is not in `predicates`."""
+    return list(filter(matcher(filters, predicates), objects))
+
+
+def matcher(filters: Sequence[control_pb2.Filter], predicates: Mapping[str, Predicate[T]]) -> Callable[[T], bool]:
+    """The test of `matching`."""
     wanted: dict[str, list[str]] = {}
     for entry in filters:
         if entry.key not in predicates:
             raise InvalidArgument(f"filter {entry.key!r} is not known here; known are {', '.join(sorted(predicates))}")
         wanted.setdefault(entry.key, []).append(entry.value)
-    return [
-        obj
-        for obj in objects
-        if all(any(predicates[key](obj, value) for value in values) for key, values in wanted.items())
-    ]
+    return lambda obj: all(any(predicates[key](obj, value) for value in values) for key, values in wanted.items())
 
 
 def page(
     objects: Iterable[T], key: Callable[[T], tuple[str, str]], page_size: int, page_token: str
 ) -> tuple[list[T], str]:
     """One page, sorted by `key` (name and id), and the token of the next page. The token is empty after the last page."""
+    return ordered_page(
+        lambda after: sorted((obj for obj in objects if key(obj) > after), key=key), key, page_size, page_token
+    )
+
+
+def ordered_page(
+    following: Callable[[tuple[str, str]], Iterable[T]],
+    key: Callable[[T], tuple[str, str]],
+    page_size: int,
+    page_token: str,
+) -> tuple[list[T], str]:
+    """Like `page`, for long lists. `following` yields the objects after a key, in order."""
     if page_size > MAX_PAGE:
         raise InvalidArgument(f"page_size: at most {MAX_PAGE} objects come in one page")
-    after = _decode(page_token) if page_token else None
-    remaining = sorted((obj for obj in objects if after is None or key(obj) > after), key=key)
     taken: list[T] = []
     size = 0
-    for obj in remaining:
+    for obj in following(_decode(page_token) if page_token else ("", "")):
         size += obj.ByteSize()
         if taken and (len(taken) == (page_size or MAX_PAGE) or size > MAX_PAGE_BYTES):
             return taken, _encode(key(taken[-1]))

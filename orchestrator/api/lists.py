@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import heapq
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from swarm.specs.fields import label_matches
 from swarm.specs.modes import mode_name
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.api.listing import Predicate, fitting, matching, page
+from orchestrator.api.listing import Predicate, fitting, matcher, matching, ordered_page, page
 from orchestrator.api.lookup import name_of_task
 from orchestrator.api.progress import summarize
 from orchestrator.api.views import members
@@ -114,8 +116,7 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
         node = snapshot.nodes.get(task.node_id)
         return bool(value) and (task.node_id == value or (node is not None and node_name(node) == value))
 
-    found = matching(
-        _candidates(snapshot, request),
+    matches = matcher(
         request.filters,
         {
             "id": _id_begins,
@@ -127,20 +128,44 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
             "slot": lambda task, value: str(task.slot) == value,
         },
     )
-    shown, token = page(found, _task_key, request.page_size, request.page_token)
+    shown, token = ordered_page(
+        lambda after: filter(matches, _candidates(snapshot, request, after)),
+        _task_key,
+        request.page_size,
+        request.page_token,
+    )
     return control_pb2.ListTasksResponse(
         tasks=shown, names=[names_of(snapshot, task, now) for task in shown], next_page_token=token
     )
 
 
-def _candidates(snapshot: Snapshot, request: control_pb2.ListTasksRequest) -> list[types_pb2.Task]:
-    """The tasks to filter. If the request names services, only tasks that may belong to them."""
-    wanted = [entry.value for entry in request.filters if entry.key == "service"]
-    if not wanted:
-        return list(snapshot.tasks)
-    ids = {service.id for service in snapshot.services if {service.id, service.spec.name} & set(wanted)}
-    orphaned = {id_ for id_ in snapshot.tasks.service_ids() if id_ not in snapshot.services}
-    return [task for id_ in ids | orphaned for task in snapshot.tasks.of_service(id_)]
+def _candidates(
+    snapshot: Snapshot, request: control_pb2.ListTasksRequest, after: tuple[str, str]
+) -> Iterable[types_pb2.Task]:
+    """The tasks to filter, in order. If the request names nodes or services, only tasks that may belong to them."""
+    if nodes := {entry.value for entry in request.filters if entry.key == "node"}:
+        nodes |= {node.id for name in nodes for node in snapshot.nodes.named(name)}
+        return _sorted_after((task for id_ in nodes for task in snapshot.tasks.on_node(id_)), after)
+    ids = set(snapshot.tasks.service_ids())
+    if wanted := {entry.value for entry in request.filters if entry.key == "service"}:
+        ids -= {service.id for service in snapshot.services if not {service.id, service.spec.name} & wanted}
+    return heapq.merge(*(_tasks_after(snapshot, id_, after) for id_ in ids), key=_task_key)
+
+
+def _tasks_after(snapshot: Snapshot, service_id: str, after: tuple[str, str]) -> Iterator[types_pb2.Task]:
+    """The tasks of a service in order. Numbered slots have that order already, so a page looks only at its own."""
+    tasks, keys = snapshot.tasks, list[Any](snapshot.tasks.slot_keys(service_id))
+    if set(map(type, keys)) != {int}:
+        yield from _sorted_after(tasks.of_service(service_id), after)
+        return
+    keys.sort()
+    first = bisect_right(keys, after, key=lambda key: max(map(_task_key, tasks.in_slot(service_id, key))))
+    for _, slot in tasks.slots(service_id, keys[first:]):
+        yield from slot if len(slot) == 1 else _sorted_after(slot, after)
+
+
+def _sorted_after(tasks: Iterable[types_pb2.Task], after: tuple[str, str]) -> list[types_pb2.Task]:
+    return sorted((task for task in tasks if _task_key(task) > after), key=_task_key)
 
 
 def names_of(snapshot: Snapshot, task: types_pb2.Task, now: float) -> control_pb2.TaskNames:

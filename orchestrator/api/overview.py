@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Any
 
 import grpc
@@ -26,6 +27,7 @@ from orchestrator.consensus import Consensus, Member
 from orchestrator.findings.observer import Observer
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.store import Snapshot, Store, Transactions
+from orchestrator.store.aside import aside
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 RECORD_TIMEOUT = 5.0  # seconds for one attempt to record an event
@@ -67,7 +69,7 @@ class OverviewService(OverviewServicer):
         self, request: overview_pb2.GetStatusRequest, context: Context
     ) -> overview_pb2.GetStatusResponse:
         snapshot = self._store.snapshot() if request.stale else await self._read()
-        return status_of(snapshot, self._observer.observed(), self._clock.wall())
+        return await aside(snapshot, partial(status_of, observed=self._observer.observed(), now=self._clock.wall()))
 
     async def Notify(self, request: overview_pb2.NotifyRequest, context: Context) -> overview_pb2.NotifyResponse:
         if request.off:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from functools import partial
 
 from swarm.errors import InUse
 from swarm.specs.ports import port_key
@@ -27,6 +28,7 @@ from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts, measure
 from orchestrator.identity.membership import require_cluster
 from orchestrator.store import Change, Snapshot
+from orchestrator.store.aside import aside
 
 WATCH_PAUSE = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
 
@@ -203,8 +205,10 @@ class ServiceCalls(Calls):
             while service is not None:
                 # Clients of the first release do not send `before`. They judge by themselves how earlier updates ended.
                 before = request.before if request.HasField("before") else service.update_status
-                progress = measure(snapshot, service, before, self._clock.wall())
-                current = shown_progress(snapshot, service, progress)
+                progress = await aside(
+                    snapshot, partial(measure, service=service, before=before, now=self._clock.wall())
+                )
+                current = await aside(snapshot, partial(shown_progress, service=service, progress=progress))
                 if current != shown:
                     yield current
                     shown = current

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 GAP = 3  # spaces between the columns of a table
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Cell:
     """A cell's text and its style in a terminal (a style of rich). Plain output uses only the text."""
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from swarm.clock import seconds_of
 from swarm.specs import ports
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -35,7 +36,7 @@ class TaskListOptions(SwarmListOptions):
     no_resolve: Annotated[bool, typer.Option("--no-resolve", help="Show ids of services and nodes, not names")] = False
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Line:
     """A task, the names of its service and node, and whether it was replaced."""
 
@@ -100,8 +101,9 @@ def _place(task: types.Task) -> tuple[str, int, str]:
     return task.service_name or task.service_id, task.slot, "" if task.slot else task.node_id
 
 
-def _created(task: types.Task) -> tuple[int, int]:
-    return task.meta.created_index, task.meta.created_at.ToNanoseconds()
+def _created(task: types.Task) -> tuple[int, float]:
+    meta = task.meta
+    return meta.created_index, seconds_of(meta.created_at)
 
 
 def task_row(line: Line, whole: bool, now: float) -> list[str | Cell]:
@@ -118,7 +120,7 @@ def task_row(line: Line, whole: bool, now: float) -> list[str | Cell]:
         words.enum_word(types.TaskState.DESCRIPTOR, _desired(task)).capitalize(),
         Cell(f"{state.capitalize()}{age}{_health(task)}", _style(line)),
         Cell(words.shorten(problem_of(task) or names.node_problem or names.held_up, MAX_ERROR, whole), "red"),
-        ports.describe(task.host_ports if _has_ports(task) else ()),
+        ports.describe(task.host_ports) if task.host_ports and _has_ports(task) else "",
     ]
 
 

@@ -46,6 +46,8 @@ def obstacle(snapshot: Snapshot, service: Service, now: float) -> str:
 def reason_of(snapshot: Snapshot, task: Task, now: float) -> str:
     """What keeps a task from running, or from replacing the old one. Empty if nothing does. `now` is the wall-clock time."""
     slot = snapshot.tasks.in_slot(task.service_id, slot_key(task))
+    if len(slot) == 1 and not task.stop_first_reason:  # the quick path for nearly all slots
+        return _reason(snapshot, task, slot, now)
     service = snapshot.services.get(task.service_id)
     is_newest = task.id == next((other.id for other in reversed(slot) if is_wanted(other)), "")
     remark = remark_on(service, slot) if service is not None and is_newest else ""

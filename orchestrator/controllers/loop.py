@@ -27,12 +27,22 @@ from swarm.errors import (
 from swarm.ids import IdSource
 
 from orchestrator.controllers.core import ControlCore
-from orchestrator.store import SHORT_ENTRY_BYTES, Change, Decision, Events, Store, Transactions, Watch, split_changes
+from orchestrator.store import (
+    SHORT_ENTRY_BYTES,
+    Change,
+    Decision,
+    Events,
+    Snapshot,
+    Store,
+    Transactions,
+    Watch,
+    split_changes,
+)
+from orchestrator.store.aside import aside
 
 COMMIT_TIMEOUT = 10.0  # seconds
 BARRIER_TIMEOUT = 10.0  # seconds
 PAUSE = 0.5  # seconds before a retry if the disk or the queue was full
-LARGE = 1000  # objects in the store
 MAX_CONFLICTS = 1000  # in a row; more means that the decision can never be committed
 
 log = logging.getLogger(__name__)
@@ -118,7 +128,7 @@ class ControlLoop:
             await self._transactions.commit(group, timeout=COMMIT_TIMEOUT)
 
     async def _decide(self, core: ControlCore, events: Events | None) -> Decision:
-        def decide() -> Decision:
+        def decide(snapshot: Snapshot) -> Decision:
             if events is not None:
                 if events.changes is None:
                     core.touch_all(snapshot)
@@ -126,8 +136,8 @@ class ControlLoop:
                     core.touch(snapshot, events.changes)
             return core.decide(snapshot, self._clock.wall(), self._clock.monotonic())
 
-        snapshot = self._snapshot = self._snapshot if events is None else events.snapshot
-        return decide() if snapshot.size() < LARGE else await asyncio.to_thread(decide)
+        self._snapshot = self._snapshot if events is None else events.snapshot
+        return await aside(self._snapshot, decide, urgent=True)
 
     async def _wait(self, core: ControlCore, watch: Watch) -> None:
         """Waits for the next event or the core's next wake-up time."""

@@ -12,8 +12,8 @@ reports to the `Uplink`, so this module does not know whether this manager leads
 A node may start only a limited number of sessions and send a limited number of messages. A node that exceeds its limit
 must wait, and other nodes are not affected.
 
-A message costs a manager far more than a task in it. So if thousands of sessions have news, they take turns, and each gets fewer
-and larger messages.
+A message costs a manager far more than a task in it. So if thousands of sessions have news, they take turns, and each gets
+fewer and larger messages.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from swarm.clock import Clock
 from swarm.v1.overview_pb2 import Finding
 
@@ -9,6 +11,7 @@ from orchestrator.consensus import Consensus
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.nodes import losses
 from orchestrator.store import Store
+from orchestrator.store.aside import aside
 
 
 class Observer:
@@ -24,6 +27,8 @@ class Observer:
         lost = losses(self._store.history, self._clock.wall())
         return Observed(self._consensus.status(), losses=lost, undelivered=self.undelivered)
 
-    def findings(self) -> list[Finding]:
+    async def findings(self) -> list[Finding]:
         """The most urgent first."""
-        return all_findings(self._store.snapshot(), self.observed(), self._clock.wall())
+        return await aside(
+            self._store.snapshot(), partial(all_findings, observed=self.observed(), now=self._clock.wall())
+        )

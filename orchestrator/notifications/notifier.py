@@ -107,7 +107,7 @@ class Notifier:
             if cluster.notifications.url != url:
                 settling, url = Settling(), cluster.notifications.url
                 known = {key_of(notice): notice for notice in cluster.notifications.notices}
-            found = worth_telling(self._observer.findings())
+            found = worth_telling(await self._observer.findings())
             news = settling.news(found, known, self._clock.monotonic())
             if news.appeared or news.over:
                 try:

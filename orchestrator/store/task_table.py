@@ -17,7 +17,9 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_FAILED,
     TASK_STATE_REJECTED,
     TASK_STATE_RUNNING,
+    TASK_STATE_SHUTDOWN,
     Task,
+    TaskState,
 )
 
 from orchestrator.store.states import is_confirmed_stopped, is_healthy, is_wanted
@@ -46,8 +48,8 @@ def _entries(task: Task) -> list[_Entry]:
     entries: list[_Entry] = [("revisions", "", revision_id)]
     if node_id:
         entries.append(("node", node_id, id_))
-    if wanted:
-        entries.append(("wanted", task.service_id, (state, state == TASK_STATE_RUNNING and is_healthy(task))))
+    healthy = state == TASK_STATE_RUNNING and is_healthy(task)
+    entries.append(("states", task.service_id, (state, task.desired_state, healthy)))
     if status.error or (state < TASK_STATE_ASSIGNED and status.message):
         entries.append(("troubled", task.service_id, id_))
     if state < TASK_STATE_ASSIGNED:  # a task of a global service has a node id already, but holds nothing there
@@ -127,21 +129,30 @@ class TaskTable(Table[Task]):
         """The tasks that hold host ports or generic resources of the node."""
         return self._with_ids(self._tally("claims", node_id))
 
+    def states(self, service_id: str) -> Map[tuple[TaskState.ValueType, TaskState.ValueType, bool], int]:
+        """How many tasks a service has, by observed state, desired state, and whether they are healthy."""
+        return self._tally("states", service_id)
+
     def any_wanted(self, service_id: str) -> bool:
-        return bool(self._tally("wanted", service_id))
+        return any(desired < TASK_STATE_SHUTDOWN for _, desired, _ in self.states(service_id))
 
     def any_of_revision(self, revision_id: str) -> bool:
         return revision_id in self._tally("revisions")
 
     def running(self, service_id: str) -> tuple[int, int]:
         """The number of live running tasks of a service, and how many of these are healthy."""
-        wanted = self._tally("wanted", service_id)
-        healthy = wanted.get((TASK_STATE_RUNNING, True), 0)
-        return healthy + wanted.get((TASK_STATE_RUNNING, False), 0), healthy
+        running = all_healthy = 0
+        for (state, desired, healthy), count in self.states(service_id).items():
+            if state == TASK_STATE_RUNNING and desired < TASK_STATE_SHUTDOWN:
+                running += count
+                all_healthy += count * healthy
+        return running, all_healthy
+
+    def serving(self, service_id: str) -> int:
+        return self.states(service_id).get((TASK_STATE_RUNNING, TASK_STATE_RUNNING, True), 0)
 
     def any_completed(self, service_id: str) -> bool:
-        """Whether a task has completed and was not replaced."""
-        return (TASK_STATE_COMPLETE, False) in self._tally("wanted", service_id)
+        return any(state == TASK_STATE_COMPLETE for state, _, _ in self.states(service_id))
 
     def troubled(self, service_id: str) -> Iterator[Task]:
         """The tasks whose status has an error, or says why they find no place."""

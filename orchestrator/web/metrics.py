@@ -24,7 +24,6 @@ from orchestrator.controllers.progress import TaskCounts
 from orchestrator.scheduler.volumes import copies_of
 from orchestrator.store import Snapshot
 from orchestrator.store.kinds import KINDS, VOLUME
-from orchestrator.store.states import is_serving
 from orchestrator.store.tables import node_name
 from orchestrator.web.counters import TaskCounters
 
@@ -90,8 +89,9 @@ def _add_tasks(page: Page, snapshot: Snapshot, counters: TaskCounters) -> None:
     for state in types.TaskState.values():
         if state not in (types.TASK_STATE_UNSPECIFIED, types.TASK_STATE_REMOVE):
             page.add(table.TASKS, 0, enum_word(types.TaskState.DESCRIPTOR, state))
-    for task in snapshot.tasks:
-        page.add(table.TASKS, 1, enum_word(types.TaskState.DESCRIPTOR, task.status.state))
+    for service_id in snapshot.tasks.service_ids():
+        for (state, _, _), count in snapshot.tasks.states(service_id).items():
+            page.add(table.TASKS, count, enum_word(types.TaskState.DESCRIPTOR, state))
     for step, histogram in counters.steps.items():
         page.put(table.TASK_SCHEDULING, histogram, step)
     for state, histogram in counters.states.items():
@@ -107,7 +107,7 @@ def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters) -> Non
         page.add(table.TASKS_DESIRED, 0 if is_job(service.spec) else counted.left, *labels)
         page.add(table.TASKS_RUNNING, counted.running, *labels)
         page.add(table.TASKS_HEALTHY, counted.healthy, *labels)
-        page.add(table.TASKS_SERVING, sum(map(is_serving, snapshot.tasks.of_service(service.id))), *labels)
+        page.add(table.TASKS_SERVING, snapshot.tasks.serving(service.id), *labels)
         ended = counters.ended.get(service.id, _NONE)
         for state in _ENDS:
             page.add(table.TASKS_ENDED, ended[state], *labels, enum_word(types.TaskState.DESCRIPTOR, state))

@@ -13,6 +13,7 @@ from swarm.monitoring.exposition import load
 from orchestrator.consensus import Consensus
 from orchestrator.findings.observer import Observer
 from orchestrator.store import Store
+from orchestrator.store.aside import aside
 from orchestrator.web import discovery
 from orchestrator.web.counters import TaskCounters
 from orchestrator.web.metrics import manager_page
@@ -51,14 +52,14 @@ class MonitoringServer:
 
     async def _metrics(self, _: Mapping[str, str]) -> Document:
         await load()
-        findings = self._observer.findings() if self._consensus.leadership().ready else ()
+        findings = await self._observer.findings() if self._consensus.leadership().ready else ()
         return Document(
             manager_page(self._store.snapshot(), self._consensus, self._sessions(), self._counters, findings)
         )
 
     def _discovery(self, path: str) -> Callable[[Mapping[str, str]], Awaitable[Document]]:
         async def page(query: Mapping[str, str]) -> Document:
-            targets = discovery.PAGES[path](self._store.snapshot(), query)
+            targets = await aside(self._store.snapshot(), lambda snapshot: discovery.PAGES[path](snapshot, query))
             return Document(discovery.document(targets), "application/json")
 
         return page

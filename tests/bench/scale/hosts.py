@@ -44,6 +44,7 @@ class Plan:
 
     cluster_id: str
     managers: list[str]
+    size: int  # of the swarm; real agents know it from the assignments on their disk
     hosts: list[tuple[str, TlsMaterial, bytes]]  # the node's id, its certificates, its serialized description
 
 
@@ -77,6 +78,7 @@ class Host:
             rng=random.Random(node_id),
             connect=self.connect,
         )
+        self.client.crowd = lambda: plan.size
 
     def connect(self, *where, **options):
         """A channel that counts what managers send."""

@@ -111,7 +111,7 @@ class Swarm:
         rest = [hosts[first : first + HOSTS_OF_A_PROCESS] for first in range(1, len(hosts), HOSTS_OF_A_PROCESS)]
         for number, part in enumerate([hosts[:1], *rest]):
             path = self.directory / f"hosts-{number}"
-            path.write_bytes(pickle.dumps(Plan(cluster_id, self.addresses, part)))
+            path.write_bytes(pickle.dumps(Plan(cluster_id, self.addresses, self.hosts, part)))
             command = [sys.executable, "-m", "tests.bench.scale.hosts", path]
             with path.with_suffix(".log").open("w") as log:
                 pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log}
