@@ -104,7 +104,9 @@ class _Allocation:
     def __init__(self, snapshot: Snapshot, now: float, rotation: Rotation) -> None:
         self.snapshot = snapshot
         self.now = now
+        self.at = timestamp(now)
         self.rotation = rotation
+        self._networks: dict[str, list[tuple[str, Sequence[str]]]] = {}  # by revision
         self.books: dict[str, AddressBook] = {}
         self.reserved_ports: set[PortKey] = set()
         self.services: dict[str, Service] = {}  # as they are after this step
@@ -157,8 +159,10 @@ class _Allocation:
         service = self.services.get(task.service_id) or self.snapshot.services.get(task.service_id)
         if revision is None or service is None:
             return
-        wanted = networks_of(self.snapshot, revision.spec.task)
-        if has_ingress_ports(service):
+        if revision.id not in self._networks:
+            self._networks[revision.id] = networks_of(self.snapshot, revision.spec.task)
+        wanted = list(self._networks[revision.id])
+        if service.spec.ports and has_ingress_ports(service):
             ingress = self.snapshot.networks.ingress()
             if ingress is None:
                 yield from waiting_because(self.now, task, "waits for the ingress network, which does not exist")
@@ -193,11 +197,13 @@ class _Allocation:
                 )
             )
         allocated = copy_of(task)
-        allocated.attachments.extend(attachments)
-        allocated.host_ports.extend(host_ports)
-        allocated.status.state = TASK_STATE_PENDING
-        allocated.status.message = ""
-        allocated.status.at.CopyFrom(timestamp(self.now))
+        if attachments:
+            allocated.attachments.extend(attachments)
+        if host_ports:
+            allocated.host_ports.extend(host_ports)
+        status = allocated.status
+        status.state, status.message = TASK_STATE_PENDING, ""
+        status.at.CopyFrom(self.at)
         yield Update(allocated)
 
     def book(self, network_id: str) -> AddressBook | None:

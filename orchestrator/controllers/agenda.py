@@ -39,6 +39,12 @@ class Agenda:
             if self._outdated[position : position + 1] == [key]:
                 del self._outdated[position]
 
+    def size(self, snapshot: Snapshot, service_id: str) -> int:
+        """About how many slots the next round looks at."""
+        if self._any_wanted != snapshot.tasks.any_wanted(service_id):
+            return sum(snapshot.tasks.states(service_id).values())
+        return len(self._open)
+
     def take(self, snapshot: Snapshot, service_id: str) -> set[SlotKey] | None:
         """Begins a round. Returns the slots to look at, or None for all."""
         before, self._any_wanted = self._any_wanted, snapshot.tasks.any_wanted(service_id)

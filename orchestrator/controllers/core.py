@@ -141,6 +141,15 @@ class ControlCore:
             self._services.add(service_id)
             self._agendas.pop(service_id, None)
 
+    def effort(self, snapshot: Snapshot, now: float) -> int:
+        """Roughly how many objects the next round will look at."""
+        unusual = earliest([self._rebalance_at, self._volumes_at])
+        if self._dependent or self._networks or (unusual is not None and unusual <= now):
+            return snapshot.size()
+        services = self._services | _due(self._service_wakes, now)
+        slots = sum(1 + (self._agendas.get(id_) or Agenda()).size(snapshot, id_) for id_ in services)
+        return slots + len(self._nodes) + snapshot.tasks.unplaced_count()
+
     def decide(self, snapshot: Snapshot, now: float, steady: float) -> Decision:
         """Decides one round. `now` is the wall-clock time, `steady` the monotonic time.
 
@@ -171,18 +180,23 @@ class ControlCore:
             self._rebalance_at = moves.wake_at
             changes += moves.changes
             provisional = provisional.with_changes(moves.changes)
+        pending: list[Task] = []
         if services or networks or self._attachments or self._waiting or provisional.tasks.unplaced_count():
             self._attachments = False
             looked_at = set(provisional.services.ids()) if networks else services | self._waiting
             allocated = allocator.step(provisional, looked_at, now, self.rotation).changes
             changes += allocated
-            provisional = provisional.with_changes(allocated) if allocated else provisional
+            # The scheduler takes the tasks as they are. Indexing them once more would cost a fifth of the round.
+            updates = [each for each in allocated if isinstance(each, Update)]
+            pending = [each.object for each in updates if isinstance(each.object, Task)]
+            if others := [each for each in updates if not isinstance(each.object, Task)]:
+                provisional = provisional.with_changes(others)
             self._waiting = {service_id for service_id in looked_at if allocator.waits(provisional, service_id)}
         if provisional.tasks.unplaced_count():
             for kind, id_ in map(key_of_change, [each for each in changes if not isinstance(each, Create | Update)]):
                 if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
                     self._census.touch(snapshot.tasks[id_].node_id)
-            changes += scheduler.step(provisional, now, self._census).changes
+            changes += scheduler.step(provisional, now, self._census, pending).changes
         merged = sorted(merge_changes([*moved, *changes]), key=_turn)
         return Decision(tuple(merged), self.wake_at())
 
@@ -214,10 +228,10 @@ class ControlCore:
             agenda = self._agendas.pop(service_id, None) or Agenda()
             decision = reconcile_service(snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget)
             changes += decision.changes
-            if service_id in snapshot.services:
-                self._agendas[service_id] = agenda
             _remember(self._service_wakes, service_id, decision.wake_at)
             service = snapshot.services.get(service_id)
+            if service is not None and (service.removing or mode_of(service).slots_rest):
+                self._agendas[service_id] = agenda
             (self._dependent.add if service is not None and service.waiting else self._dependent.discard)(service_id)
         return changes
 

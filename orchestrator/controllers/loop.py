@@ -4,8 +4,8 @@ The loop waits for the next event or the core's next wake-up time. It never poll
 write, the core decides again from the newest snapshot. The loop ends when this manager no longer leads. The next leader
 starts a new loop and needs nothing from the old one.
 
-Most rounds are short. But some look at all slots of a service, or at everything. In a large swarm the core therefore decides on
-a thread, and heartbeats and the API go on meanwhile.
+Most rounds are short. But some look at all slots of a service, or at everything. If that is much, the core decides on a
+thread, and heartbeats and the API go on meanwhile.
 """
 
 from __future__ import annotations
@@ -32,13 +32,12 @@ from orchestrator.store import (
     Change,
     Decision,
     Events,
-    Snapshot,
     Store,
     Transactions,
     Watch,
     split_changes,
 )
-from orchestrator.store.aside import aside
+from orchestrator.store.aside import LARGE
 
 COMMIT_TIMEOUT = 10.0  # seconds
 BARRIER_TIMEOUT = 10.0  # seconds
@@ -128,16 +127,16 @@ class ControlLoop:
             await self._transactions.commit(group, timeout=COMMIT_TIMEOUT)
 
     async def _decide(self, core: ControlCore, events: Events | None) -> Decision:
-        def decide(snapshot: Snapshot) -> Decision:
-            if events is not None:
-                if events.changes is None:
-                    core.touch_all(snapshot)
-                else:
-                    core.touch(snapshot, events.changes)
-            return core.decide(snapshot, self._clock.wall(), self._clock.monotonic())
-
-        self._snapshot = self._snapshot if events is None else events.snapshot
-        return await aside(self._snapshot, decide, urgent=True)
+        if events is not None:
+            self._snapshot = events.snapshot
+            if events.changes is None:
+                core.touch_all(events.snapshot)
+            else:
+                core.touch(events.snapshot, events.changes)
+        snapshot, now, steady = self._snapshot, self._clock.wall(), self._clock.monotonic()
+        if core.effort(snapshot, now) < LARGE:
+            return core.decide(snapshot, now, steady)
+        return await asyncio.to_thread(core.decide, snapshot, now, steady)
 
     async def _wait(self, core: ControlCore, watch: Watch) -> None:
         """Waits for the next event or the core's next wake-up time."""

@@ -34,7 +34,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.allocator.ports import has_ingress_ports, is_ingress
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.scheduler.volumes import volumes_with_home
-from orchestrator.store import Change, Create, SetDesiredState, Snapshot
+from orchestrator.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.store.task_table import SlotKey
 
@@ -226,21 +226,21 @@ class ServiceView(ServiceState):
 
         Set `opens_slot` if the service wants no other task in the slot, for example after `service start`."""
         run, place = key if isinstance(key, tuple) else (0, key)
-        return Create(
-            Task(
-                id=self.new_id(),
-                service_id=self.service.id,
-                revision_id=revision_id or self.revision.id,
-                slot=place if isinstance(place, int) else 0,
-                node_id=place if isinstance(place, str) else "",
-                desired_state=desired,
-                status=TaskStatus(state=TASK_STATE_NEW, at=timestamp(self.now)),
-                service_name=self.service.spec.name,
-                consecutive_failures=consecutive_failures,
-                run=run,
-                opens_slot=opens_slot,
-            )
-        )
+        task = copy_of(self._blank_task)
+        task.id, task.desired_state = self.new_id(), desired
+        task.run, task.opens_slot, task.consecutive_failures = run, opens_slot, consecutive_failures
+        if revision_id:
+            task.revision_id = revision_id
+        if isinstance(place, int):
+            task.slot = place
+        else:
+            task.node_id = place
+        return Create(task)
+
+    @cached_property
+    def _blank_task(self) -> Task:
+        service, status = self.service, TaskStatus(state=TASK_STATE_NEW, at=timestamp(self.now))
+        return Task(service_id=service.id, service_name=service.spec.name, revision_id=self.revision.id, status=status)
 
 
 def stop(task: Task) -> Change:

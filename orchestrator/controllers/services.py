@@ -33,7 +33,6 @@ def reconcile_service(
     reaped = reap_service(snapshot, service_id, keys)
     if service is None or service.removing or revision is None:
         return reaped
-    keys = keys if mode_of(service).slots_rest else None
     decision = _reconcile(ServiceView(snapshot, service, revision, now, new_id, budget, keys, agenda.resting), agenda)
     return Decision(decision.changes + reaped.changes, decision.wake_at)
 

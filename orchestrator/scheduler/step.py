@@ -47,9 +47,12 @@ from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import slot_key
 
 
-def step(snapshot: Snapshot, now: float, census: Census | None = None) -> Decision:
-    """Assigns all PENDING tasks. If no node is suitable, the task's status says why. `now` is the wall-clock time."""
+def step(snapshot: Snapshot, now: float, census: Census | None = None, allocated: Iterable[Task] = ()) -> Decision:
+    """Assigns all PENDING tasks. If no node is suitable, the task's status says why. `now` is the wall-clock time.
+
+    `allocated` are further PENDING tasks, which the snapshot still has as NEW."""
     waiting = [task for task in snapshot.tasks.unplaced() if task.status.state == TASK_STATE_PENDING]
+    waiting += allocated
     if not waiting:
         return Decision()
     groups: dict[str, list[Task]] = {}
@@ -270,11 +273,14 @@ class _Group:
     def _assign(self, task: Task, found: NodeTally, leaving: Task | None = None) -> Change:
         """Assigns a task to a node. It may take over the resources of `leaving`."""
         assigned = copy_of(task)
-        assigned.resources.extend(found.choose(self.demand.resources, leaving.resources if leaving is not None else ()))
+        if self.demand.resources.generic:
+            assigned.resources.extend(
+                found.choose(self.demand.resources, leaving.resources if leaving is not None else ())
+            )
         assigned.node_id = found.node.id
-        assigned.status.state = TASK_STATE_ASSIGNED
-        assigned.status.message = "assigned to a node"
-        assigned.status.at.CopyFrom(self.at)
+        status = assigned.status
+        status.state, status.message = TASK_STATE_ASSIGNED, "assigned to a node"
+        status.at.CopyFrom(self.at)
         found.take(assigned, self.demand.resources)
         self.census.changed(assigned.node_id)
         return Update(assigned)

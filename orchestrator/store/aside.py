@@ -16,8 +16,8 @@ LARGE = 1000  # objects; a look at fewer takes some milliseconds at most
 _READERS = ThreadPoolExecutor(2, "reader")
 
 
-async def aside(snapshot: Snapshot, look: Callable[[Snapshot], T], *, urgent: bool = False) -> T:
-    """Calls `look`, on another thread if the snapshot is large. An `urgent` look does not queue behind others."""
+async def aside(snapshot: Snapshot, look: Callable[[Snapshot], T]) -> T:
+    """Calls `look`, on another thread if the snapshot is large."""
     if snapshot.size() < LARGE:
         return look(snapshot)
-    return await asyncio.get_running_loop().run_in_executor(None if urgent else _READERS, look, snapshot)
+    return await asyncio.get_running_loop().run_in_executor(_READERS, look, snapshot)

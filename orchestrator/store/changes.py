@@ -64,27 +64,27 @@ Change = Create | Update | Remove | SetTaskStatus | SetDesiredState
 
 
 def key_of_change(change: Change) -> Key:
-    match change:
-        case Create(obj) | Update(obj):
-            return key_of(obj)
-        case Remove(kind, id_):
-            return kind, id_
-        case SetTaskStatus(task_id) | SetDesiredState(task_id):
-            return kinds.TASK, task_id
+    if isinstance(change, (Create, Update)):
+        return key_of(change.object)
+    return (change.kind, change.id) if isinstance(change, Remove) else (kinds.TASK, change.task_id)
 
 
-def to_action(change: Change) -> store_pb2.Action:
-    match change:
-        case Create(obj):
-            return store_pb2.Action(create=wrap(obj))
-        case Update(obj):
-            return store_pb2.Action(update=wrap(obj))
-        case Remove(kind, id_, version):
-            return store_pb2.Action(remove=store_pb2.RemoveObject(key=wrap_key((kind, id_)), version=version))
-        case SetTaskStatus(task_id, status):
-            return store_pb2.Action(set_status=store_pb2.SetTaskStatus(task_id=task_id, status=status))
-        case SetDesiredState(task_id, state):
-            return store_pb2.Action(set_desired=store_pb2.SetDesiredState(task_id=task_id, desired_state=state))
+def to_action(change: Change, action: store_pb2.Action | None = None) -> store_pb2.Action:
+    """Writes the change into `action`, or into a new one."""
+    action = store_pb2.Action() if action is None else action
+    if isinstance(change, Create):
+        wrap(change.object, action.create)
+    elif isinstance(change, Update):
+        wrap(change.object, action.update)
+    elif isinstance(change, Remove):
+        action.remove.key.CopyFrom(wrap_key((change.kind, change.id)))
+        action.remove.version = change.version
+    elif isinstance(change, SetTaskStatus):
+        action.set_status.task_id = change.task_id
+        action.set_status.status.CopyFrom(change.status)
+    else:
+        action.set_desired.task_id, action.set_desired.desired_state = change.task_id, change.state
+    return action
 
 
 def from_action(action: store_pb2.Action) -> Change:
@@ -122,13 +122,13 @@ def merge_changes(changes: Iterable[Change]) -> list[Change]:
 
 def _merge_one(earlier: list[Change], change: Change) -> list[Change]:
     first = earlier[0] if earlier else None  # None if the object was created and removed again
+    if isinstance(change, Update):  # it was read from the provisional snapshot, so it includes all earlier changes
+        return [Create(change.object) if isinstance(first, Create) else change]
     match change:
         case Remove() if isinstance(first, Create):
             return []
         case Remove(kind, id_) if isinstance(first, Update):
             return [Remove(kind, id_, first.object.meta.version)]
-        case Update(obj):  # it was read from the provisional snapshot, so it includes all earlier changes
-            return [Create(obj) if isinstance(first, Create) else Update(obj)]
         case SetTaskStatus() | SetDesiredState() if isinstance(first, Create | Update) and isinstance(
             first.object, Task
         ):

@@ -15,13 +15,14 @@ from orchestrator.store.objects import StoreObject, copy_of
 _FIELDS = frozenset(field.name for field in store_pb2.StoredObject.DESCRIPTOR.fields if field.name != "other")
 
 
-def wrap(obj: StoreObject) -> store_pb2.StoredObject:
-    """The message in which the object is stored."""
+def wrap(obj: StoreObject, stored: store_pb2.StoredObject | None = None) -> store_pb2.StoredObject:
+    """Writes the object into `stored`, or into a new message."""
     kind, message = kind_of(obj), cast("Any", obj)
-    if kind.name not in _FIELDS:
-        return store_pb2.StoredObject(other=packed(message))
-    stored = store_pb2.StoredObject()
-    getattr(stored, kind.name).CopyFrom(message)
+    stored = store_pb2.StoredObject() if stored is None else stored
+    if kind.name in _FIELDS:
+        getattr(stored, kind.name).CopyFrom(message)
+    else:
+        stored.other.CopyFrom(packed(message))
     return stored
 
 

@@ -73,7 +73,8 @@ class Transactions:
             kind, _ = key_of_change(change)
             features.check_writable(kind.since, level, f"a {kind.name}")
         command = Command(schema=level, request_id=request_id, proposer=self._proposer, at=at, events=events)
-        command.actions.extend(to_action(change) for change in changes)
+        for change in changes:
+            to_action(change, command.actions.add())
         data = command.SerializeToString()
         if len(data) > MAX_ENTRY_BYTES:
             raise ResourceExhausted(

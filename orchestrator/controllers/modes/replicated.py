@@ -16,7 +16,7 @@ from orchestrator.controllers.service_view import ServiceView, Slot, stop
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.states import is_ended, is_healthy
 
-MAX_CREATED_AT_ONCE = 250  # tasks of a service in one round; all other writes wait while its entry is applied
+MAX_CREATED_AT_ONCE = 200  # tasks of a service in one round; all other writes wait while its entry is applied
 
 
 class Replicated(Mode):

@@ -72,10 +72,14 @@ _OPTIONS = {
     "grpc.http2.min_ping_interval_without_data_ms": 500,
     "grpc.http2.max_ping_strikes": 0,
     "grpc.server_handshake_timeout_ms": 20_000,
+    "grpc.http2.bdp_probe": 0,  # it would answer most heartbeats with a ping
+    "grpc.http2.lookahead_bytes": MAX_MESSAGE_BYTES,  # that may be on their way in one call
+    "grpc.enable_channelz": 0,
 }
 _OPTIONS_FOR_STRANGERS = {
     **_OPTIONS,
     "grpc.max_receive_message_length": 32 << 10,  # enough for a certificate signing request
+    "grpc.http2.lookahead_bytes": 64 << 10,
     "grpc.max_concurrent_streams": CALLS_OF_ONE,  # per connection
     "grpc.max_allowed_incoming_connections": 1_000,
     "grpc.max_connection_idle_ms": 10_000,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ def duration(seconds: float) -> str:
     return "".join(words)
 
 
+@cache
 def enum_word(descriptor: EnumDescriptor, number: int) -> str:
     """The word that flags accept: `on-failure` for RESTART_CONDITION_ON_FAILURE. Empty for the unspecified value."""
     value = descriptor.values_by_number.get(number)
