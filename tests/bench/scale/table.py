@@ -24,6 +24,7 @@ class Meter:
     def __init__(self, swarm):
         self.swarm, self.leader = swarm, swarm.leader()
         self._totals, self._cpu, self._began = swarm.totals(), cpu_of(self.leader.process), time.monotonic()
+        self._index = self.leader.info().raft.applied_index
         self._hosts_cpu = sum(map(cpu_of, swarm.processes))
 
     def seconds(self):
@@ -37,6 +38,19 @@ class Meter:
 
     def count(self, what):
         return self.swarm.totals()[what] - self._totals[what]
+
+    def entries(self):
+        return self.leader.info().raft.applied_index - self._index
+
+    def until_quiet(self):
+        """Until the hosts have got no message for a second."""
+        counts = [-1]
+
+        def is_quiet():
+            counts.append(self.count("messages"))
+            return counts[-1] == counts[-2]
+
+        until("quiet", is_quiet, pause=1.0)
 
     def until_running(self, tasks):
         until("assignments", lambda: self.count("assigned") >= tasks)
@@ -55,7 +69,7 @@ def overlay(swarm, tasks):
     meter = Meter(swarm)
     swarm.create("overlay", ON_OVERLAY, "default")
     meter.until_running(ON_OVERLAY)
-    time.sleep(1)
+    meter.until_quiet()
     yield f"{ON_OVERLAY:,} tasks on an overlay, bytes each", meter.count("bytes") / ON_OVERLAY
     swarm.remove("overlay")
 
@@ -85,7 +99,7 @@ def deploy(swarm, tasks):
 
 
 def idle(swarm, tasks):
-    time.sleep(2)
+    Meter(swarm).until_quiet()
     meter = Meter(swarm)
     time.sleep(IDLE)
     share = meter.cpu() / meter.seconds()

@@ -372,3 +372,30 @@ async def test_a_session_is_opened_anew_with_a_new_certificate(tmp_path: Path) -
             await started.wait()
         connected.reopen()
         await finished(manager)
+
+
+async def test_a_shorter_heartbeat_period_counts_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client, "LEASE_PERIOD", 3600)
+
+    async def script(conversation: Conversation) -> None:
+        await conversation.start(period=3600)
+        connected.networks_applied(1)
+        await conversation.read("network_ack")  # now the agent sleeps
+        await conversation.send(settings=dispatcher.SessionSettings(heartbeat_period=duration(0.01)))
+        await conversation.read("heartbeat")
+
+    async with session(tmp_path, [script]) as (connected, _, managers):
+        await finished(managers[0])
+        assert connected.started == 1
+
+
+async def test_leases_are_renewed_however_rare_heartbeats_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client, "LEASE_PERIOD", 0.01)
+    monkeypatch.setattr(Handler, "lease_request", lambda _: 7)
+
+    async def script(conversation: Conversation) -> None:
+        await conversation.start(period=3600)
+        assert (await conversation.read("heartbeat")).lease_request == 7
+
+    async with session(tmp_path, [script]) as (_, _, managers):
+        await finished(managers[0])

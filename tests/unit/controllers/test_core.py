@@ -1,32 +1,96 @@
-"""What the functional core takes in."""
+"""A change costs the leader what it touches. The tests count executed lines of Python, which no machine changes."""
 
 from __future__ import annotations
 
-import time
+import sys
 
-from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, NodeStatus, Service, ServiceSpec
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers import ControlCore
-from orchestrator.store import Create, ObjectChange, Snapshot, kinds
+from orchestrator.api import lists
+from orchestrator.api.services import update_service
+from orchestrator.store import SetTaskStatus, Update, copy_of
+from tests.bench.scale.placing import Leader
 
 
-def test_the_loss_of_a_thousand_nodes_is_taken_in_at_once() -> None:
-    """All services were looked through for each of them: the leader stood still for seconds just when it was needed."""
-    services = [Service(id=f"s{number}", spec=ServiceSpec(name=f"s{number}")) for number in range(3000)]
-    getattr(services[7].spec.mode, "global").SetInParent()
-    snapshot = Snapshot().with_changes([Create(service) for service in services])
-    lost = [
-        ObjectChange(
-            kinds.NODE,
-            f"n{number}",
-            Node(id=f"n{number}", status=NodeStatus(state=NODE_STATE_READY)),
-            Node(id=f"n{number}", status=NodeStatus(state=NODE_STATE_DOWN)),
-        )
-        for number in range(1000)
+def lines_of(work):
+    lines = 0
+
+    def trace(frame, event, argument):
+        nonlocal lines
+        lines += 1
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        work()
+    finally:
+        sys.settrace(before)
+    return lines
+
+
+def obeyed(leader):
+    """What the agents report when they have done as they were told."""
+    tasks = [
+        task for task in leader.snapshot.tasks if task.status.state < min(task.desired_state, types.TASK_STATE_COMPLETE)
     ]
-    core = ControlCore(lambda: "x")
-    began = time.process_time()
-    core.touch(snapshot, lost)
-    assert time.process_time() - began < 0.5
-    assert core._services == {"s7"}
-    assert core._nodes == {f"n{number}" for number in range(1000)}
+    return [SetTaskStatus(task.id, types.TaskStatus(state=task.desired_state)) for task in tasks]
+
+
+def lost(node):
+    node = copy_of(node)
+    node.status.state, node.status.since.seconds = types.NODE_STATE_DOWN, 10**6
+    return Update(node)
+
+
+def costs(hosts):
+    """By kind of change, in a swarm with ten tasks of one service on each host, and a global service."""
+    leader, found = Leader(hosts), {}
+
+    def note(what, changes):
+        found[what] = lines_of(lambda: leader.commit(changes))
+
+    def failure(name):
+        tasks = leader.snapshot.tasks.of_service(leader.snapshot.services.by_name(name).id)
+        running = min(task.id for task in tasks if task.status.state == types.TASK_STATE_RUNNING)
+        return [SetTaskStatus(running, types.TaskStatus(state=types.TASK_STATE_FAILED))]
+
+    leader.create("exporter", None)
+    found["a new task"] = lines_of(lambda: leader.create("web", 10 * hosts)) / (10 * hosts)
+    note("a task starts", [next(each for each in obeyed(leader) if leader.snapshot.tasks[each.task_id].slot)])
+    leader.commit(obeyed(leader))
+    leader.commit(failure("web"))  # the scheduler counts the nodes again on which tasks have started
+    note("a task fails", failure("web"))
+    note("a global task fails", failure("exporter"))
+    note("a node is lost", [lost(leader.snapshot.nodes["n3"])])
+    web = control.ListRequest(filters=[control.Filter(key="name", value="web")])
+    found["service ls"] = lines_of(lambda: lists.list_services(leader.snapshot, web))
+    page = control.ListTasksRequest(filters=[control.Filter(key="service", value="web")], page_size=100)
+    found["a page of tasks"] = lines_of(lambda: lists.list_tasks(leader.snapshot, page, leader.now))
+
+    leader.commit(obeyed(leader))
+    leader.now += 60
+    service = leader.snapshot.services.by_name("web")
+    spec = copy_of(service).spec
+    spec.task.container.image = "newer"
+    leader.commit(update_service(leader.snapshot, service, spec, service.meta.version, ids=leader.ids))
+    for step in ("prepared", "stopped", "started"):
+        note(f"a task of an update is {step}", obeyed(leader))
+    return found
+
+
+def test_a_change_costs_as_much_with_200_hosts_as_with_20():
+    small, large = costs(20), costs(200)
+    assert min(small.values()) > 100
+    assert {what: (small[what], lines) for what, lines in large.items() if lines > 1.25 * small[what]} == {}
+
+
+def test_the_loss_of_many_nodes_looks_at_the_services_once():
+    def cost(nodes):
+        leader = Leader(100)
+        for number in range(200):
+            leader.create(f"s{number}", 0)
+        return lines_of(lambda: leader.commit([lost(leader.snapshot.nodes[f"n{each}"]) for each in range(nodes)]))
+
+    assert (cost(100) - cost(1)) / 99 < cost(1) / 4

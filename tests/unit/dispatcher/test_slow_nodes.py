@@ -19,3 +19,11 @@ def test_nodes_whose_agents_listen_are_slow() -> None:
         silent = [types.Node(id="slow"), types.Node(id="dead")]
         eventually(lambda: nodes.among(silent) == {"slow"}, timeout=20, period=0.01)
     assert nodes.among([]) == set()
+
+
+def test_a_host_whose_agent_restarts_is_not_gone() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as ended:
+        port = ended.getsockname()[1]
+    nodes = SlowNodes(lambda _: Probe(f"127.0.0.1:{port}", lambda: 0.0))
+    eventually(lambda: not nodes.among([types.Node(id="n")]), timeout=20, period=0.01)
+    assert nodes.gone == set()

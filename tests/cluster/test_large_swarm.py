@@ -1,0 +1,37 @@
+"""Real managers with 250 simulated hosts and 2,000 tasks. Checks counts that do not depend on the machine."""
+
+from __future__ import annotations
+
+from tests.bench.scale.swarm import large_swarm
+from tests.bench.scale.table import Meter
+
+HOSTS, TASKS = 250, 2_000
+
+
+def test_changes_cost_messages_bytes_and_log_entries_for_what_they_touch():
+    with large_swarm(HOSTS) as swarm:
+        swarm.connect()
+        meter = Meter(swarm)
+        swarm.create("web", TASKS)
+        meter.until_running(TASKS)
+        meter.until_quiet()
+        assert meter.count("assigned") == TASKS
+        assert meter.count("bytes") < 600 * TASKS
+        assert meter.count("messages") < 3 * TASKS
+        assert meter.entries() < TASKS / 2
+
+        meter = Meter(swarm)
+        swarm.fail_a_task(0)
+        meter.until_running(1)
+        meter.until_quiet()
+        assert meter.count("bytes") < 2_000
+        assert meter.count("messages") <= 8
+        assert meter.entries() <= 5
+
+        meter = Meter(swarm)
+        lost = swarm.unplug_a_host()
+        meter.until_running(lost)
+        assert meter.count("assigned") == lost == TASKS // HOSTS
+        assert meter.count("messages") <= 4 * lost
+        assert [node.status.message for node in swarm.nodes("down")] == ["its host does not answer"]
+        assert swarm.verdicts() == 1

@@ -1,0 +1,53 @@
+"""An event loop with a virtual clock, on which several processes run. Each can lose the processor for a while."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import selectors
+
+PROCESS = contextvars.ContextVar("process", default="")
+
+
+class _Jumping(selectors.SelectSelector):
+    now = 1000.0
+
+    def select(self, timeout=None):
+        assert timeout is not None, "everything waits for ever"
+        self.now += timeout
+        return []
+
+
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """Also a `Clock`."""
+
+    def __init__(self):
+        self._time = _Jumping()
+        self._stalled = {}  # process → until when
+        super().__init__(self._time)
+
+    def time(self):
+        return self._time.now
+
+    wall = monotonic = time
+
+    def start(self, process, coroutine):
+        context = contextvars.copy_context()
+        context.run(PROCESS.set, process)
+        return self.create_task(coroutine, context=context)
+
+    def stall(self, process, seconds):
+        self._stalled[process] = self.time() + seconds
+
+    def call_soon(self, callback, *arguments, context=None):
+        until = self._stalled.get(context.get(PROCESS) if context is not None else PROCESS.get(), 0.0)
+        if until > self.time():
+            return self.call_at(until, callback, *arguments, context=context)
+        return super().call_soon(callback, *arguments, context=context)
+
+    call_soon_threadsafe = call_soon
+
+    def run_in_executor(self, executor, function, *arguments):
+        done = self.create_future()
+        done.set_result(function(*arguments))
+        return done

@@ -1,0 +1,96 @@
+"""A thousand nodes: the leader loses no healthy one, and finds the dead ones. SWARM_SEED=n draws another history."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+import pytest
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.dispatcher import liveness, relay
+from tests.simulation.large.loop import VirtualLoop
+from tests.simulation.large.swarm import CALLER, Swarm
+
+HOSTS, TASKS = 1000, 2000
+
+
+@pytest.fixture
+def simulate(monkeypatch):
+    monkeypatch.setattr(relay, "current_peer", CALLER.get)
+
+    async def run(story):
+        async with Swarm(int(os.environ.get("SWARM_SEED", "1")), HOSTS) as swarm:
+            await swarm.deploy(TASKS)
+            return await story(swarm)
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        yield lambda story: runner.run(run(story))
+
+
+def test_one_host_is_lost_then_half_of_them_and_all_return(simulate):
+    async def story(swarm):
+        await swarm.until(swarm.all_run)
+        lost = swarm.rng.sample(list(swarm.hosts.values()), HOSTS // 2)
+        lost[0].cut()
+        assert await swarm.until(swarm.all_run) <= 5
+        for host in lost[1:]:
+            host.cut()
+        await swarm.until(swarm.all_run)
+        for host in lost:
+            host.reachable = True
+        await swarm.until(lambda: not swarm.nodes(types.NODE_STATE_DOWN) and swarm.all_run())
+        assert swarm.ever_down() == {host.name for host in lost}
+
+    simulate(story)
+
+
+def test_a_short_loss_of_half_the_hosts_moves_no_task(simulate):
+    async def story(swarm):
+        await swarm.until(swarm.all_run)
+        lost = swarm.rng.sample(list(swarm.hosts.values()), HOSTS // 2)
+        for host in lost:
+            host.cut()
+        await asyncio.sleep(7)
+        for host in lost:
+            host.reachable = True
+        await asyncio.sleep(30)
+        assert (swarm.ever_down(), len(swarm.store.snapshot().tasks)) == (set(), TASKS)
+
+    simulate(story)
+
+
+def test_all_managers_restart_one_after_the_other_during_a_deployment(simulate):
+    async def story(swarm):
+        for name in ("m1", "m2", "m3"):
+            await asyncio.sleep(0.2)
+            await swarm.restart(name)
+        await asyncio.sleep(30)
+        assert swarm.all_run()
+        assert sum(manager.hub.session_count for manager in swarm.managers.values()) == HOSTS
+        assert (swarm.ever_down(), len(swarm.store.snapshot().tasks)) == (set(), TASKS)
+
+    simulate(story)
+
+
+def stalling(manager, seconds):
+    async def story(swarm):
+        await swarm.until(lambda: len(swarm.store.snapshot().tasks) >= TASKS // 2)
+        swarm.loop.stall(manager, seconds)
+        await asyncio.sleep(seconds + 20)
+        assert swarm.all_run()
+        return swarm.ever_down(), len(swarm.store.snapshot().tasks)
+
+    return story
+
+
+@pytest.mark.parametrize(("manager", "seconds"), [("m1", 5), ("m1", 100), ("m2", 100)])
+def test_a_manager_without_a_processor_blames_no_node(simulate, manager, seconds):
+    assert simulate(stalling(manager, seconds)) == (set(), TASKS)
+
+
+def test_the_simulation_finds_a_leader_that_blames_a_crowd(simulate, monkeypatch):
+    monkeypatch.setattr(liveness, "CROWD_FACTOR", liveness.SLOW_FACTOR)
+    down, tasks = simulate(stalling("m2", 100))
+    assert down
+    assert tasks > TASKS
