@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections import Counter
 
@@ -16,6 +17,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure() -> None:
     """A script's background commands ignore SIGINT, and so would every program that the tests start."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    os.environ["SWARM_CONTEXT"] = "default"  # no test may reach the swarm that the developer uses
 
 
 def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:

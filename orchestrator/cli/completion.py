@@ -26,6 +26,13 @@ def names_of(kind: str) -> Callable[[typer.Context, str], list[str]]:
     return complete
 
 
+def contexts(incomplete: str) -> list[str]:
+    """The names of the user's contexts."""
+    from orchestrator.cli.contexts import names
+
+    return [name for name in names() if name.startswith(incomplete)]
+
+
 def labs(incomplete: str) -> list[str]:
     from swarm.labs import described
 
@@ -137,7 +144,7 @@ def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], list[
 
     try:
         chosen = ctx.find_root().params
-        target = Target(**{name: chosen.get(name) for name in ("host", "tls", "lab", "node")})
+        target = Target(**{name: chosen.get(name) for name in ("host", "tls", "lab", "node")}, context=chosen.get("named"))
         made = Session(target.find(), patience=PATIENCE)
         try:
             return sorted(name for name in fetch(made) if name.startswith(incomplete) and is_word(name))

@@ -192,6 +192,15 @@ GROUPS: dict[str, Group] = {
             "prune": Entry("system:prune", "Remove what no task uses from all nodes"),
             "info": Entry("information:info", "Show this host, its swarm and the managers' consensus"),
             "events": Entry("events:events", "Show what happened in the swarm"),
+            "dial-stdio": Entry("dialling:dial_stdio", "Serve `docker -H ssh://…` on this host", hidden=True),
+        },
+    ),
+    "context": Group(
+        "Name several swarms, and switch between them",
+        {
+            **plain_group("", "contexts", "context").commands,
+            "use": Entry("contexts:use", "Send all later commands to this swarm"),
+            "show": Entry("contexts:show", "Print the name of the context in use"),
         },
     ),
     "cert": Group(
@@ -276,11 +285,12 @@ def _print_version(value: bool) -> None:
 @app.callback()
 def _program(
     context: typer.Context,
+    *,
     host: Annotated[
         str | None,
         typer.Option(
             "--host", "-H", envvar="SWARM_HOST", metavar="ADDRESS",
-            help="Manager to talk to: unix:///PATH/control.sock or HOST:PORT[,HOST:PORT…]",
+            help="Manager to talk to: ssh://[USER@]HOST, unix:///PATH/control.sock or HOST:PORT[,HOST:PORT…]",
         ),
     ] = None,
     tls: Annotated[
@@ -301,6 +311,13 @@ def _program(
             help="Talk to this host of the lab, and to no other",
         ),
     ] = None,
+    named: Annotated[
+        str | None,
+        typer.Option(
+            "--context", "-c", metavar="NAME", autocompletion=completion.contexts,
+            help="Talk to the swarm of this context; overrides SWARM_CONTEXT and `context use`",
+        ),
+    ] = None,
     _install_completion: shells.Install = None,
     _show_completion: shells.Show = None,
     _version: Annotated[
@@ -308,7 +325,11 @@ def _program(
     ] = False,
 ) -> None:  # fmt: skip
     # Options on the command line override environment variables, even if these set other options.
-    if _is_option(context, "host"):
+    if named is not None:
+        if not named or any(_is_option(context, name) for name in ("host", "tls", "lab")):
+            raise typer.BadParameter("give a name, and none of --host, --tls and --lab", param_hint="--context")
+        host, lab, node = None, None, (node if _is_option(context, "node") else None)
+    elif _is_option(context, "host"):
         lab, node = (lab if _is_option(context, "lab") else None), (node if _is_option(context, "node") else None)
     elif _is_option(context, "lab") or _is_option(context, "node"):
         host = None
@@ -318,7 +339,7 @@ def _program(
         raise typer.BadParameter(
             "the certificate is for a manager's network port; give that with --host HOST:PORT", param_hint="--tls"
         )
-    context.obj = Target(host=host, tls=tls, lab=lab, node=node)
+    context.obj = Target(host=host, tls=tls, lab=lab, node=node, context=named)
 
 
 def _is_option(context: typer.Context, name: str) -> bool:

@@ -1,12 +1,13 @@
 """Finds the managers and the node daemon for a command.
 
 `Target` holds the user's flags and environment variables. `Target.find` returns the addresses or sockets of the managers and
-the sockets of the local daemons. It opens no connection. It uses the first of these that exists:
+the sockets of the local daemons. Only for `ssh://` does it open a connection. It uses the first of these that exists:
 
 1. `--host`
 2. `--lab` and `--node`
-3. this host's own `/run/swarm`
-4. a lab on this machine (`swarm.labs.implied` chooses it)
+3. a context: that of `--context`, of SWARM_CONTEXT, or of `context use`
+4. this host's own `/run/swarm`
+5. a lab on this machine (`swarm.labs.implied` chooses it)
 """
 
 from __future__ import annotations
@@ -58,12 +59,30 @@ class Target:
     tls: str | None = None
     lab: str | None = None
     node: str | None = None
+    context: str | None = None
+
+    @property
+    def context_name(self) -> str:
+        """The context that counts. A host or a lab overrides the one in use."""
+        from orchestrator.cli import contexts
+
+        return self.context or (contexts.DEFAULT if self.host or self.lab else contexts.current())
 
     def find(self, run_directory: Path | None = None, lab_directory: Path | None = None) -> Places:
         """Raises InvalidArgument for settings that contradict each other, NotFound if the lab or node does not exist,
         and FailedPrecondition if there are several labs to choose from."""
         run_directory = run_directory or RUN_DIRECTORY
         lab_directory = lab_directory or LAB_DIRECTORY
+        if not self.host and not self.lab:
+            from orchestrator.cli import contexts
+
+            named = contexts.read(self.context_name)
+            if named.host and self.node:
+                raise _invalid(
+                    f'--node {self.node} names a host of a lab, but the context "{self.context_name}" is no lab; add --lab'
+                )
+            if named.host or named.lab:
+                return Target(named.host, named.tls, named.lab, self.node).find(run_directory, lab_directory)
         if self.host and (self.lab or self.node):
             raise _invalid(
                 "--host and --lab or --node exclude each other; give one (see SWARM_HOST, SWARM_LAB, SWARM_NODE)"
@@ -83,6 +102,11 @@ class Target:
 
 
 def _named(host: str, tls: str | None) -> Places:
+    if host.startswith("ssh://"):
+        from orchestrator.cli.ssh import sockets_of
+
+        found = {name: (Endpoint(host, str(path)),) for name, path in sockets_of(host).items()}
+        return Places(found.get(CONTROL_SOCKET, ()), found.get(NODE_SOCKET, ()))
     if host.startswith("unix://"):
         path = Path(host.removeprefix("unix://"))
         if not path.is_absolute():
@@ -96,6 +120,8 @@ def _named(host: str, tls: str | None) -> Places:
         return Places((Endpoint(str(path), str(path)),), daemons)
     if host.startswith("/"):
         return _named(f"unix://{host}", tls)
+    if "://" in host.replace("tcp://", ""):
+        raise _invalid(f"--host {host} is no address of a swarm; write ssh://HOST, HOST:PORT or unix:///PATH")
     if not tls:
         raise _invalid(
             f"--host {host}: a manager's network port needs a certificate; give the directory that `swarmctl cert issue` "

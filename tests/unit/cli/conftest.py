@@ -132,8 +132,9 @@ class Served:
 @pytest.fixture(autouse=True)
 def _no_surroundings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Whatever runs on this machine, or is set in the environment, is none of these tests' business."""
-    for name in ("SWARM_HOST", "SWARM_TLS", "SWARM_LAB", "SWARM_NODE", "SWARMCTL_DEBUG"):
+    for name in ("SWARM_HOST", "SWARM_TLS", "SWARM_LAB", "SWARM_NODE", "SWARM_CONTEXT", "SWARMCTL_DEBUG"):
         monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "configuration"))
     monkeypatch.setattr("orchestrator.cli.target.RUN_DIRECTORY", tmp_path / "no-run")
     monkeypatch.setattr("orchestrator.cli.target.LAB_DIRECTORY", tmp_path / "no-lab")
 

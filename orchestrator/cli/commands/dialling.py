@@ -1,0 +1,43 @@
+"""`swarmctl system dial-stdio`: what `docker -H ssh://HOST` runs on HOST, under the name `docker`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import sys
+import threading
+
+import typer
+from swarm.errors import Unavailable
+
+SOCKET = "/var/run/docker.sock"
+PIECE = 1 << 18  # bytes
+
+
+def dial_stdio(context: typer.Context) -> None:
+    """Connect standard input and output to Docker's socket of this host."""
+    root = context.find_root()
+    source = root.get_parameter_source("host")  # SWARM_HOST names another kind of socket
+    named = root.params["host"] if source is not None and source.name == "COMMANDLINE" else ""
+    path = (named or os.environ.get("DOCKER_HOST") or SOCKET).removeprefix("unix://")
+    with socket.socket(socket.AF_UNIX) as connection:
+        try:
+            connection.connect(path)
+        except OSError as error:
+            raise Unavailable(
+                f"{path}: {(error.strerror or str(error)).lower()}; check that swarmd runs, "
+                "and that this user is root or in the group docker"
+            ) from error
+        threading.Thread(target=_send_input, args=(connection,), daemon=True).start()
+        with contextlib.suppress(ConnectionResetError):  # the server did not need all of the input
+            while piece := connection.recv(PIECE):
+                sys.stdout.buffer.write(piece)
+                sys.stdout.buffer.flush()
+
+
+def _send_input(connection: socket.socket) -> None:
+    with contextlib.suppress(OSError):  # the reading side notices the end too
+        while piece := os.read(0, PIECE):
+            connection.sendall(piece)
+        connection.shutdown(socket.SHUT_WR)

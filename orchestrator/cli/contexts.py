@@ -1,0 +1,107 @@
+"""Keeps the user's contexts: names for the ways to several swarms.
+
+Each context is a file NAME.json in ~/.config/swarmctl/contexts. The file `current` names the one in use.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from swarm.errors import InvalidArgument, NotFound
+
+DEFAULT = "default"  # this host, or a lab on it; it has no file
+VARIABLE = "SWARM_CONTEXT"
+
+
+class Context(NamedTuple):
+    description: str = ""
+    host: str = ""
+    tls: str = ""
+    lab: str = ""
+
+
+def names() -> list[str]:
+    return [DEFAULT, *sorted({path.stem for path in _directory().glob("*.json") if _is_name(path.stem)} - {DEFAULT})]
+
+
+def current() -> str:
+    """The context of commands that name none."""
+    return os.environ.get(VARIABLE) or chosen()
+
+
+def chosen() -> str:
+    """The context that `use` chose."""
+    path = _directory() / "current"
+    if not os.access(path, os.F_OK):  # also if the home directory is another user's
+        return DEFAULT
+    return path.read_text("utf-8-sig", "replace").strip() or DEFAULT
+
+
+def read(name: str) -> Context:
+    """Raises NotFound, InvalidArgument."""
+    if name == DEFAULT:
+        return Context("This host, or its lab")
+    path = _file(name)
+    try:
+        fields = json.loads(path.read_bytes())
+        found = Context(*(fields.get(key, "") for key in Context._fields))
+    except FileNotFoundError:
+        raise _missing(name) from None
+    except (ValueError, AttributeError):
+        found = Context()
+    if not (found.host or found.lab) or not all(isinstance(value, str) for value in found):
+        raise InvalidArgument(f"{path} is damaged; run `swarmctl context rm --force {name}`, and create it again")
+    return found
+
+
+def write(name: str, context: Context) -> None:
+    _replace(_file(name), json.dumps(context._asdict(), indent=2))
+
+
+def use(name: str) -> None:
+    """Raises the errors of `read`."""
+    read(name)
+    _replace(_directory() / "current", name)
+
+
+def remove(name: str) -> None:
+    """Raises NotFound, InvalidArgument."""
+    path = _file(name)
+    if name == chosen():
+        use(DEFAULT)
+    try:
+        path.unlink()
+    except FileNotFoundError:
+        raise _missing(name) from None
+
+
+def _directory() -> Path:
+    home = os.path.expanduser("~/.config")  # noqa: PTH111 - pathlib fails for a user without a home
+    return Path(os.environ.get("XDG_CONFIG_HOME") or home, "swarmctl", "contexts")
+
+
+def _is_name(name: str) -> bool:
+    return re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.+-]{0,63}", name) is not None
+
+
+def _file(name: str) -> Path:
+    if name == DEFAULT:
+        raise InvalidArgument(f'the context "{DEFAULT}" always means this host; name another one')
+    if not _is_name(name):
+        raise InvalidArgument(f"{name!r} is no name for a context; write up to 64 letters, digits and _.+-, as in shop")
+    return _directory() / f"{name}.json"
+
+
+def _missing(name: str) -> NotFound:
+    return NotFound(f'context "{name}" was not found; choose one of {", ".join(names())}')
+
+
+def _replace(path: Path, text: str) -> None:
+    from swarm.identity.peers import write_atomically
+
+    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    write_atomically(path, f"{text}\n".encode())
