@@ -44,6 +44,9 @@ class Program:
     def of(cls, level: int, directory: Path) -> Program:
         """The release with this feature level, written to `directory`."""
         root = unpack(RELEASES[level], directory, "proto", "orchestrator", "agent")
+        # New kernels refuse what nftables 1.0.6 makes of this rule, so the release could not start. The meaning is the same.
+        rules = root / "agent/network/host_rules.py"
+        rules.write_text(rules.read_text().replace("meta l4proto . th dport . ip", "ip protocol . th dport . ip"))
         program = cls(root)
         program._run([sys.executable, "proto/build_stubs.py"], 120)
         return program
