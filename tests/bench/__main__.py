@@ -12,12 +12,14 @@ import statistics
 import sys
 import time
 from collections import defaultdict
+from collections.abc import Callable, Sequence
+from itertools import product
 
-from tests.bench import dashboard, failover, raft
+from tests.bench import dashboard, engine, failover, raft
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, usable
 from tests.bench.scale import table as scale
-from tests.bench.scenarios import plan
+from tests.bench.scenarios import Figures, plan
 from tests.bench.subject import Missed, Subject
 
 NETWORK = "benchnet"
@@ -31,6 +33,7 @@ def say(line: str) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="./dev bench", description=__doc__)
     parser.add_argument("--vs-docker", action="store_true", help="a real Docker Swarm beside ours, round by round")
+    parser.add_argument("--engine", action="store_true", help="only `docker run` and `docker cp`, on one host")
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--sizes", default="1,10,30,100", help="replicas for the create scenario")
     parser.add_argument(
@@ -58,37 +61,52 @@ def main() -> None:
     if options.raft:
         raft.main(options.runs)
         return
+    compare(options)
+
+
+def compare(options: argparse.Namespace) -> None:
     usable()
-    subjects: list[Subject] = [Ours(), *([DockerSwarm()] if options.vs_docker else [])]
+    hosts, managers = (1, 1) if options.engine else (5, 3)
+    ours = Ours(hosts, managers)
+    subjects: list[Subject] = [ours, *([DockerSwarm(hosts, managers)] if options.vs_docker else [])]
     times: dict[tuple[str, str], list[float]] = defaultdict(list)
     memory: dict[str, tuple[dict[str, int], list[int]]] = {}
+    api_memory: list[int] = []
     misses: list[str] = []
-    sizes = [int(size) for size in options.sizes.split(",")]
+
+    def rounds(scenarios: Sequence[Callable[[Subject], Figures]]) -> None:
+        for number, scenario, subject in product(range(1, options.runs + 1), scenarios, subjects):
+            time.sleep(REST)
+            try:
+                for figure, seconds in scenario(subject).items():
+                    times[figure, subject.name].append(seconds)
+                    say(f"run {number} {subject.name:9} {figure:32} {seconds:7.2f} s")
+            except Missed as miss:
+                misses.append(f"run {number}: {miss}")
+                say(f"MISSED {miss}")
+            api_memory.append(ours.api_memory())
+
     try:
         for subject in subjects:
-            say(f"{subject.name}: building a cluster of 3 managers and 2 workers")
+            say(f"{subject.name}: building a cluster (hosts: {hosts}, managers: {managers})")
             subject.up()
             subject.create_network(NETWORK)
-        for number in range(options.runs):
-            for scenario in plan(sizes, NETWORK):
-                for subject in subjects:
-                    time.sleep(REST)
-                    try:
-                        for figure, seconds in scenario(subject).items():
-                            times[figure, subject.name].append(seconds)
-                            say(f"run {number + 1} {subject.name:9} {figure:32} {seconds:7.2f} s")
-                    except Missed as miss:
-                        misses.append(f"run {number + 1}: {miss}")
-                        say(f"MISSED {miss}")
-        for subject in subjects:
-            subject.create("memory", 10)
-            time.sleep(5)
-            memory[subject.name] = (subject.memory(), subject.monitor_memory())
-            subject.remove("memory")
+        if not options.engine:
+            rounds(plan([int(size) for size in options.sizes.split(",")], NETWORK))
+            for subject in subjects:
+                subject.create("memory", 10)
+                time.sleep(5)
+                memory[subject.name] = (subject.memory(), subject.monitor_memory())
+                subject.remove("memory")
+        unused = ours.api_memory()
+        if options.vs_docker or options.engine:
+            rounds([engine.runs, engine.streams])
     finally:
         for subject in subjects:
             subject.down()
     report(subjects, times, memory, misses)
+    if any(api_memory):
+        print(f"resident MiB of our Docker API: {unused / 1024:.0f} unused, up to {max(api_memory) / 1024:.0f} in use")
 
 
 def report(

@@ -39,6 +39,7 @@ class _UnixConnection(http.client.HTTPConnection):
 
 class DockerSwarm:
     name = "docker"
+    image = IMAGE
 
     def __init__(self, hosts: int = 5, managers: int = 3) -> None:
         self._hosts, self._managers = hosts, managers
@@ -122,6 +123,9 @@ class DockerSwarm:
     def address(self, i: int) -> str:
         """For `docker --host`."""
         return f"unix://{self._directory}/{i}/docker.sock"
+
+    def docker_host(self) -> str:
+        return self.address(self._hosts)
 
     def docker(self, i: int, *arguments: str, stdin: Any = None) -> str:
         done = self._try(i, *arguments, stdin=stdin)

@@ -12,6 +12,7 @@ from pathlib import Path
 import grpc
 from swarm.v1 import control_pb2, control_pb2_grpc, types_pb2
 
+from agent.node.docker_socket import SERVER
 from orchestrator.lab import hosts
 from orchestrator.lab import lab as labs
 from tests.bench.subject import resident, wait
@@ -22,8 +23,10 @@ IMAGE = "bench"
 
 class Ours:
     name = "swarmctl"
+    image = IMAGE
 
-    def __init__(self) -> None:
+    def __init__(self, hosts: int = 5, managers: int = 3) -> None:
+        self._size = (managers, hosts - managers)
         self._lab: TestLab | None = None
         self._stubs: dict[str, control_pb2_grpc.ControlStub] = {}
         self._cut: set[str] = set()
@@ -34,7 +37,7 @@ class Ours:
         return self._lab
 
     def up(self) -> None:
-        layout = asyncio.run(labs.up(f"b{os.getpid()}", 3, 2, lambda line: print(f"  {line}", file=sys.stderr)))
+        layout = asyncio.run(labs.up(f"b{os.getpid()}", *self._size, lambda line: print(f"  {line}", file=sys.stderr)))
         self._lab = TestLab(layout, forks=False)  # users start the program too
         self.lab.build_web(IMAGE)
         for host in layout.managers:
@@ -54,6 +57,14 @@ class Ours:
     def down(self) -> None:
         if self._lab is not None:
             asyncio.run(labs.down(self.lab.name, lambda _: None))
+
+    def docker_host(self) -> str:
+        return f"unix://{self.lab.layout.hosts[-1].docker_socket}"
+
+    def api_memory(self) -> int:
+        """Resident KiB of the process behind `docker_host`; 0 if it has not run."""
+        file = self.lab.layout.hosts[-1].run_directory / SERVER
+        return resident(int(file.read_text())) if file.exists() else 0
 
     def _stub(self) -> control_pb2_grpc.ControlStub:
         return next(stub for name, stub in self._stubs.items() if name not in self._cut)

@@ -20,6 +20,11 @@ class Missed(Exception):
 
 class Subject(Protocol):
     name: str
+    image: str  # with busybox
+
+    def docker_host(self) -> str:
+        """The last host, for `docker --host`."""
+        ...
 
     def up(self) -> None: ...
 
