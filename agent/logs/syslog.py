@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from swarm.host import footprint
 from swarm.host.logs import one_line
 from swarm.specs.log_drivers import FACILITIES, SYSLOG_SCHEMES, server_address
 from swarm.specs.quantities import truth
@@ -85,6 +86,7 @@ def tls(options: Mapping[str, str]) -> ssl.SSLContext:
     """The TLS settings from the driver's options. Raises OSError if a file cannot be read."""
     import ssl
 
+    footprint.load_tls()
     authority, certificate = options.get("syslog-tls-ca-cert"), options.get("syslog-tls-cert")
     context = ssl.create_default_context(cafile=authority)
     if truth(options.get("syslog-tls-skip-verify", "false"), "syslog-tls-skip-verify"):

@@ -22,7 +22,7 @@ from swarm.host import footprint
 
 OPTIONS = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=False))  # argparse would take 400 kB
 
-footprint.begin(tls_listener="--tls-fd" in OPTIONS)
+footprint.begin()
 
 # ruff: noqa: E402 – everything else is imported by a process that was told to stay small
 import asyncio
@@ -52,6 +52,7 @@ async def serve() -> None:
     await server.start_socket(_socket("--socket-fd"))
     over_tls = None
     if "--tls-fd" in OPTIONS:
+        footprint.load_tls()
         from swarm.identity.peers import TlsFiles
 
         from orchestrator.docker_api.tls import TlsListener

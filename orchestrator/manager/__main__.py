@@ -11,7 +11,7 @@ import sys
 
 from swarm.host import footprint
 
-footprint.begin(tls_listener=any(word.startswith("--metrics-token") for word in sys.argv))
+footprint.begin()
 
 # ruff: noqa: E402 – everything else is imported by a process that was told to stay small
 import asyncio

@@ -103,13 +103,12 @@ class _Postponed(ModuleType):
         return ModuleType.__getattribute__(self, name)
 
 
-def begin(*, tls_listener: bool = False) -> None:
+def begin() -> None:
     """Loads asyncio and hashlib without OpenSSL, which saves 4 MB per process. gRPC encrypts connections with its
-    own TLS library. A process that serves TLS itself sets `tls_listener`."""
+    own TLS library. Other users of TLS call `load_tls` first."""
     _bound_heaps()
-    if not tls_listener:
-        with without("ssl"):
-            import asyncio  # noqa: F401
+    with without("ssl"):
+        import asyncio  # noqa: F401
     # Python's own hash functions are fast enough for our few hundred bytes. Some Python builds have only those of
     # OpenSSL.
     if any(importlib.util.find_spec(name) for name in ("_sha256", "_sha2")):
@@ -119,6 +118,17 @@ def begin(*, tls_listener: bool = False) -> None:
 
         if not hasattr(hashlib, "sha256"):
             del sys.modules["hashlib"]
+
+
+def load_tls() -> None:
+    """Lets asyncio use TLS, although it was loaded without OpenSSL."""
+    import ssl
+    from asyncio import base_events, selector_events, sslproto
+
+    if vars(sslproto)["ssl"] is None:
+        importlib.reload(sslproto)
+        for module in (base_events, selector_events):
+            vars(module)["ssl"] = ssl
 
 
 def give_back() -> None:

@@ -6,17 +6,21 @@ token.
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import ipaddress
+import socket
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
+from swarm.host import footprint
 from swarm.host.http_messages import Document, Request, plain
 from swarm.host.http_server import HttpServer
 from swarm.identity.enrolment import split_address
 from swarm.identity.peers import TlsFiles
+from swarm.rpc.cancellation import cancelled
 
 if TYPE_CHECKING:
     import ssl
@@ -42,17 +46,33 @@ class HttpListener:
         self._server = HttpServer(self._answer)
         self._context: ssl.SSLContext | None = None  # with the certificate that was written at `_certificate_written`
         self._certificate_written = 0
+        self._listening: socket.socket | None = None  # for TLS
+        self._waiting: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Raises InternalError if the address is taken."""
-        context = None
-        if self._tls is not None:
-            context = _server_context()
-            context.sni_callback = self._choose_certificate
         try:
-            await self._server.start(self._host, self._port, context)
+            if self._tls is None:
+                await self._server.start(self._host, self._port)
+            else:
+                family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
+                self._listening = socket.create_server((self._host, self._port), family=family)
+                self._waiting = asyncio.create_task(self._serve_tls(self._listening))
         except OSError as error:
             raise InternalError(f"metrics cannot be served on {self._host}:{self._port}: {error.strerror}") from error
+
+    async def _serve_tls(self, listening: socket.socket) -> None:
+        """Loads OpenSSL when the first client comes."""
+        loop, came = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(listening, came.set)
+        try:
+            await came.wait()
+        finally:
+            loop.remove_reader(listening)
+        footprint.load_tls()
+        context = _server_context()
+        context.sni_callback = self._choose_certificate
+        await self._server.start_socket(listening, context)
 
     def _choose_certificate(self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> int | None:
         """Sets the certificate of a new connection. A node renews its certificate, and has none before it joins."""
@@ -71,10 +91,14 @@ class HttpListener:
     @property
     def port(self) -> int:
         """The bound port."""
-        return self._server.port
+        return self._server.port if self._listening is None else int(self._listening.getsockname()[1])
 
     async def stop(self) -> None:
+        if self._waiting is not None:
+            await cancelled(self._waiting)
         await self._server.stop()
+        if self._listening is not None:
+            self._listening.close()
 
     async def _answer(self, request: Request) -> Document:
         if self._token is not None and not self._knows_token(request):

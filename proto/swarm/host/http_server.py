@@ -39,9 +39,9 @@ class HttpServer:
         # Python frees a task that waits if only the loop knows it.
         self._tasks: dict[asyncio.Task[None] | None, Connection] = {}
 
-    async def start(self, host: str, port: int, context: ssl.SSLContext | None = None) -> None:
+    async def start(self, host: str, port: int) -> None:
         """Port 0 picks a free one. Raises OSError if the address is taken."""
-        self._server = await asyncio.start_server(self.serve, host, port, ssl=context, limit=PIECE)
+        self._server = await asyncio.start_server(self.serve, host, port, limit=PIECE)
 
     async def start_unix(self, path: Path) -> None:
         """Only the user of this process can connect. Replaces a socket that nobody listens at. Raises OSError."""
@@ -61,9 +61,9 @@ class HttpServer:
             os.umask(before)
         await self.start_socket(listening)
 
-    async def start_socket(self, listening: socket.socket) -> None:
+    async def start_socket(self, listening: socket.socket, context: ssl.SSLContext | None = None) -> None:
         """Uses a socket that is bound already, and closes it at the end."""
-        self._server = await asyncio.start_server(self.serve, sock=listening, limit=PIECE, backlog=BACKLOG)
+        self._server = await asyncio.start_server(self.serve, sock=listening, ssl=context, limit=PIECE, backlog=BACKLOG)
 
     @property
     def port(self) -> int:
