@@ -19,7 +19,7 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 
-from agent.engine import launch, names, restarts, settings
+from agent.engine import launch, links, names, restarts, settings
 from agent.engine.life import CREATED, Life
 from agent.engine.mounted import mount_points
 from agent.engine.parts import Parts
@@ -174,6 +174,7 @@ class Engine:
             state=CREATED,
         )
         self._resolve_modes(spec)
+        box.env[:] = [*links.variables(name, spec, lambda reference: self.find(reference).record), *box.env]
         config = launch.image_config(record)
         self._complete_mounts(spec, config)
         record.spec.CopyFrom(spec)

@@ -10,11 +10,12 @@ import asyncio
 import logging
 import signal
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from google.protobuf.message import Message
 from swarm.clock import seconds_of, timestamp
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted, SwarmError
 from swarm.host.signals import parse_signal
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import keep_trying
@@ -37,6 +38,7 @@ REMOVING = containers.LOCAL_CONTAINER_STATE_REMOVING
 EXITED = containers.LOCAL_CONTAINER_STATE_EXITED
 NOT_EXECUTABLE, NOT_FOUND, NOT_STARTED = 126, 127, 128  # exit codes of containers whose command could not start
 KILL_TIMEOUT = 20.0  # seconds from SIGKILL to the end
+SAVE_PERIOD = 1.0  # seconds between two attempts to write a record to a full disk
 
 
 class Life:
@@ -53,6 +55,8 @@ class Life:
         self._lock = asyncio.Lock()  # held while the container is started, ended or removed
         self.following: asyncio.Task[None] | None = None
         self._checkup: Checkup | None = None
+        self._saving: asyncio.Task[None] | None = None
+        self._restarts = 0  # calls of `restart` that are under way
         self._changed = asyncio.Event()
         self.guests = Guests(record.id, parts.runtime)
 
@@ -67,7 +71,7 @@ class Life:
     # ----------------------------------------------------------------------------------------------------- changes
 
     def note(self, **values: Any) -> None:
-        """Changes fields of the record, and writes it."""
+        """Changes fields of the record, and writes it. On a full disk it writes later, so containers can still end and go."""
         record = LocalContainer()
         record.CopyFrom(self.record)
         for name, value in values.items():
@@ -79,8 +83,20 @@ class Life:
             else:
                 setattr(record, name, value)
         self.record = record
-        self._parts.records.write(record)
+        try:
+            self._parts.records.write(record)
+        except ResourceExhausted as error:
+            if self._saving is None or self._saving.done():
+                self._complain(error)
+                self._saving = asyncio.create_task(self._save_later())
         self._announce()
+
+    async def _save_later(self) -> None:
+        while self.record.state != REMOVING:
+            with suppress(ResourceExhausted):
+                self._parts.records.write(self.record)
+                return
+            await self._parts.sleep(SAVE_PERIOD)
 
     def _announce(self) -> None:
         changed, self._changed = self._changed, asyncio.Event()
@@ -134,10 +150,10 @@ class Life:
     def resume(self, found: ContainerState | None, *, booted: bool) -> None:
         """Goes on with what an earlier agent process left. `booted`: the host was restarted since."""
         if self.record.state == REMOVING:
-            self.following = asyncio.create_task(self.remove(force=True, volumes=False))
+            self.following = asyncio.create_task(self.remove(force=True, volumes=self.record.spec.auto_remove))
         elif found is not None and found.phase is not ContainerPhase.CREATED and not self._has_ended(found):
             if not self.is_running:  # the agent was killed between the start and its record
-                self.note(state=RUNNING, started_at=timestamp(self._parts.clock.wall()))
+                self.note(state=RUNNING, pid=found.pid, started_at=timestamp(self._parts.clock.wall()))
             self._follow()
         elif self.record.state in (RUNNING, PAUSED, RESTARTING):
             self._follow(ContainerState(self.id, ContainerPhase.EXITED, exit_code=restarts.LOST))
@@ -159,6 +175,8 @@ class Life:
                     rng=self._parts.rng,
                     sleep=self._parts.sleep,
                 )
+                if self.record.spec.auto_remove and self.record.state == EXITED:
+                    await self._remove(volumes=True)
         try:
             if starts:
                 await self.start()
@@ -181,7 +199,7 @@ class Life:
             async with self._lock:
                 await self._finish(ended)
                 if not restarts.starts_again(self.record):
-                    if self.record.spec.auto_remove:
+                    if self.record.spec.auto_remove and not self._restarts:
                         await self._remove(volumes=True)
                     return
                 ran = seconds_of(self.record.finished_at) - seconds_of(self.record.started_at)
@@ -288,7 +306,11 @@ class Life:
             following.cancel()
 
     async def restart(self, timeout: float | None, signal_name: str) -> None:
-        await self.stop(timeout, signal_name)
+        self._restarts += 1
+        try:
+            await self.stop(timeout, signal_name)
+        finally:
+            self._restarts -= 1
         await self.start()
         self.tell("restart")
 
@@ -376,8 +398,7 @@ class Life:
         """The agent ends; the container goes on."""
         if self._checkup is not None:
             await self._checkup.stop()
-        if self.following is not None:
-            await cancelled(self.following)
+        await cancelled(*(job for job in (self.following, self._saving) if job is not None))
 
 
 def _without_address(endpoint: containers.LocalEndpoint) -> containers.LocalEndpoint:

@@ -86,6 +86,11 @@ class MonitorFiles:
     def exit_code(self, container_id: str) -> Path:
         return self.bundle / container_id
 
+    @property
+    def exit_code_in_memory(self) -> Path:
+        """The monitor writes this copy first. It is the only one if the disk is full."""
+        return self.run / "exit"
+
 
 def arguments(
     files: MonitorFiles, settings: ContainerSettings, *, conmon: Path, runtime: Path, runtime_arguments: Sequence[str]
@@ -96,7 +101,7 @@ def arguments(
         *(str(conmon), "--api-version", "1", "--cid", name, "--cuuid", name, "--name", name),
         *("--runtime", str(runtime), "--bundle", str(files.bundle)),
         *("--container-pidfile", str(files.container_pid), "--conmon-pidfile", str(files.monitor_pid)),
-        *("--persist-dir", str(files.bundle), "--exit-dir", str(files.bundle)),
+        *("--persist-dir", str(files.run), "--exit-dir", str(files.bundle)),
         "--full-attach",  # the socket is in the bundle, whose path may be longer than that of a socket
         *("--log-path", f"k8s-file:{settings.log_path}" if limit else "none", "--log-size-max", str(limit or -1)),
         *("--log-level", "error", "--no-sync-log"),  # syncing delays the end; Docker does not do it either

@@ -279,8 +279,8 @@ class OciRuntime:
         """Returns the final state if an exit code is recorded, else None. Raises InternalError if it cannot be read."""
         files = self._files(container_id)
         try:
-            ended_at = files.exit_code(container_id).stat().st_mtime
-            text = files.exit_code(container_id).read_text().strip()
+            path = files.exit_code_in_memory if files.exit_code_in_memory.exists() else files.exit_code(container_id)
+            ended_at, text = path.stat().st_mtime, path.read_text().strip()
             memory = (files.bundle / "oom").exists() or cgroups.killed_for_memory(
                 cgroups.hierarchies(), self._cgroup_parent, container_id
             )

@@ -245,3 +245,27 @@ async def test_a_half_made_container_goes_and_a_removal_goes_on(host: Host) -> N
         await left.until(lambda: left.gone)
     assert engine.records == {}
     assert list(host.directories.local_containers.iterdir()) == []
+
+
+async def test_a_restart_does_not_remove_a_container_that_goes_at_its_end(host: Host) -> None:
+    engine = await host.engine()
+    await started(engine, auto_remove=True)
+    await engine.find("web").restart(0, "KILL")
+    assert engine.find("web").is_running
+
+
+async def test_the_next_agent_removes_a_container_that_should_have_gone_at_its_end(host: Host) -> None:
+    engine = await host.engine()
+    await engine.create(request("web", auto_remove=True))
+    engine.find("web").note(state=EXITED)
+    await engine.close()
+    engine = await host.engine()
+    await asyncio.gather(*(life.following for life in engine.lives.values() if life.following))
+    assert not engine.lives and not host.images.rootfs
+
+
+async def test_a_link_passes_variables_on(host: Host) -> None:
+    engine = await host.engine()
+    await started(engine, "postgres", task={"container": {"env": ["USER=ann"]}})
+    await started(engine, endpoints=[{"network": "bridge", "links": ["postgres:my-db"]}])
+    assert {"MY_DB_NAME=/web/my-db", "MY_DB_ENV_USER=ann"} <= set(engine.find("web").record.environment)
