@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm import ids
+
 LOCAL_CGROUP = "engine"  # below the control group of this node's tasks
 LOCAL_ID_LENGTH = 64  # of containers that people run by hand; the ids of tasks are shorter
 
@@ -59,8 +61,9 @@ class Directories:
 
     def etc(self, container_id: str) -> Path:
         """The hosts, hostname and resolv.conf of a container. They are on disk because the container may write to
-        them."""
-        return self.container(container_id) / "etc"
+        them. Programs look for /containers/ID/ in their mounts to learn the id that Docker's API has for them."""
+        inner = "etc" if is_local(container_id) else f"containers/{ids.container_id(container_id)}"
+        return self.container(container_id) / inner
 
     def rootfs(self, container_id: str) -> Path:
         """What the image store keeps of a container's root filesystem."""

@@ -17,6 +17,7 @@ from swarm.errors import DeadlineExceeded, InvalidArgument
 from swarm.host.operations import Operations, Values, call, main
 from swarm.host.process import CommandFailed
 
+MAX_CONTEXT_BYTES = 4 << 30
 MEMORY_BYTES = 512 << 20
 TIMEOUT = 1800.0  # seconds
 # Limits of processor time. An archive of empty files takes 0.4 s per MiB on an ordinary host; slow hosts take up to 15

@@ -46,7 +46,7 @@ class ContainerFiles:
     async def root_size(self, container_id: str) -> RootSize:
         """See `ImageStore`. Directories count nothing, as in Docker."""
         merged = await self._mount(container_id)
-        image = (await self._image(container_id)).image.size_bytes
+        image = (await self.image_of(container_id)).image.size_bytes
         layers, _ = await self._storage.open()
         place = merged.with_name("upper") if layers.driver == "overlay" else merged
         words: list[str | Path] = ["find", place, "-xdev", "!", "-type", "d", "-printf", r"%i %s\n"]
@@ -82,7 +82,7 @@ class ContainerFiles:
                 "agent.images.differences", operation, {**described, **values}, timeout=COMPARISON_TIMEOUT
             )
 
-    async def _image(self, container_id: str) -> ImageDetails:
+    async def image_of(self, container_id: str) -> ImageDetails:
         layers, filesystems = await self._storage.open()
         record = layers.by_id(filesystems.image_of(container_id))
         if record is None:
@@ -125,7 +125,7 @@ class ContainerFiles:
     ) -> str:
         """See `ImageStore`. Raises InvalidArgument for a bad name or bad changes."""
         name = self._storage.reference(reference) if reference else None
-        details = await self._image(container_id)
+        details = await self.image_of(container_id)
         with self._storage.scratch() as scratch:
             # buildah names an image after the path of the directory that it comes from.
             made = scratch / NAMELESS / uuid.uuid4().hex

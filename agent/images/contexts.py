@@ -18,6 +18,7 @@ from swarm.errors import InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.host.unpacking import Unpacker, UnsafeArchive
 
 from agent.host.disk import check_room
+from agent.images.confined import MAX_CONTEXT_BYTES
 
 if sys.version_info >= (3, 14):
     import tarfile
@@ -26,7 +27,6 @@ if sys.version_info >= (3, 14):
 else:
     from backports.zstd import ZstdError, tarfile
 
-MAX_BYTES = 4 << 30
 MAX_MEMBERS = 500_000
 MAX_DEPTH = 255  # nested directories
 MAX_LINK_PATH = 3500  # characters of a link's own resolved path
@@ -60,9 +60,9 @@ def _extract(tar: tarfile.TarFile, directory: Path, unpacker: Unpacker) -> None:
     while (member := tar.next()) is not None:
         tar.members.clear()  # type: ignore[attr-defined]  # tarfile would keep all members in memory
         members, total = members + 1, total + member.size
-        if members > MAX_MEMBERS or total > MAX_BYTES:
+        if members > MAX_MEMBERS or total > MAX_CONTEXT_BYTES:
             raise ResourceExhausted(
-                f"the build context has more than {MAX_MEMBERS} files or {MAX_BYTES >> 20} MiB; "
+                f"the build context has more than {MAX_MEMBERS} files or {MAX_CONTEXT_BYTES >> 20} MiB; "
                 "name what is not needed in .dockerignore"
             )
         check_room(directory, member.size)

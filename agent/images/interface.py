@@ -159,6 +159,10 @@ class ImageStore(Protocol):
 
     # The next ones are for containers that people run by hand. They mount the root filesystem if it is not mounted.
 
+    async def image_of(self, container_id: str) -> ImageDetails:
+        """The image below a container's root filesystem. Raises NotFound."""
+        ...
+
     async def root_size(self, container_id: str) -> RootSize: ...
 
     async def changes(self, container_id: str) -> list[Change]:

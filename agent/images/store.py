@@ -28,7 +28,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
-from agent.images import archives, confined, lookup, pruning
+from agent.images import confined, lookup, pruning
 from agent.images.builds import Builds
 from agent.images.commands import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.complaints import explain_login
@@ -80,7 +80,7 @@ class BuildahImages:
         builds = Builds(self.storage, steps)
         self.build, self.import_archive = builds.build, builds.import_archive
         files = ContainerFiles(self.storage, builds, self.mount)
-        self.root_size, self.changes = files.root_size, files.changes
+        self.root_size, self.changes, self.image_of = files.root_size, files.changes, files.image_of
         self.export, self.commit = files.export, files.commit
         self._pulls = Pulls(self._pull)
         self._registries = Registries()
@@ -326,6 +326,8 @@ class BuildahImages:
     async def load(self, archive: Path) -> list[str]:
         """Loads the images of an archive from `save`, docker or podman. Returns their names, or the ids of images without a
         name. Raises InvalidArgument."""
+        from agent.images import archives  # costs 1 MB, and few nodes need it
+
         try:
             images = await confined.image_names(archive)
         except OSError as error:
@@ -363,6 +365,8 @@ class BuildahImages:
             await self._save(layers, references, archive)
 
     async def _save(self, layers: Layers, references: list[str], archive: Path) -> None:
+        from agent.images import archives  # costs 1 MB, and few nodes need it
+
         with self.storage.scratch() as scratch:
             parts = []
             for number, text in enumerate(references):

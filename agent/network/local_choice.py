@@ -21,7 +21,7 @@ SMALLEST_SUBNET = 30  # network, gateway, container, broadcast
 CHOSEN_PORTS = range(32768, 61000)
 EVERYWHERE = ("", "0.0.0.0", "::")
 _MAC = re.compile("([0-9a-f]{2}:){5}[0-9a-f]{2}")
-_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
+_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*( [a-zA-Z0-9_.-]+)*")
 
 
 def check_spec(spec: containers.LocalNetworkSpec) -> None:
@@ -33,14 +33,17 @@ def check_spec(spec: containers.LocalNetworkSpec) -> None:
     if spec.driver not in ("", "bridge"):
         raise NotFound(f'plugin "{spec.driver}" not found')
     if not spec.subnet:
-        if spec.gateway or spec.ip_range:
-            raise InvalidArgument("a gateway or an IP range needs a subnet")
+        if spec.gateway or spec.ip_range or spec.reserved:
+            raise InvalidArgument("an auxiliary address, a gateway or an IP range needs a subnet")
         return
     subnet = _subnet(spec.subnet, "subnet")
     if subnet.prefixlen > SMALLEST_SUBNET:
         raise InvalidArgument(f"invalid subnet {subnet}: it has no room for containers")
     if spec.ip_range and not _subnet(spec.ip_range, "ip-range").subnet_of(subnet):
         raise InvalidArgument(f"invalid ip-range {spec.ip_range}: it is not in subnet {subnet}")
+    for address in spec.reserved.values():
+        if _address(address) not in subnet:
+            raise InvalidArgument(f"invalid auxiliary address {address}: it is not in subnet {subnet}")
     if spec.gateway and _address(spec.gateway) not in subnet:
         raise InvalidArgument(f"invalid gateway {spec.gateway}: it is not in subnet {subnet}")
 
@@ -90,7 +93,7 @@ def choose_address(
     """An address for a container. `before`: the one that it had when it ran last; it gets that again if it is free."""
     subnet = IPv4Network(spec.subnet)
     unusable = {subnet.network_address, subnet.broadcast_address, IPv4Address(spec.gateway)}
-    unusable |= {IPv4Address(address) for address in taken}
+    unusable |= {IPv4Address(address) for address in (*taken, *spec.reserved.values())}
     if wanted:
         address = _address(wanted)
         if address not in subnet:

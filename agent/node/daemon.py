@@ -13,6 +13,7 @@ import shutil
 import signal
 import time
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 from swarm.clock import Clock
@@ -51,6 +52,7 @@ from agent.services.local_node import LocalNodeService
 from agent.services.logs import NodeAgentService
 from agent.services.system import SystemService
 from agent.services.volumes import NodeVolumesService
+from agent.tasks.sidecars import Partner
 from agent.tasks.worker import TaskWorker
 from agent.volumes.freezing import Freezer
 from agent.volumes.store import SCRATCH, VolumeStore
@@ -85,6 +87,7 @@ class Daemon:
         directories = Directories(options.state, options.run)
         volumes = VolumeStore(directories)
         freezer = Freezer(lambda id_: local_runtime if is_local(id_) else runtime, options.run / "frozen")
+        feed = Feed(clock)
         parts = NodeParts(
             options=options,
             runtime=runtime,
@@ -96,10 +99,11 @@ class Daemon:
             use_registry=use_registry,
             counters=self._metrics.tasks,
             freezer=freezer,
+            announce=partial(feed.tell, "container"),
+            partner=lambda name, _: self._partner(name),
             manager_program=manager_program,
         )
         self.membership = Membership(parts, self._add_services)
-        feed = Feed(clock)
         self._images = ImagesService(
             parts.images,
             options.state,
@@ -119,13 +123,13 @@ class Daemon:
                 rng=parts.new_rng(),
             )
         )
-        self._containers = NodeContainersService(self._engine)
+        self._containers = NodeContainersService(self._engine, self._worker)
         self._logs = NodeAgentService(self._worker, directories.log, clock, self._engine.lives.get)
         self._volumes = NodeVolumesService(volumes, freezer, clock)
         sessions = Sessions(options.run, runtime.place_apart)
         self._inside = InsideService(runtime, sessions, options.state, self._engine)
         self._system = SystemService(parts.images, directories, self._member)
-        self._local = LocalNodeService(self.membership)
+        self._local = LocalNodeService(self.membership, parts.images)
         self._stopped = asyncio.Event()
 
     def stop(self) -> None:
@@ -176,6 +180,13 @@ class Daemon:
         member = self.membership.member
         tasks = member.tasks.using_image(image.digest) if member is not None and image.digest else 0
         return tasks + sum(life.record.image_id == image.id for life in self._engine.lives.values())
+
+    def _partner(self, name: str) -> Partner | None:
+        """A short beginning of an id does not count, because `db` may also be a service."""
+        for life in self._engine.lives.values():
+            if life.is_running and name in (life.record.name, life.id, life.id[:12]):
+                return Partner(life.id, life.record.pid)
+        return None
 
     def _worker(self, task_id: str) -> TaskWorker | None:
         member = self.membership.member

@@ -112,6 +112,8 @@ class Member:
                 node=self.description,
                 last_line=last_line,
                 counters=parts.counters,
+                partner=parts.partner,
+                announce=parts.announce,
             ),
             parts.new_rng(),
         )

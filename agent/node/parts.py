@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 from swarm.clock import Clock
+from swarm.v1.types_pb2 import Task
 
 from agent.images.interface import ImageStore
 from agent.network.interface import DataPlane
@@ -15,6 +16,7 @@ from agent.node.options import Options
 from agent.runtime.interface import Runtime
 from agent.session.client import SessionClient
 from agent.tasks.counters import TaskCounters
+from agent.tasks.sidecars import Partner
 from agent.volumes.freezing import Freezer
 from agent.volumes.store import VolumeStore
 
@@ -33,6 +35,10 @@ class NodeParts:
     rng: random.Random
     use_registry: Callable[[str], None]  # tells the image store the cluster's default registry
     counters: TaskCounters = field(default_factory=TaskCounters)
+    partner: Callable[[str, Task], Partner | None] = lambda name, sidecar: None  # among the containers that people run
+    announce: Callable[[str, str, Mapping[str, str]], None] = lambda action, container, attributes: (
+        None
+    )  # for `docker events`
     manager_program: tuple[str, ...] = ()  # tests replace the manager program with this
     new_session: type[SessionClient] = SessionClient
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep  # waits between two attempts

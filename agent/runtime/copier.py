@@ -10,6 +10,7 @@ standard input.
 from __future__ import annotations
 
 import bz2  # noqa: F401 – tarfile imports these when it needs them, and then the container's files would come first
+import fcntl
 import gzip  # noqa: F401
 import json
 import lzma  # noqa: F401
@@ -18,6 +19,7 @@ import stat
 import sys
 import tarfile
 import zlib  # noqa: F401
+from contextlib import suppress
 from typing import IO, Any
 
 from swarm.errors import InternalError, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted, SwarmError
@@ -25,6 +27,7 @@ from swarm.host import copying
 from swarm.host.unpacking import EXACT, Unpacker
 
 from agent.host import mount_calls
+from agent.runtime import archiver
 
 _KINDS: dict[type[OSError], type[SwarmError]] = {
     FileNotFoundError: NotFound,
@@ -100,7 +103,7 @@ def pack(place: str, name: str, stream: IO[bytes]) -> None:
             member.linkname = f"/{member.linkname}" if member.islnk() else member.linkname
         return member
 
-    with tarfile.open(fileobj=stream, mode="w|", format=tarfile.PAX_FORMAT) as tar:
+    with copying.writing(stream) as tar:
         tar.add(place, arcname="" if name == "/" else name, filter=renamed)
 
 
@@ -112,7 +115,7 @@ def unpack(stream: IO[bytes], path: str, owner: tuple[int, int] | None, *, repla
     target = os.path.realpath(place).strip("/")
     with (
         Unpacker("/", owner, EXACT, replace=replace) as unpacker,
-        tarfile.open(fileobj=stream, mode="r|*") as tar,
+        tarfile.open(fileobj=stream, mode="r|*", bufsize=copying.PIECE) as tar,
     ):
         while (member := copying.next_member(tar)) is not None:
             member.name = _below(target, member.name)
@@ -128,7 +131,10 @@ def _below(target: str, name: str) -> str:
 
 def serve(orders: dict[str, Any], requests: IO[bytes], answers: IO[bytes]) -> None:
     path = orders["path"]
-    enter(orders["rootfs"], orders["mounts"], orders["volumes"], read_only=orders["read_only"])
+    if "pid" in orders:
+        archiver.enter(orders["pid"], orders["group"])
+    else:
+        enter(orders["rootfs"], orders["mounts"], orders["volumes"], read_only=orders["read_only"])
     if orders["action"] == "write":
         unpack(requests, path, orders["owner"] and tuple(orders["owner"]), replace=orders["replace"])
         answers.write(b"{}\n")
@@ -152,6 +158,9 @@ def explained(error: Exception, path: str) -> SwarmError:
 
 def main() -> None:
     orders = json.loads(sys.argv[1])
+    for descriptor in (0, 1):
+        with suppress(OSError):  # it only saves time
+            fcntl.fcntl(descriptor, fcntl.F_SETPIPE_SZ, 1 << 20)
     try:
         serve(orders, sys.stdin.buffer, sys.stdout.buffer)
         sys.stdout.buffer.flush()

@@ -42,13 +42,28 @@ class FileView:
             "read_only": self.read_only,
         }
 
-    def orders(self, action: str, path: str, **further: object) -> str:
-        return json.dumps({"action": action, "path": path, **self.places(), **further})
+
+@dataclass(frozen=True)
+class ProcessView:
+    """The files as the first process of a running container sees them."""
+
+    pid: int
+    container_id: str
+
+    def places(self) -> dict[str, object]:
+        """For `archiver.enter`."""
+        return {"pid": self.pid, "group": self.container_id}
 
 
-async def read(view: FileView, path: str, *, only_status: bool) -> AsyncGenerator[containers.FileChunk, None]:
+def _orders(view: FileView | ProcessView, action: str, path: str, **further: object) -> str:
+    return json.dumps({"action": action, "path": path, **view.places(), **further})
+
+
+async def read(
+    view: FileView | ProcessView, path: str, *, only_status: bool
+) -> AsyncGenerator[containers.FileChunk, None]:
     """Yields the status of a file, then a tar archive of it. Raises NotFound, InvalidArgument."""
-    async with _copier(view.orders("status" if only_status else "read", path)) as process:
+    async with _copier(_orders(view, "status" if only_status else "read", path)) as process:
         assert process.stdout is not None
         found = await _answer(process.stdout)
         status = containers.FileStatus(
@@ -63,7 +78,7 @@ async def read(view: FileView, path: str, *, only_status: bool) -> AsyncGenerato
 
 
 async def write(
-    view: FileView,
+    view: FileView | ProcessView,
     path: str,
     pieces: AsyncIterator[bytes],
     *,
@@ -74,7 +89,7 @@ async def write(
 
     `replace`: files may replace directories, and the reverse. `owner` gets all files, else they keep the owners in the
     archive. Raises NotFound, InvalidArgument, PermissionDenied (read-only) or ResourceExhausted."""
-    async with _copier(view.orders("write", path, replace=replace, owner=owner)) as process:
+    async with _copier(_orders(view, "write", path, replace=replace, owner=owner)) as process:
         assert process.stdin is not None and process.stdout is not None
         try:
             async for piece in pieces:

@@ -1,12 +1,16 @@
-"""The gRPC service `NodeContainers`: containers and networks that people make by hand on this node."""
+"""The gRPC service `NodeContainers`: containers and networks that people make by hand on this node.
+
+The calls that end a container or copy its files also take the id of a running task.
+"""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from typing import Any
 
 from swarm.clock import seconds_of
+from swarm.errors import FailedPrecondition
 from swarm.rpc.servers import first_request
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -15,11 +19,19 @@ from swarm.v1.containers_pb2_grpc import NodeContainersServicer
 
 from agent.engine import changes, copies
 from agent.engine.engine import Engine
+from agent.runtime import files
+from agent.tasks import by_hand
+from agent.tasks.worker import TaskWorker
 
 
 class NodeContainersService(NodeContainersServicer):
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, worker: Callable[[str], TaskWorker | None]) -> None:
         self._engine = engine
+        self._worker = worker
+
+    def _task(self, task_id: str) -> TaskWorker | None:
+        found = self._worker(task_id)
+        return found if found is not None and found.status.container.pid and not found.ended.is_set() else None
 
     # ---------------------------------------------------------------------------------------------------- containers
 
@@ -44,16 +56,24 @@ class NodeContainersService(NodeContainersServicer):
         return life.record
 
     async def Stop(self, request: containers.StopContainerRequest, context: Any) -> LocalContainer:
+        if task := self._task(request.reference):
+            await by_hand.stop(task, _timeout(request), request.signal)
+            return LocalContainer(id=task.task_id, finished_at=task.status.at)
         life = self._engine.find(request.reference)
         await life.stop(_timeout(request), request.signal)
         return life.record
 
     async def Restart(self, request: containers.StopContainerRequest, context: Any) -> LocalContainer:
+        if self._task(request.reference):
+            return await self.Stop(request, context)  # the managers start the next one
         life = self._engine.find(request.reference)
         await life.restart(_timeout(request), request.signal)
         return life.record
 
     async def Signal(self, request: containers.SignalContainerRequest, context: Any) -> LocalContainer:
+        if task := self._task(request.reference):
+            await by_hand.kill(task, request.signal)
+            return LocalContainer(id=task.task_id, finished_at=task.status.at)
         life = self._engine.find(request.reference)
         await life.signal(request.signal)
         return life.record
@@ -79,6 +99,11 @@ class NodeContainersService(NodeContainersServicer):
         )
 
     async def Remove(self, request: containers.RemoveContainerRequest, context: Any) -> LocalContainer:
+        if task := self._task(request.reference):
+            if not request.force:
+                raise FailedPrecondition(f"container {task.name} is running: scale its service down, or force remove")
+            await by_hand.kill(task, "")
+            return LocalContainer(id=task.task_id, finished_at=task.status.at)
         life = self._engine.find(request.reference)
         await life.remove(force=request.force, volumes=request.volumes)
         return life.record
@@ -119,8 +144,11 @@ class NodeContainersService(NodeContainersServicer):
             yield containers.FileChunk(data=piece)
 
     async def ReadFiles(self, request: containers.FilesRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
-        life = self._engine.find(request.reference)
-        async with aclosing(copies.read(life.record, request, self._engine.parts)) as chunks:
+        if task := self._task(request.reference):
+            chunks = files.read(_files_of(task), request.path, only_status=request.only_status)
+        else:
+            chunks = copies.read(self._engine.find(request.reference).record, request, self._engine.parts)
+        async with aclosing(chunks):
             async for chunk in chunks:
                 yield chunk
 
@@ -128,8 +156,11 @@ class NodeContainersService(NodeContainersServicer):
         self, requests: AsyncIterator[containers.WriteFilesRequest], context: Any
     ) -> containers.WriteFilesResponse:
         options = (await first_request(requests)).options
-        life = self._engine.find(options.reference)
-        await copies.write(life.record, options, (request.data async for request in requests), self._engine.parts)
+        pieces = (request.data async for request in requests)
+        if task := self._task(options.reference):
+            await files.write(_files_of(task), options.path, pieces, replace=not options.keep_kinds)
+        else:
+            await copies.write(self._engine.find(options.reference).record, options, pieces, self._engine.parts)
         return containers.WriteFilesResponse()
 
     async def Events(
@@ -170,6 +201,10 @@ class NodeContainersService(NodeContainersServicer):
 
     async def CreateVolume(self, request: types.VolumeSpec, context: Any) -> containers.LocalVolume:
         return await self._engine.create_volume(request)
+
+
+def _files_of(task: TaskWorker) -> files.ProcessView:
+    return files.ProcessView(task.status.container.pid, task.task_id)
 
 
 def _timeout(request: containers.StopContainerRequest) -> float | None:

@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
+import json
+from contextlib import suppress
 from typing import Any
 
+from swarm.errors import NotFound
+from swarm.v1 import types_pb2 as types
 from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import LocalNodeServicer
 
+from agent.images.interface import ImageStore
 from agent.node.joining import Joining
 from agent.node.membership import Membership
 from agent.node.recovery import Recovery
+
+_ENDED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_SHUTDOWN)
 
 # If `swarmctl` disconnects during a call, the operation still completes or is rolled back.
 
 
 class LocalNodeService(LocalNodeServicer):
-    def __init__(self, membership: Membership) -> None:
+    def __init__(self, membership: Membership, images: ImageStore) -> None:
+        self._images = images
         self._membership = membership
         self._joining = Joining(membership)
         self._recovery = Recovery(membership)
@@ -28,12 +36,16 @@ class LocalNodeService(LocalNodeServicer):
         if member is None:
             return found
         mirror = member.assigned.mirror
-        for worker in member.tasks.running():
-            if worker.task.revision_id in mirror.revisions:
-                made = found.tasks.add(task=worker.task, spec=mirror.revisions[worker.task.revision_id].spec)
+        for worker in member.tasks.workers():
+            if worker.spec is not None and (worker.status.container.pid or worker.status.state in _ENDED):
+                made = found.tasks.add(task=worker.task, spec=worker.spec)
                 made.task.status.CopyFrom(worker.status)  # newer than what the managers know
         used = {attached.network_id for each in found.tasks for attached in each.task.attachments}
         found.networks.extend(network for network in mirror.networks.values() if network.id in used)
+        for each in found.tasks:
+            with suppress(NotFound):  # it has ended
+                image = await self._images.image_of(each.task.id)
+                each.image_id, each.image_config = image.image.id, json.dumps(image.config).encode()
         return found
 
     async def Init(self, request: node.InitRequest, context: Any) -> node.InitResponse:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
@@ -19,6 +19,7 @@ from agent.session.gates import Gate
 from agent.session.objects import NamedObjects
 from agent.tasks.counters import TaskCounters
 from agent.tasks.records import TaskRecords
+from agent.tasks.sidecars import Partner
 from agent.volumes.store import VolumeStore
 
 
@@ -54,3 +55,5 @@ class TaskHost:
     last_line: Callable[[Path], Awaitable[str]]  # reads the last line of a container's log
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
     counters: TaskCounters = field(default_factory=TaskCounters)
+    partner: Callable[[str, types.Task], Partner | None] = lambda name, sidecar: None  # finds a running container
+    announce: Callable[[str, str, Mapping[str, str]], None] = lambda action, container, attributes: None

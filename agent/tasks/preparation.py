@@ -25,7 +25,7 @@ from agent.images.interface import Image
 from agent.network.interface import ContainerNetwork
 from agent.network.on_host import on_host
 from agent.runtime.devices import find_devices
-from agent.tasks import files
+from agent.tasks import files, sidecars
 from agent.tasks.host import TaskHost
 from agent.tasks.settings import container_settings
 from agent.volumes.generations import take_up
@@ -56,11 +56,17 @@ async def prepare(
     container = spec.task.container
     if await host.runtime.state(task.id) is not None:
         await host.runtime.delete(task.id)  # an earlier agent process did not finish it
-    uses_host = settings.uses_host_network(spec.task)
-    namespace = None if uses_host else await host.data_plane.reserve(task.id)
+    if settings.uses_host_network(spec.task):
+        namespace, connecting = None, _host_network(task, container, host)
+    elif name := sidecars.wanted(spec.task):
+        await _rootfs(task, container, host, progress)  # first, because the partner may end during a long pull
+        partner = await sidecars.join(task, name, host, progress)
+        namespace, connecting = partner.namespace, sidecars.network_of(partner, host.directories)
+    else:
+        namespace, connecting = await host.data_plane.reserve(task.id), _attach(task, container, host)
     try:
         async with asyncio.TaskGroup() as group:
-            network_job = group.create_task((_host_network if uses_host else _attach)(task, container, host))
+            network_job = group.create_task(connecting)
             container_job = group.create_task(_create(task, spec, host, namespace, progress))
     except BaseExceptionGroup as errors:
         raise first_error(errors) from errors

@@ -13,6 +13,7 @@ import random
 import shutil
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 
 from swarm.errors import DeadlineExceeded, SwarmError
 from swarm.rpc.retry import Backoff
@@ -24,6 +25,7 @@ from agent.tasks.events import Found
 from agent.tasks.host import TaskHost
 from agent.tasks.machine import is_stop
 from agent.tasks.records import TaskRecord
+from agent.tasks.sidecars import Partner, least_used
 from agent.tasks.worker import TaskWorker
 
 log = logging.getLogger(__name__)
@@ -40,7 +42,7 @@ class TaskSupervisor:
     """Call `prepare_recovery` once at the start, and `apply` for each set of assignments."""
 
     def __init__(self, host: TaskHost, rng: random.Random) -> None:
-        self._host = host
+        self._host = replace(host, partner=lambda name, task: host.partner(name, task) or self._partner(name, task))
         self._rng = rng
         self._workers: dict[str, TaskWorker] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
@@ -214,6 +216,24 @@ class TaskSupervisor:
             for worker in self._workers.values()
             if worker.machine.state in (types.TASK_STATE_STARTING, types.TASK_STATE_RUNNING)
         ]
+
+    def _partner(self, name: str, sidecar: types.Task) -> Partner | None:
+        """A running task for a sidecar. `name` is that of its service, its own, or its id."""
+        partners = [
+            Partner(worker.task_id, worker.status.container.pid)
+            for worker in self.running()
+            if name in (worker.task.service_name, worker.name, worker.task_id)
+            and worker.status.container.pid
+            and not is_stop(worker.task.desired_state)
+        ]
+        siblings = [  # without the task that this one replaces
+            worker.task_id
+            for worker in self._workers.values()
+            if worker.task.service_id == sidecar.service_id
+            and worker.task.slot != sidecar.slot
+            and not worker.machine.finished
+        ]
+        return least_used(partners, siblings, self._host.directories)
 
     def workers(self) -> list[TaskWorker]:
         """The workers of all tasks, also of those that have ended."""

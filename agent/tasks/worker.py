@@ -17,6 +17,7 @@ from functools import partial
 from typing import TypeVar
 
 from swarm.errors import InternalError, NotFound, SwarmError
+from swarm.ids import container_id
 from swarm.names import STACK_LABEL, task_name
 from swarm.rpc.retry import Backoff, keep_trying
 from swarm.specs.log_drivers import file_limit
@@ -26,7 +27,8 @@ from agent.engine import health, settings
 from agent.host.disk import disk_error
 from agent.logs.shipping import ship_task
 from agent.runtime.interface import ContainerState
-from agent.tasks import events, preparation
+from agent.tasks import events, preparation, sidecars
+from agent.tasks.announcing import container_events
 from agent.tasks.counters import ServiceKey
 from agent.tasks.events import Command, Event
 from agent.tasks.host import TaskHost
@@ -94,6 +96,10 @@ class TaskWorker:
         self._events.put_nowait(event)
 
     @property
+    def spec(self) -> types.ServiceSpec | None:
+        return self._spec
+
+    @property
     def keeps_output(self) -> bool:
         """Whether `service logs` can read the task's output."""
         return self._spec is None or file_limit(self._spec.task.log) > 0
@@ -146,6 +152,7 @@ class TaskWorker:
             case events.WatchExit():
                 self._ship_output()
                 self._spawn(self._watch_exit, _lost)
+                self._spawn(self._watch_partner, events.BecameUnhealthy)
             case events.WatchHealth():
                 self._spawn(partial(self._watch_health, command.known_healthy), events.BecameUnhealthy)
             case events.Drain():
@@ -177,6 +184,9 @@ class TaskWorker:
             # Tell the managers anyway. A restarted agent can learn the rest from the container.
             log.error("task %s: %s", self.task_id, error)
         self._host.sink.status(self.task_id, status, urgent=any(report.urgent for report in reports))
+        if self._spec is not None:
+            for action, attributes in container_events(self.task, self._spec.task.container, before, status):
+                self._host.announce(action, container_id(self.task_id), attributes)
 
     async def _prepare(self) -> None:
         if self._spec is None:
@@ -216,6 +226,11 @@ class TaskWorker:
         last_line = await self._last_line() if state.exit_code else ""
         exit_code = state.exit_code if state.exit_code is not None else -1
         self.tell(events.Exited(exit_code, last_line, state.out_of_memory, state.reason))
+
+    async def _watch_partner(self) -> None:
+        if self._spec is not None and (name := sidecars.wanted(self._spec.task)):
+            await sidecars.partner_ended(self.task_id, self._host.directories)
+            self.tell(events.BecameUnhealthy(f"it used the network of {name}, which has ended"))
 
     async def _last_line(self) -> str:
         try:
@@ -259,7 +274,7 @@ class TaskWorker:
         self.tell(events.Drained())
 
     async def _drain_connections(self) -> None:
-        deadline = self._host.clock.monotonic() + self._grace_period
+        deadline = self._host.clock.monotonic() + self.grace_period
         for wait in DRAIN_POLLS.delays(self._rng):
             try:
                 if await self._host.data_plane.connections(self.task_id) == 0:
@@ -273,21 +288,21 @@ class TaskWorker:
             await self._host.sleep(min(wait, left))
 
     async def _stop(self) -> None:
-        await self._signal(self.record.stop_signal)
-        await self._host.sleep(self._grace_period)
+        await self.signal(self.record.stop_signal)
+        await self._host.sleep(self.grace_period)
         while True:  # the cleanup after the container's exit cancels this job
-            await self._signal(signal.SIGKILL)
+            await self.signal(signal.SIGKILL)
             await self._host.sleep(KILL_TIMEOUT)
             log.warning("task %s has not ended %g s after SIGKILL", self.task_id, KILL_TIMEOUT)
 
-    async def _signal(self, number: int) -> None:
+    async def signal(self, number: int) -> None:
         try:
             await self._host.runtime.signal(self.task_id, number)
         except SwarmError as error:
             log.warning("task %s: signal %d: %s", self.task_id, number, error)
 
     @property
-    def _grace_period(self) -> float:
+    def grace_period(self) -> float:
         return (
             settings.grace_period(self._spec.task.container)
             if self._spec is not None

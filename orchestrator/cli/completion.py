@@ -144,7 +144,9 @@ def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], list[
 
     try:
         chosen = ctx.find_root().params
-        target = Target(**{name: chosen.get(name) for name in ("host", "tls", "lab", "node")}, context=chosen.get("named"))
+        target = Target(
+            **{name: chosen.get(name) for name in ("host", "tls", "lab", "node")}, context=chosen.get("named")
+        )
         made = Session(target.find(), patience=PATIENCE)
         try:
             return sorted(name for name in fetch(made) if name.startswith(incomplete) and is_word(name))

@@ -343,8 +343,10 @@ class _Service:
         yield "depends-on", found
 
     def _network_mode(self, node: Node) -> Iterator[tuple[str, Any]]:
-        if node.value not in ("host", "none"):
-            raise InvalidArgument(f"{node.value!r} is not possible on a swarm; write networks, or host or none here")
+        if node.value not in ("host", "none") and not node.value.startswith("container:"):
+            raise InvalidArgument(
+                f"{node.value!r} is not possible on a swarm; write networks, or host, none or container:NAME here"
+            )
         yield "network", [node.value]
 
     def _linked_names(self) -> Iterator[str]:

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from swarm.docker import detach_keys
 from swarm.docker.containers import is_up
@@ -18,8 +19,7 @@ from swarm.docker.detach_keys import DetachKeys
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.host import attaching
 from swarm.host.attaching import Attachment
-from swarm.host.http_connection import RawStream
-from swarm.host.http_messages import Document
+from swarm.host.http_messages import Document, Pairs
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
 
@@ -32,8 +32,32 @@ KEYS = "ctrl-p,ctrl-q"
 PATIENCE = 10.0  # seconds
 
 
+class Stream(Protocol):
+    async def read(self) -> bytes: ...
+
+    async def write(self, data: bytes) -> None: ...
+
+
 @routes.add("POST", "/containers/{name}/attach")
 async def attach(call: Call) -> Document:
+    carry, terminal = await _prepare(call, framed=True)
+    return raw_stream(call, carry, terminal=terminal)
+
+
+@routes.add("GET", "/containers/{name}/attach/ws")
+async def attach_browser(call: Call) -> Document:
+    from orchestrator.docker_api import websocket  # few clients need it
+
+    headers = websocket.acceptance(call.request)
+    if call.api < (1, 42):  # these versions always attach all streams
+        every = dict.fromkeys(("stdin", "stdout", "stderr"), "1")
+        call = replace(call, request=replace(call.request, query=Pairs({**call.query, **every}.items())))
+    carry, _ = await _prepare(call, framed=False)
+    return websocket.carried(headers, carry)
+
+
+async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awaitable[None]], bool]:
+    """Returns what carries the streams, and whether the container has a terminal."""
     keys = detach_keys.keys(call.query.get("detachKeys") or KEYS)
     wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.says(name)}
     if not wanted and not call.says("stdin"):
@@ -49,10 +73,12 @@ async def attach(call: Call) -> Document:
     first = await anext(answers)
     terminal = first.terminal
 
-    async def carry(stream: RawStream) -> None:
+    async def carry(stream: Stream) -> None:
         async def write(number: int, data: bytes | bytearray) -> None:
             if number in wanted:
-                await stream.write(bytes(data) if terminal else frame(STDOUT if number == 1 else STDERR, bytes(data)))
+                await stream.write(
+                    bytes(data) if terminal or not framed else frame(STDOUT if number == 1 else STDERR, bytes(data))
+                )
 
         async with aclosing(answers):
             if call.says("logs"):
@@ -68,11 +94,11 @@ async def attach(call: Call) -> Document:
                 typing = DetachKeys(keys if terminal else b"") if call.says("stdin") and first.stdin else None
                 await _connected(stream, monitor, write, typing)
 
-    return raw_stream(call, carry, terminal=terminal)
+    return carry, terminal
 
 
 async def _connected(
-    stream: RawStream,
+    stream: Stream,
     monitor: Attachment,
     write: Callable[[int, bytes | bytearray], Awaitable[None]],
     typing: DetachKeys | None,

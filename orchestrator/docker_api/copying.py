@@ -55,9 +55,14 @@ def _path(call: Call) -> str:
     return call.query["path"]
 
 
+async def _id(call: Call) -> str:
+    """The node knows a task only by its id."""
+    return (await call.node.containers.Get(containers.ContainerRequest(reference=call.name))).id
+
+
 async def _reading(call: Call, *, only_status: bool) -> tuple[dict[str, str], AsyncGenerator[bytes, None]]:
     """The status of what is at the path as a header, and its archive."""
-    request = containers.FilesRequest(reference=call.name, path=_path(call), only_status=only_status)
+    request = containers.FilesRequest(path=_path(call), reference=await _id(call), only_status=only_status)
     answers: Any = call.node.containers.ReadFiles(request)
     try:
         first = await anext(answers)
@@ -89,8 +94,8 @@ async def read(call: Call) -> Document:
 @routes.add("PUT", "/containers/{name}/archive")
 async def write(call: Call) -> None:
     options = containers.WriteFilesRequest.Options(
-        reference=call.name,
         path=_path(call),
+        reference=await _id(call),
         keep_kinds=call.says("noOverwriteDirNonDir"),
         keep_owner=call.says("copyUIDGID"),
     )

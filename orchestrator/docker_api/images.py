@@ -111,6 +111,8 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
                 begun = True
                 yield line_of(document)
     except SwarmError as error:
+        if not begun and isinstance(error, NotFound):
+            raise NotFound(f"No such image: {error}") from error  # clients look for these words
         if not begun:
             raise
         yield failure(str(error))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 from dataclasses import replace
 
@@ -9,11 +10,13 @@ from swarm.docker.container_spec import read_endpoint
 from swarm.docker.loose import Loose, read_body
 from swarm.docker.networks import BUILTIN, FILTERS, is_wanted, read_network, shown_network
 from swarm.docker.parts import Json, understood
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from swarm.host.http_messages import sent
+from swarm.names import DEFAULT_NETWORK, INGRESS_NETWORK
 from swarm.v1 import containers_pb2 as containers
+from swarm.v1.control_pb2 import RemoveRequest
 
-from orchestrator.docker_api import overlays
+from orchestrator.docker_api import overlays, reading
 from orchestrator.docker_api.call import MAX_BODY_BYTES, Call
 from orchestrator.docker_api.router import Routes
 
@@ -55,6 +58,8 @@ async def inspect(call: Call) -> Json:
                     {**await _of_swarm(call), "Containers": shown["Containers"]} if shown["Scope"] == "swarm" else shown
                 )
             return shown
+    if call.query.get("scope") == "local":
+        raise NotFound(f"network {call.name} not found")
     return await _of_swarm(call)
 
 
@@ -117,7 +122,7 @@ def _container(body: Loose) -> str:
 
 @routes.add("POST", "/networks/prune")
 async def prune(call: Call) -> Json:
-    filters = call.filters(_PRUNED)
+    filters, now = call.filters(_PRUNED), time.time()
     found = (await call.node.containers.ListNetworks(containers.ListLocalNetworksRequest())).networks
     used = {
         name
@@ -126,11 +131,26 @@ async def prune(call: Call) -> Json:
     }
     removed = []
     for each in found:
-        if each.spec.name in BUILTIN or each.spec.name in used or not is_wanted(each, filters):
+        if (
+            each.spec.driver == "overlay"
+            or each.spec.name in BUILTIN
+            or each.spec.name in used
+            or not is_wanted(each, filters, now)
+        ):
             continue
         with suppress(NotFound, FailedPrecondition):
             await call.node.containers.RemoveNetwork(
                 containers.LocalNetworkRequest(reference=each.id), timeout=CHANGING
             )
             removed.append(each.spec.name)
+    with suppress(Unavailable):  # no manager runs here
+        for overlay in await reading.networks(call.managers, {"type": ["custom"]}):
+            spec = containers.LocalNetworkSpec(name=overlay.spec.name, labels=overlay.spec.labels)
+            kept = spec.name in (DEFAULT_NETWORK, INGRESS_NETWORK, *used)
+            if not kept and is_wanted(
+                containers.LocalNetwork(spec=spec, created_at=overlay.meta.created_at), filters, now
+            ):
+                with suppress(NotFound, FailedPrecondition, InUse):
+                    await call.managers.control.RemoveNetwork(RemoveRequest(reference=overlay.id))
+                    removed.append(spec.name)
     return {"NetworksDeleted": removed or None}

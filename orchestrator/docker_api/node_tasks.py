@@ -1,18 +1,19 @@
 """The tasks that run on a node, among its containers.
 
-Docker's clients expect to see them in `docker ps`, and to read their output and look inside. Only the managers create and end
-them.
+Docker's clients expect to see them in `docker ps`, and to read their output and look inside. They may also end one, and the
+managers then replace it.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from swarm.errors import FailedPrecondition, NotFound
 from swarm.ids import container_id
-from swarm.names import task_name
+from swarm.names import task_labels, task_name
 from swarm.specs.wording import enum_word
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -45,15 +46,18 @@ class ContainersWithTasks:
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._own, name)
-        return partial(self._changed, method) if name in _CHANGES else method
+        return partial(self._changed, method, name in _ENDS) if name in _CHANGES | _ENDS else method
 
-    async def _changed(self, method: Callable[..., Any], request: Any, **options: Any) -> Any:
+    async def _changed(self, method: Callable[..., Any], ends: bool, request: Any, **options: Any) -> Any:
         try:
             return await method(request, **options)
         except NotFound as error:
             task = await self._task(request.reference)
             if task is None:
                 raise
+            if ends and task.pid:
+                request.reference = task.id
+                return await method(request, **options)
             raise FailedPrecondition(f"container {task.name} belongs to a service; change that instead") from error
 
     async def _task(self, reference: str) -> containers.LocalContainer | None:
@@ -72,7 +76,14 @@ class ContainersWithTasks:
         return [as_container(each, networks) for each in found.tasks]
 
 
-_CHANGES = {"Start", "Stop", "Restart", "Signal", "Pause", "Unpause", "Rename", "Update", "Remove", "Changes", "Commit"}
+_ENDS = {"Stop", "Restart", "Signal", "Remove"}
+_CHANGES = {"Start", "Pause", "Unpause", "Rename", "Update", "Changes", "Commit"}
+
+
+def _command(box: types.ContainerSpec, image: Mapping[str, Any]) -> list[str]:
+    if box.command:
+        return [*box.command, *box.args]
+    return [*(image.get("Entrypoint") or ()), *(box.args or image.get("Cmd") or ())]
 
 
 def as_container(each: LocalTask, networks: Mapping[str, types.Network]) -> containers.LocalContainer:
@@ -84,24 +95,21 @@ def as_container(each: LocalTask, networks: Mapping[str, types.Network]) -> cont
         name=f"{name}.{task.id}",
         spec=containers.LocalContainerSpec(task=each.spec.task, network_mode="default"),
         created_at=task.meta.created_at,
-        image_id=status.container.image_digest,
+        image_id=each.image_id,
+        image_config=each.image_config,
         state=containers.LOCAL_CONTAINER_STATE_RUNNING,
         pid=status.container.pid,
         started_at=status.running_since if status.HasField("running_since") else status.at,
         health=containers.LocalHealth(state=status.health),
-        command=[*box.command, *box.args],
+        command=_command(box, json.loads(each.image_config or b"{}")),
         hostname=box.hostname,
     )
-    made.spec.task.container.labels.update(
-        {
-            "com.docker.swarm.node.id": task.node_id,
-            "com.docker.swarm.service.id": task.service_id,
-            "com.docker.swarm.service.name": task.service_name,
-            "com.docker.swarm.task": "",
-            "com.docker.swarm.task.id": task.id,
-            "com.docker.swarm.task.name": made.name,
-        }
-    )
+    made.spec.task.container.labels.update(task_labels(task))
+    if status.state > types.TASK_STATE_RUNNING:  # only its log is left
+        made.state, made.error = containers.LOCAL_CONTAINER_STATE_EXITED, status.error
+        made.exit_code, made.out_of_memory = status.container.exit_code, status.container.out_of_memory
+        made.finished_at.CopyFrom(status.at)
+        return made
     for port in task.host_ports:
         made.ports.add(
             protocol=enum_word(types.PortProtocol.DESCRIPTOR, port.protocol) or "tcp",

@@ -12,7 +12,7 @@ import random
 import time
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from contextvars import ContextVar
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -124,7 +124,8 @@ class Service:
     ) -> None:
         """`replicated`: a request may be repeated at another endpoint, because managers recognise it by its id. `check`
         raises SwarmError for requests that must not be sent."""
-        self._places, self._make_stub = places, make_stub
+        self._places, self._name = places, make_stub.__name__.removesuffix("Stub")
+        self._make_stub = lru_cache(maxsize=1)(make_stub)  # a new stub costs more than a call
         self._replicated, self._check = replicated, check
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
@@ -133,7 +134,7 @@ class Service:
         return partial(self._stream if isinstance(method, streams) else self._call, name)
 
     def _method(self, endpoint: Endpoint, name: str) -> Any:
-        _authorize(self._make_stub.__name__.removesuffix("Stub"), name)
+        _authorize(self._name, name)
         return getattr(self._make_stub(self._places.channel(endpoint)), name)
 
     async def _call(self, name: str, request: Any, *, timeout: float | None = None) -> Any:

@@ -8,6 +8,7 @@ from swarm.docker.images import as_typed
 from swarm.docker.parts import Json
 from swarm.docker.service_spec import as_sent_back, keep_unchanged, read_spec, shown_spec, with_defaults
 from swarm.errors import FailedPrecondition
+from swarm.ids import container_id
 from swarm.specs.ports import port_key
 from swarm.specs.services import name_of_image
 from swarm.v1 import control_pb2 as control
@@ -39,6 +40,7 @@ async def service(call: Call) -> Json:
     networks = reading.by_id(await reading.networks(call.managers))
     found = shown.service(await reading.service(call.managers, call.name), networks)
     revisions = await call.managers.control.ListRevisions(control.GetRequest(reference=found["ID"]))
+    found["PreviousSpec"] = found["Spec"]  # Shepherd reads it after an update that changed nothing
     for each in revisions.revisions:
         if each.id == revisions.previous_id:  # `docker service update --rollback` returns there
             found["PreviousSpec"] = shown_spec(each.spec)
@@ -105,13 +107,21 @@ async def remove(call: Call) -> None:
 async def tasks(call: Call) -> list[Json]:
     networks = reading.by_id(await reading.networks(call.managers))
     found = reading.tasks_with_specs(call.managers, call.filters())
-    return [shown.task(task, spec, networks) async for task, spec in found]
+    return [_task(call, task, spec, networks) async for task, spec in found]
 
 
 @routes.add("GET", "/tasks/{name}")
 async def task(call: Call) -> Json:
     found = await call.managers.control.GetTask(control.GetRequest(reference=call.name))
-    return shown.task(found.task, found.revision.spec, reading.by_id(await reading.networks(call.managers)))
+    return _task(call, found.task, found.revision.spec, reading.by_id(await reading.networks(call.managers)))
+
+
+def _task(call: Call, each: types.Task, spec: types.ServiceSpec, networks: shown.Networks) -> Json:
+    """With the id that its container has in this API's list of containers."""
+    found = shown.task(each, spec, networks)
+    if call.host is not None:
+        found["Status"]["ContainerStatus"]["ContainerID"] = container_id(each.status.container.container_id)
+    return found
 
 
 @routes.add("GET", "/distribution/{image}/json")

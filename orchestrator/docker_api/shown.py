@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from swarm.docker.parts import PORTS, Json, generic_resource
 from swarm.docker.service_spec import shown_spec
 from swarm.docker.wording import when
-from swarm.names import ENROLMENT_PORT, PREDEFINED_NETWORKS
+from swarm.names import ENROLMENT_PORT, PREDEFINED_NETWORKS, VXLAN_PORT
 from swarm.specs.modes import is_job
 from swarm.specs.wording import enum_word
 from swarm.v1 import control_pb2 as control
@@ -311,5 +311,6 @@ def swarm(cluster: types.Cluster) -> Json:
         "TLSInfo": {"TrustRoot": cluster.ca.certificate_pem.decode()},
         "RootRotationInProgress": bool(cluster.ca.cross_signed_pem),
         "DefaultAddrPool": list(cluster.spec.address_pools) or ["10.0.0.0/8"],
+        "DataPathPort": VXLAN_PORT,
         "SubnetSize": cluster.spec.subnet_prefix_length or 20,
     }

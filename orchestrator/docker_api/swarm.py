@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
+
 from swarm.docker.parts import SPAN, Json, understood
-from swarm.errors import FailedPrecondition, Unavailable
-from swarm.names import ENROLMENT_PORT
+from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.names import ENROLMENT_PORT, VXLAN_PORT
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -89,6 +91,8 @@ async def init(call: Call) -> str:
     body = await call.json()
     if body.get("ForceNewCluster"):
         raise FailedPrecondition("`swarmctl swarm recover --force` on this host makes a new swarm of what it has")
+    if body.get("DataPathPort") not in (None, 0, VXLAN_PORT):
+        raise InvalidArgument(f"overlay networks always use port {VXLAN_PORT}/udp; leave out --data-path-port")
     with understood("the swarm"):
         spec = types.ClusterSpec(
             address_pools=body.get("DefaultAddrPool") or (), subnet_prefix_length=body.get("SubnetSize") or 0
@@ -97,7 +101,7 @@ async def init(call: Call) -> str:
         spec.autolock = spec.autolock or bool(body.get("AutoLockManagers"))
         request = InitRequest(
             advertise_address=body.get("AdvertiseAddr") or "",
-            listen_address=_listen_address(body.get("ListenAddr") or ""),
+            listen_address=_listen_address(body),
             spec=spec,
             availability=word(types.Availability, body, "Availability"),
         )
@@ -115,7 +119,7 @@ async def join(call: Call) -> None:
             token=body.get("JoinToken") or "",
             addresses=body.get("RemoteAddrs") or (),
             advertise_address=body.get("AdvertiseAddr") or "",
-            listen_address=_listen_address(body.get("ListenAddr") or ""),
+            listen_address=_listen_address(body),
             availability=word(types.Availability, body, "Availability"),
         )
     await _refuse_members(call)
@@ -128,7 +132,10 @@ async def leave(call: Call) -> None:
 
     if (await state_of(call.node)).state == "inactive":
         raise Unavailable("This node is not part of a swarm")
-    await call.node.membership.Leave(LeaveRequest(force=call.says("force")), timeout=MEMBERSHIP_TIMEOUT)
+    try:
+        await call.node.membership.Leave(LeaveRequest(force=call.says("force")), timeout=MEMBERSHIP_TIMEOUT)
+    except FailedPrecondition as error:
+        raise Unavailable(str(error)) from error  # Docker's status
 
 
 @membership.add("POST", "/swarm/unlock")
@@ -144,7 +151,9 @@ async def _refuse_members(call: Call) -> None:
         )
 
 
-def _listen_address(text: str) -> str:
+def _listen_address(body: Json) -> str:
     """Without the port, which is fixed, and empty for all addresses."""
-    host = text.removesuffix(f":{ENROLMENT_PORT}")
+    host = str(body.get("ListenAddr") or "").removesuffix(f":{ENROLMENT_PORT}")
+    if str(body.get("AdvertiseAddr")).startswith("127."):  # no other host can come, so the port does not matter
+        host = re.sub(r"^([0-9.]+):[0-9]+$", r"\1", host)
     return "" if host in ("0.0.0.0", "[::]") else host

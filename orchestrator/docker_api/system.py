@@ -18,7 +18,7 @@ from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
 from orchestrator.docker_api.changing import RESOLVE_TIMEOUT
 from orchestrator.docker_api.logins import login_in
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import ENGINE_VERSION, Routes
+from orchestrator.docker_api.router import ENGINE_VERSION, Routes, refusal
 
 routes = Routes()
 
@@ -119,3 +119,12 @@ async def check_login(call: Call) -> Json:
 @routes.add("GET", "/plugins")
 async def plugins(call: Call) -> list[Json]:
     return []
+
+
+@routes.add("GET", "/plugins/privileges")
+@routes.add("POST", "/plugins/{image}")
+@routes.add("DELETE", "/plugins/{image}")
+async def change_plugins(call: Call) -> Document:
+    return refusal(
+        501, "this host has no plugins; NFS volumes and the log drivers syslog, journald and fluentd are built in"
+    )

@@ -5,6 +5,10 @@ from __future__ import annotations
 import ipaddress
 import re
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from swarm.v1.types_pb2 import Task
 
 ENROLMENT_PORT = 2377  # for joining hosts; the same port as Docker Swarm's
 CLUSTER_PORT = 2378  # managers: control, dispatcher, certificates, Raft; mutual TLS
@@ -85,3 +89,15 @@ def bridge_mac(node_number: int) -> str:
 def task_name(service_name: str, slot: int, node_id: str) -> str:
     """`web.1`; `web.<node id>` for global services."""
     return f"{service_name}.{slot or node_id}"
+
+
+def task_labels(task: Task) -> dict[str, str]:
+    """The labels by which Docker's clients recognise the container of a task."""
+    return {
+        "com.docker.swarm.node.id": task.node_id,
+        "com.docker.swarm.service.id": task.service_id,
+        "com.docker.swarm.service.name": task.service_name,
+        "com.docker.swarm.task": "",
+        "com.docker.swarm.task.id": task.id,
+        "com.docker.swarm.task.name": f"{task_name(task.service_name, task.slot, task.node_id)}.{task.id}",
+    }

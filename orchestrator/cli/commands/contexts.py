@@ -52,7 +52,9 @@ def update(
 
 def _host(host: str, docker: str) -> str:
     if docker and (host or not docker.startswith("host=ssh://") or "," in docker):
-        raise InvalidArgument(f"--docker {docker}: only host=ssh://… works, in place of --host; else use --host and --tls")
+        raise InvalidArgument(
+            f"--docker {docker}: only host=ssh://… works, in place of --host; else use --host and --tls"
+        )
     return host or docker.removeprefix("host=")
 
 
@@ -77,7 +79,9 @@ def _checked(context: Context) -> Context:
     if not _needs_certificate(context.host):
         raise InvalidArgument("--tls is for a manager's network port; leave it out, or write --host HOST:PORT")
     if not TlsFiles(Path(context.tls)).exists():
-        raise InvalidArgument(f"--tls {context.tls} lacks node.key, node.pem or ca.pem; `swarmctl cert issue` writes them")
+        raise InvalidArgument(
+            f"--tls {context.tls} lacks node.key, node.pem or ca.pem; `swarmctl cert issue` writes them"
+        )
     return context._replace(tls=str(Path(context.tls).absolute()))
 
 

@@ -13,7 +13,7 @@ from swarm import labs
 from swarm.errors import InvalidArgument
 from swarm.labs import DEFAULT_LAB
 
-from orchestrator.cli import output
+from orchestrator.cli import contexts, output
 from orchestrator.cli.invocation import for_each
 from orchestrator.lab.layout import LabHost, LabLayout, load
 
@@ -113,6 +113,8 @@ def up(
     with Reminders(output.line) as steps:
         layout = _run(lab.up(name, managers, workers, steps.begin, log_level=log_level))
     output.line(f"Lab {name!r} is up: {', '.join(f'{host.name} {host.address}' for host in layout.hosts)}")
+    if (current := contexts.current()) != contexts.DEFAULT:
+        output.note(f'Commands still go to the context "{current}". For this lab: export SWARM_LAB={name}')
 
 
 @app.command(short_help="List the labs on this machine")

@@ -27,6 +27,7 @@ RESTARTS = ("", "no", "on-failure", "always", "unless-stopped")
 # What has no meaning here, by its path in lower case. Clients send some of it always.
 _IGNORED = (
     *("attachstdin", "attachstdout", "attachstderr", "argsescaped", "onbuild", "shell"),
+    *("name", "platform"),  # dockerode repeats the query in the body
     *(f"hostconfig.{name}" for name in ("containeridfile", "consolesize", "annotations")),
 )
 _OF_ENDPOINTS = (  # clients return what they have read

@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from swarm.docker.filters import Filters, is_true, matches, named
 from swarm.docker.loose import Loose, taken
 from swarm.docker.parts import Json, refuse_unknown, understood
-from swarm.docker.wording import when
+from swarm.docker.wording import moment, when
 from swarm.errors import InvalidArgument
+from swarm.names import INGRESS_NETWORK
 from swarm.v1 import containers_pb2 as containers
 
 FILTERS = ("name", "id", "label", "driver", "scope", "type", "dangling")
@@ -33,6 +34,7 @@ def read_network(document: Loose) -> containers.LocalNetworkSpec:
             subnet=ranges[0].pop("Subnet") or "",
             gateway=ranges[0].pop("Gateway") or "",
             ip_range=ranges[0].pop("IPRange") or "",
+            reserved=ranges[0].pop("AuxiliaryAddresses") or {},
             internal=bool(rest.pop("Internal")),
             attachable=bool(rest.pop("Attachable")),
             labels=rest.pop("Labels") or {},
@@ -53,7 +55,12 @@ def read_network(document: Loose) -> containers.LocalNetworkSpec:
 def shown_network(each: containers.LocalNetwork, users: Mapping[str, containers.LocalContainer] | None = None) -> Json:
     """`users`: the containers of the node, by id; lists go without them."""
     spec = each.spec
-    addresses = {"Subnet": spec.subnet, "Gateway": spec.gateway, "IPRange": spec.ip_range}
+    addresses = {
+        "Subnet": spec.subnet,
+        "Gateway": spec.gateway,
+        "IPRange": spec.ip_range,
+        "AuxiliaryAddresses": dict(spec.reserved),
+    }
     return {
         "Name": spec.name,
         "Id": each.id,
@@ -69,7 +76,7 @@ def shown_network(each: containers.LocalNetwork, users: Mapping[str, containers.
         },
         "Internal": spec.internal,
         "Attachable": spec.attachable,
-        "Ingress": False,
+        "Ingress": spec.driver == "overlay" and spec.name == INGRESS_NETWORK,
         "ConfigFrom": {"Network": ""},
         "ConfigOnly": False,
         "Containers": {id_: _endpoint(each, users[id_]) for id_ in each.containers if users and id_ in users},
@@ -89,7 +96,7 @@ def _endpoint(network: containers.LocalNetwork, container: containers.LocalConta
     }
 
 
-def is_wanted(each: containers.LocalNetwork, filters: Filters) -> bool:
+def is_wanted(each: containers.LocalNetwork, filters: Filters, now: float = 0.0) -> bool:
     """Raises InvalidArgument."""
     builtin = each.spec.name in BUILTIN
     fits = {
@@ -98,6 +105,7 @@ def is_wanted(each: containers.LocalNetwork, filters: Filters) -> bool:
         "driver": lambda driver: driver == shown_network(each)["Driver"],
         "scope": lambda scope: scope == shown_network(each)["Scope"],
         "type": lambda kind: kind == ("builtin" if builtin else "custom"),
+        "until": lambda text: each.created_at.ToNanoseconds() < moment(text, now) * 1e9,
         "dangling": lambda word: is_true(word) == (not each.containers and not builtin),
     }
     return matches(filters, fits, each.spec.labels)

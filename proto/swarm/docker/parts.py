@@ -10,6 +10,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 
 from swarm.errors import InvalidArgument
+from swarm.specs.networks import attachment_to, target_of
 from swarm.specs.values import Choice
 from swarm.v1 import types_pb2 as types
 
@@ -189,11 +190,11 @@ def propagation(word: str | None) -> str:
 
 
 def _network(used: types.NetworkAttachmentConfig) -> Json:
-    return {"Target": used.network, **({"Aliases": list(used.aliases)} if used.aliases else {})}
+    return {"Target": target_of(used), **({"Aliases": list(used.aliases)} if used.aliases else {})}
 
 
 def _read_network(used: Json) -> types.NetworkAttachmentConfig:
-    return types.NetworkAttachmentConfig(network=used["Target"], aliases=used.get("Aliases") or ())
+    return attachment_to(used["Target"], used.get("Aliases") or ())
 
 
 def generic_resource(resource: types.GenericResource) -> Json:

@@ -65,6 +65,8 @@ def read_spec(document: Loose) -> types.ServiceSpec:
             parallelism = taken(rest, f"{key}.Parallelism")
             if parallelism is not None:
                 config.parallelism, config.all_at_once = parallelism, parallelism == 0
+    for key in ("version", "registryAuthFrom", "rollback", "authconfig"):  # dockerode repeats its options in the body
+        rest.pop(key)
     refuse_unknown(rest)
     return spec
 

@@ -12,6 +12,7 @@ from typing import IO
 from swarm.host.unpacking import PLAIN, Owner, Unpacker, UnsafeArchive, check_name
 
 TarError = tarfile.TarError
+PIECE = 1 << 17  # bytes that tarfile handles at once; its own 10 kB make large files slow
 CONTENT = "."  # the name in the archive if only a directory's content is copied
 
 
@@ -25,11 +26,17 @@ def archived_name(source: str) -> str:
     return CONTENT if source.endswith("/.") else os.path.basename(os.path.normpath(source)) or CONTENT
 
 
+def writing(stream: IO[bytes]) -> tarfile.TarFile:
+    tar = tarfile.open(fileobj=stream, mode="w|", format=tarfile.PAX_FORMAT, bufsize=PIECE)  # noqa: SIM115
+    vars(tar).update(copybufsize=PIECE)
+    return tar
+
+
 def pack(source: str, stream: IO[bytes]) -> None:
     """Writes a file, or a directory with its content, to `stream`. For `DIR/.` it writes only the content. Raises
     OSError."""
     os.lstat(source)  # fails before anything is written
-    with tarfile.open(fileobj=stream, mode="w|", format=tarfile.PAX_FORMAT) as tar:
+    with writing(stream) as tar:
         tar.add(source, arcname=archived_name(source))
 
 
@@ -45,7 +52,10 @@ def unpack(
     directory = directory or "."
     if not os.path.isdir(directory):
         raise NotADirectoryError(20, "there is no such directory", directory)
-    with Unpacker(directory, owner, permissions) as unpacker, tarfile.open(fileobj=stream, mode="r|") as tar:
+    with (
+        Unpacker(directory, owner, permissions) as unpacker,
+        tarfile.open(fileobj=stream, mode="r|", bufsize=PIECE) as tar,
+    ):
         while (member := next_member(tar)) is not None:
             check_name(member)
             if expected not in (CONTENT, member.name.partition("/")[0]):

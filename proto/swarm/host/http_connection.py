@@ -129,7 +129,8 @@ class Connection:
                 await self._skip_body()
         if self._wire.our_state is h11.DONE and self._wire.their_state is h11.DONE:
             return True
-        if self._wire.their_state is not h11.DONE:
+        # With TLS, a client that has sent everything learns of the end only if we close first.
+        if self._wire.their_state is not h11.DONE and (self._writer.can_write_eof() or not self._received.is_set()):
             await self._closed()
         return False
 
@@ -155,15 +156,19 @@ class Connection:
         if self._wire.they_are_waiting_for_100_continue:
             go_on = h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue")
             self._writer.write(self._wire.send(go_on) or b"")
-        while True:
+        while not self._received.is_set():
+            chunks = []  # all that have arrived, because each part costs its reader a call
             try:
                 event = await self._event()
+                while isinstance(event, h11.Data):
+                    chunks.append(event.data)
+                    event = self._wire.next_event()
             except h11.RemoteProtocolError as error:
                 raise ConnectionError(f"the request was cut off: {error}") from error
-            if not isinstance(event, h11.Data):
+            if event is not h11.NEED_DATA:
                 self._received.set()
-                return
-            yield bytes(event.data)
+            if chunks:
+                yield b"".join(chunks)
 
     async def _skip_body(self) -> None:
         """Reads the rest of a short body, so that the connection can go on."""

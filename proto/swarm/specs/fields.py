@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 
 from swarm.errors import InvalidArgument
+from swarm.specs.networks import attachment_to
 from swarm.specs.quantities import byte_count, count, truth
 from swarm.specs.values import MAX_UINT32
 from swarm.v1 import types_pb2 as types
@@ -162,7 +163,7 @@ def network(text: str, where: str = "--network") -> types.NetworkAttachmentConfi
     if "=" not in text:
         if not text.strip():
             raise InvalidArgument(f"{where} needs the name of a network")
-        return types.NetworkAttachmentConfig(network=text.strip())
+        return attachment_to(text.strip())
     name, aliases = "", []
     for word in _separated(text, where):
         key, _, value = word.partition("=")
@@ -174,7 +175,7 @@ def network(text: str, where: str = "--network") -> types.NetworkAttachmentConfi
             raise InvalidArgument(f"{where} {text!r}: {word!r} is not known here; write name=NAME,alias=ALIAS")
     if not name:
         raise InvalidArgument(f"{where} {text!r} lacks name=NAME")
-    return types.NetworkAttachmentConfig(network=name, aliases=aliases)
+    return attachment_to(name, aliases)
 
 
 def spread(text: str, where: str = "--placement-pref") -> str:

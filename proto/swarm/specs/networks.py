@@ -1,16 +1,32 @@
-"""The driver options of networks."""
+"""The driver options of networks, and how services name a network."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from swarm.errors import InvalidArgument
+from swarm.names import NO_NETWORK
 from swarm.specs import quantities
-from swarm.v1.types_pb2 import NetworkSpec
+from swarm.v1.types_pb2 import NetworkAttachmentConfig, NetworkSpec
 
 # Both set the field `mtu`.
 MTU_OPTIONS = ("com.docker.network.driver.mtu", "mtu")
 MAX_MTU = 65535
+SHARED = "container:"  # the beginning of a name that means the network of another container
+
+
+def attachment_to(name: str, aliases: Iterable[str] = ()) -> NetworkAttachmentConfig:
+    """Raises InvalidArgument."""
+    if name == SHARED:
+        raise InvalidArgument(f"the network {SHARED} lacks a container or a service; write {SHARED}NAME")
+    if name.startswith(SHARED):
+        return NetworkAttachmentConfig(network=NO_NETWORK, container=name.removeprefix(SHARED), aliases=aliases)
+    return NetworkAttachmentConfig(network=name, aliases=aliases)
+
+
+def target_of(attachment: NetworkAttachmentConfig) -> str:
+    """The reverse of `attachment_to`."""
+    return f"{SHARED}{attachment.container}" if attachment.container else attachment.network
 
 
 def check_options(options: Mapping[str, str]) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import HOST_NETWORK, PREDEFINED_NETWORKS
+from swarm.names import HOST_NETWORK, NO_NETWORK, PREDEFINED_NETWORKS
 from swarm.specs import devices, fields
 from swarm.specs.checks import check_count, check_labels, check_name, check_text, refuse
 from swarm.specs.constraints import check_key, parse_constraint
@@ -18,6 +18,7 @@ from swarm.specs.containers import CONTAINER
 from swarm.specs.file_paths import files_of
 from swarm.specs.log_drivers import LogDriver
 from swarm.specs.modes import MAX_REPLICAS, MaxConcurrent, Mode, Replicas, check_job, replicas_of
+from swarm.specs.networks import SHARED, target_of
 from swarm.specs.platforms import show_platforms
 from swarm.specs.ports import Ports, show_port
 from swarm.specs.schedules import SCHEDULE
@@ -78,12 +79,12 @@ class Networks(Many):
         return left
 
     def show(self, spec: types.ServiceSpec, names: Mapping[str, str]) -> Iterable[str]:
-        found = [names.get(attachment.network, attachment.network) for attachment in spec.task.networks]
+        found = [names.get(attachment.network, target_of(attachment)) for attachment in spec.task.networks]
         return (", ".join(found),) if found else ()
 
 
 def _network_id(name: str, around: Surroundings) -> str:
-    return name if name in PREDEFINED_NETWORKS else around.network_id(name)
+    return name if name in PREDEFINED_NETWORKS or name.startswith(SHARED) else around.network_id(name)
 
 
 class WindowsOnly(Setting):
@@ -158,6 +159,10 @@ def check_dependency(field: str, each: types.ServiceDependency) -> None:
 def check_attachment(field: str, attachment: types.NetworkAttachmentConfig) -> None:
     if not attachment.network:
         raise refuse(field, "a network's name is empty")
+    if attachment.container:
+        check_line(f"{field}.container", attachment.container)
+        if attachment.network != NO_NETWORK:
+            raise refuse(f"{field}.container", f"needs the network {NO_NETWORK}")
     check_count(f"{field}.aliases", len(attachment.aliases), MAX_ALIASES)
     for alias in attachment.aliases:
         check_name(f"{field}.aliases", alias, dots=True)
@@ -271,8 +276,9 @@ SECTIONS = (
     Section("", (
         LogDriver(),
         WindowsOnly(),
-        Networks("network", "task.networks", "NETWORK", "Network to join: NAME or name=NAME,alias=ALIAS, or host or none",
-            noun="a network", title="Networks", key=lambda attachment: attachment.network, check=check_attachment,
+        Networks("network", "task.networks", "NETWORK",
+            "Network to join: NAME or name=NAME,alias=ALIAS, or host, none or container:NAME",
+            noun="a network", title="Networks", key=target_of, check=check_attachment,
             maximum=MAX_NETWORKS, completes="network"),
         One("endpoint-mode", "endpoint_mode", Choice(types.EndpointMode), "What the service's name resolves to",
             title="Endpoint mode", unset="vip"),
@@ -364,16 +370,26 @@ def _check_together(spec: types.ServiceSpec) -> None:
 
 
 def _check_networks(spec: types.ServiceSpec) -> None:
-    """Checks `host` and `none` networks. These tasks have no address of their own, so ports and aliases are not
+    """Checks `host`, `none` and `container:NAME`. These tasks have no address of their own, so ports and aliases are not
     possible."""
-    names = [attachment.network for attachment in spec.task.networks]
-    special = next((name for name in names if name in PREDEFINED_NETWORKS), None)
+    names = [target_of(attachment) for attachment in spec.task.networks]
+    special = next((name for name in names if name in PREDEFINED_NETWORKS or name.startswith(SHARED)), None)
     if special is None:
         return
     if len(names) > 1 or spec.task.networks[0].aliases:
         raise refuse("task.networks", f"{special} can be combined neither with other networks nor with aliases")
     if spec.ports:
-        reason = "its processes listen at the host's own ports" if special == HOST_NETWORK else "nobody could reach it"
+        reason = {
+            HOST_NETWORK: "its processes listen at the host's own ports",
+            NO_NETWORK: "nobody could reach it",
+        }.get(special, f"publish them with {special.removeprefix(SHARED)}")
         raise refuse("ports", f"a service with the network {special} cannot publish ports: {reason}")
     if special == HOST_NETWORK and any(key.startswith("net.") for key in spec.task.container.sysctls):
         raise refuse("task.container.sysctls", "net.… would change the host, whose network the service uses")
+    if special == f"{SHARED}{spec.name}":
+        raise refuse("task.networks", f"{special} is the service itself; name another service or a container")
+    box = spec.task.container
+    if special.startswith(SHARED) and (
+        box.hosts or box.dns.ByteSize() or any(key.startswith("net.") for key in box.sysctls)
+    ):
+        raise refuse("task.networks", f"{special} brings its own hosts, name servers and net.… sysctls; set them there")

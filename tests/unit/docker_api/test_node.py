@@ -186,6 +186,7 @@ async def test_an_update_keeps_the_other_settings(api: Any, host: Any) -> None:
 
 
 async def test_files(api: Any) -> None:
+    await created(api)
     answer = await document(api, "GET", "/containers/web/archive?path=/etc")
     assert "X-Docker-Container-Path-Stat" in answer.headers
     assert await ask(api, "HEAD", "/containers/web/archive?path=/none") == (

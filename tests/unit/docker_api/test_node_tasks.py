@@ -28,7 +28,7 @@ class Engine:
     async def Get(self, request: containers.ContainerRequest) -> containers.LocalContainer:
         raise NotFound(f"No such container: {request.reference}")
 
-    async def Signal(self, request: containers.SignalContainerRequest) -> containers.LocalContainer:
+    async def Pause(self, request: containers.ContainerRequest) -> containers.LocalContainer:
         raise NotFound(f"No such container: {request.reference}")
 
 
@@ -60,6 +60,6 @@ async def test_a_task_is_found_by_its_name_and_both_ids_and_left_alone(api: Dock
         status, found = await ask(api, "GET", f"/containers/{reference}/json")
         assert (status, found["Id"], found["Config"]["Image"]) == (200, container_id(TASK), "nginx:1")
     assert (await ask(api, "GET", "/containers/none/json")).status == 404
-    status, refused = await ask(api, "POST", f"/containers/{TASK}/kill")
+    status, refused = await ask(api, "POST", f"/containers/{TASK}/pause")
     assert status == 409 and "belongs to a service" in refused["message"]
-    assert (await ask(api, "POST", "/containers/none/kill")).status == 404
+    assert (await ask(api, "POST", "/containers/none/pause")).status == 404

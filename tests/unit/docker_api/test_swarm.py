@@ -67,6 +67,8 @@ def test_every_setting_survives_the_way_to_a_client_and_back() -> None:
             owner = getattr(owner, parent)
         owner.ClearField(name)
     spec.ports[0].ClearField("host_ip")
+    spec.task.networks[0].network = "none"  # as always with `container`
+    spec.task.networks.add(network="front")
     container.image, container.image_digest = "registry:5000/web:1", f"sha256:{'a' * 64}"
     spec.update.all_at_once = spec.rollback.all_at_once = False
     spec.task.limits.ClearField("generic")  # reservations only

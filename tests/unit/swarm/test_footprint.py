@@ -91,3 +91,24 @@ def test_a_postponed_package_loads_whole_from_another_thread_and_with_imports_of
         _ = found.nothing
     for name in [name for name in sys.modules if name.startswith(package.name)]:
         del sys.modules[name]
+
+
+def test_a_daemon_that_began_without_openssl_can_use_tls() -> None:
+    """Webhooks, log servers and metrics need it."""
+    program = """
+import sys
+from swarm.host import footprint
+footprint.begin()
+import asyncio, socket
+import agent.node.daemon, agent.images.store, orchestrator.manager.process
+assert not {"ssl", "tarfile"} & set(sys.modules)
+footprint.load_tls()
+
+async def greet():
+    ours, theirs = socket.socketpair()
+    theirs.sendall(b"this is no TLS")
+    await asyncio.open_connection(sock=ours, ssl=True, server_hostname="server")
+asyncio.run(greet())
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=False)
+    assert "ssl.SSLError" in done.stderr, done.stderr
