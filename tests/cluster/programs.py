@@ -8,11 +8,15 @@ from pathlib import Path
 
 import pytest
 
+_installed: dict[str, Path] = {}  # by earlier tests
+
 
 def program(directory: Path, name: str, package: str = "") -> Path:
     """The program in PATH, or else one that is installed in `directory`. Skips the test if neither is possible."""
     if found := shutil.which(name):
         return Path(found)
+    if name in _installed:
+        return _installed[name]
     if not shutil.which("micromamba"):
         pytest.skip(f"needs `{name}` in PATH, or micromamba to get it from conda-forge")
     command = [
@@ -26,4 +30,4 @@ def program(directory: Path, name: str, package: str = "") -> Path:
         package or name,
     ]
     subprocess.run(command, check=True, timeout=300)
-    return directory / name / "bin" / name
+    return _installed.setdefault(name, directory / name / "bin" / name)

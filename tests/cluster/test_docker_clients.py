@@ -1,7 +1,8 @@
-"""Compose, testcontainers and dockerode drive the containers of one host."""
+"""Docker's command lines, Compose, testcontainers, dockerode and Dev Containers drive the containers of one host."""
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -60,6 +61,21 @@ const read = stream => new Promise((done, fail) => {
   } finally { await container.remove({force: true}); }
 })().then(() => process.exit(0), error => { console.error(error); process.exit(1); });
 """
+TESTCONTAINERS_NODE = """
+const {GenericContainer, Wait} = require('testcontainers');
+(async () => {
+  const container = await new GenericContainer('web').withExposedPorts(80).withWaitStrategy(Wait.forHttp('/page', 80))
+    .withCopyContentToContainer([{content: 'copied', target: '/www/page'}]).start();
+  try {
+    console.log(await (await fetch(`http://${container.getHost()}:${container.getMappedPort(80)}/page`)).text());
+    console.log((await container.exec(['echo', 'executed'])).output);
+  } finally { await container.stop(); }
+})().then(() => process.exit(0), error => { console.error(error); process.exit(1); });
+"""
+OLD_COMPOSE = (
+    "docker-compose==1.29.2", "docker<7", "requests<2.32", "jsonschema<4", "python-dotenv<1", "attrs", "distro", "dockerpty",
+    "docopt", "pyrsistent", "setuptools", "six", "texttable",
+)  # fmt: skip
 Run = Callable[..., str]
 
 
@@ -70,7 +86,7 @@ def run(lab: TestLab, tmp_path: Path) -> Run:
 
     def run(*command: str | Path, **variables: str) -> str:
         done = subprocess.run(
-            command, capture_output=True, text=True, timeout=90, env=environment | variables, cwd=tmp_path, check=False
+            command, capture_output=True, text=True, timeout=240, env=environment | variables, cwd=tmp_path, check=False
         )
         assert done.returncode == 0, f"{command}: {done.stdout}\n{done.stderr}"
         return done.stdout
@@ -78,12 +94,27 @@ def run(lab: TestLab, tmp_path: Path) -> Run:
     return run
 
 
-def test_compose_runs_a_project(run: Run, tmp_path: Path) -> None:
+@pytest.fixture(scope="module")
+def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if not shutil.which("npm"):
+        pytest.skip("needs `npm` in PATH to get the clients for Node.js")
+    directory = tmp_path_factory.mktemp("node")
+    command = ["npm", "install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix", str(directory)]
+    subprocess.run([*command, "dockerode", "testcontainers@10", "@devcontainers/cli"], check=True, timeout=240)
+    return directory / "node_modules"
+
+
+@pytest.mark.parametrize("version", ["1.29", "newest"])
+def test_compose_runs_a_project(run: Run, tmp_path: Path, version: str) -> None:
     (tmp_path / "compose.yaml").write_text(COMPOSE)
-    program_file = program(tmp_path, "docker-compose")
+    if version == "newest":
+        command: list[str | Path] = [program(tmp_path, "docker-compose")]
+    else:  # its own list asks for a PyYAML that no longer builds
+        run(sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", "packages", *OLD_COMPOSE)
+        command = ["env", "PYTHONPATH=packages", sys.executable, "-m", "compose"]
 
     def compose(*words: str, colour: str = "red") -> str:
-        return run(program_file, "--project-name", "shop", *words, COLOUR=colour)
+        return run(*command, "--project-name", "shop", *words, COLOUR=colour)
 
     try:
         compose("up", "-d")
@@ -111,8 +142,42 @@ def test_testcontainers_for_python(run: Run, tmp_path: Path) -> None:
     assert int(port) > 0 and page == "hello"
 
 
-def test_dockerode(run: Run, tmp_path: Path) -> None:
-    if not shutil.which("npm"):
-        pytest.skip("needs `npm` in PATH to get dockerode")
-    run("npm", "install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix", tmp_path, "dockerode")
-    assert run("node", "-e", DOCKERODE).split() == ["attached", "executed", "0", "true"]
+def test_dockerode(run: Run, node_modules: Path) -> None:
+    run("/usr/bin/docker", "pull", "web")
+    assert run("node", "-e", DOCKERODE, NODE_PATH=str(node_modules)).split() == ["attached", "executed", "0", "true"]
+
+
+def test_testcontainers_for_node(lab: TestLab, run: Run, node_modules: Path) -> None:
+    variables = {"TESTCONTAINERS_RYUK_DISABLED": "true", "TESTCONTAINERS_HOST_OVERRIDE": lab.layout.hosts[-1].address}
+    shown = run("node", "-e", TESTCONTAINERS_NODE, NODE_PATH=str(node_modules), **variables)
+    assert shown.split() == ["copied", "executed"]
+
+
+def test_dev_containers(run: Run, node_modules: Path, tmp_path: Path) -> None:
+    (tmp_path / ".devcontainer.json").write_text(json.dumps({"image": "web", "postCreateCommand": "echo made > note"}))
+    command = ("unshare", "--net", node_modules / ".bin/devcontainer")  # it would ask its makers for news
+    run("/usr/bin/docker", "pull", "web")
+    made = json.loads(run(*command, "up", "--workspace-folder", "."))
+    try:
+        assert run(*command, "exec", "--workspace-folder", ".", "cat", "note") == "made\n"
+        assert (tmp_path / "note").exists()
+    finally:
+        run("/usr/bin/docker", "rm", "--force", made["containerId"])
+
+
+@pytest.mark.parametrize("version", ["Debian's", "newest"])
+def test_the_docker_command(run: Run, tmp_path: Path, version: str) -> None:
+    docker = program(tmp_path, "docker", "docker-cli") if version == "newest" else "/usr/bin/docker"
+    (tmp_path / "sent").write_bytes(os.urandom(3 << 20))
+    run(docker, "run", "--detach", "--rm", "--name", "box", "web")
+    try:
+        run(docker, "cp", "sent", "box:/file")
+        run(docker, "restart", "box")
+        run(docker, "exec", "box", "mv", "/file", "/moved")
+        run(docker, "cp", "box:/moved", "received")
+        assert (tmp_path / "received").read_bytes() == (tmp_path / "sent").read_bytes()
+        assert run(docker, "ps", "--format", "{{.Names}} {{.State}}") == "box running\n"
+        assert "box" in run(docker, "stats", "--no-stream")
+    finally:
+        run(docker, "rm", "--force", "box")
+    assert run("sh", "-c", '"$0" run --rm -i web wc -c < sent', docker) == f"{3 << 20}\n"

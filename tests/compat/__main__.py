@@ -1,6 +1,7 @@
 """Runs the integration tests of a checkout of docker-py against one host of a new lab.
 
-It fetches nothing: busybox stands in for the images of Docker Hub. It fails if a test fails that docs/docker-py.md does not list.
+It fetches nothing: busybox stands in for the images of Docker Hub.
+It fails if a test fails that docs/docker-py.md does not list.
 """
 
 from __future__ import annotations
