@@ -104,7 +104,7 @@ async def connect(life: Life, endpoint: containers.LocalEndpointSpec, parts: Par
         network_id, name = added.network_id, added.network
         life.note(endpoints=[*life.record.endpoints, added])
         await _write_hosts(life)
-    _note_networks(life, [*wanted, endpoint])
+    _note_networks(life, [*(one for one in wanted if one.network != NONE), endpoint])
     parts.feed.tell("network", "connect", network_id, {"container": record.id, "name": name})
 
 

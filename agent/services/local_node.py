@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Any
 
 from swarm.errors import NotFound
-from swarm.v1 import types_pb2 as types
 from swarm.v1 import node_pb2 as node
+from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2_grpc import LocalNodeServicer
 
 from agent.images.interface import ImageStore

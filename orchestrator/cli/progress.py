@@ -147,7 +147,7 @@ def _alarm(seconds: float | None) -> Iterator[None]:
         yield
         return
     before = signal.signal(signal.SIGALRM, ring)
-    signal.setitimer(signal.ITIMER_REAL, max(0.001, seconds))
+    signal.setitimer(signal.ITIMER_REAL, max(0.001, seconds), 1.0)  # again, because a destructor swallows exceptions
     try:
         yield
     finally:

@@ -20,6 +20,7 @@ from orchestrator.docker_api.router import Routes, streamed
 
 routes = Routes()
 LOCAL_TYPES = {"container", "image", "volume"}
+LOCAL_FILTERS = {*LOCAL_TYPES, "daemon", "label", "plugin"}  # no event of the swarm fits them, and managers refuse them
 QUEUE = 1000  # events that wait for a slow client
 
 
@@ -31,7 +32,11 @@ async def events(call: Call) -> Document:
     if not scopes or "local" in scopes:
         sources.append(_own(call, filters))
     wants_swarm = (not scopes or "swarm" in scopes) and not (types and types <= LOCAL_TYPES)
-    if wants_swarm and (await state_of(call.node)).control_socket:
+    if (
+        wants_swarm
+        and not filters.keys() & LOCAL_FILTERS
+        and (await state_of(call.node)).control_socket
+    ):
         sources.append(swarm_events(call))
     return await streamed(merged(sources))
 

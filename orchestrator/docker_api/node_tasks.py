@@ -9,11 +9,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from swarm.errors import FailedPrecondition, NotFound
 from swarm.ids import container_id
-from swarm.names import task_labels, task_name
+from swarm.names import NO_NETWORK, task_labels, task_name
+from swarm.specs.networks import target_of
 from swarm.specs.wording import enum_word
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -90,10 +92,11 @@ def as_container(each: LocalTask, networks: Mapping[str, types.Network]) -> cont
     """A task in the words of a container that somebody runs by hand."""
     task, box = each.task, each.spec.task.container
     status, name = task.status, task_name(task.service_name, task.slot, task.node_id)
+    modes = chain((one.network_id for one in task.attachments), map(target_of, each.spec.task.networks))
     made = containers.LocalContainer(
         id=task.id,
         name=f"{name}.{task.id}",
-        spec=containers.LocalContainerSpec(task=each.spec.task, network_mode="default"),
+        spec=containers.LocalContainerSpec(task=each.spec.task, network_mode=next(modes, NO_NETWORK)),
         created_at=task.meta.created_at,
         image_id=each.image_id,
         image_config=each.image_config,
@@ -109,6 +112,7 @@ def as_container(each: LocalTask, networks: Mapping[str, types.Network]) -> cont
         made.state, made.error = containers.LOCAL_CONTAINER_STATE_EXITED, status.error
         made.exit_code, made.out_of_memory = status.container.exit_code, status.container.out_of_memory
         made.finished_at.CopyFrom(status.at)
+        made.spec.network_mode = NO_NETWORK
         return made
     for port in task.host_ports:
         made.ports.add(

@@ -99,7 +99,16 @@ def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if not shutil.which("npm"):
         pytest.skip("needs `npm` in PATH to get the clients for Node.js")
     directory = tmp_path_factory.mktemp("node")
-    command = ["npm", "install", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix", str(directory)]
+    command = [
+        "npm",
+        "install",
+        "--no-audit",
+        "--no-fund",
+        "--ignore-scripts",
+        "--prefer-offline",
+        "--prefix",
+        str(directory),
+    ]
     subprocess.run([*command, "dockerode", "testcontainers@10", "@devcontainers/cli"], check=True, timeout=240)
     return directory / "node_modules"
 
@@ -110,7 +119,18 @@ def test_compose_runs_a_project(run: Run, tmp_path: Path, version: str) -> None:
     if version == "newest":
         command: list[str | Path] = [program(tmp_path, "docker-compose")]
     else:  # its own list asks for a PyYAML that no longer builds
-        run(sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", "packages", *OLD_COMPOSE)
+        run(
+            sys.executable,
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--no-deps",
+            "--no-compile",
+            "--target",
+            "packages",
+            *OLD_COMPOSE,
+        )
         command = ["env", "PYTHONPATH=packages", sys.executable, "-m", "compose"]
 
     def compose(*words: str, colour: str = "red") -> str:
@@ -154,7 +174,11 @@ def test_testcontainers_for_node(lab: TestLab, run: Run, node_modules: Path) -> 
 
 
 def test_dev_containers(run: Run, node_modules: Path, tmp_path: Path) -> None:
-    (tmp_path / ".devcontainer.json").write_text(json.dumps({"image": "web", "postCreateCommand": "echo made > note"}))
+    (tmp_path / "passwd").write_text("root:x:0:0::/:/bin/sh\n")  # the image has none
+    users = f"type=bind,source={tmp_path}/passwd,target=/etc/passwd"
+    (tmp_path / ".devcontainer.json").write_text(
+        json.dumps({"image": "web", "mounts": [users], "postCreateCommand": "echo made > note"})
+    )
     command = ("unshare", "--net", node_modules / ".bin/devcontainer")  # it would ask its makers for news
     run("/usr/bin/docker", "pull", "web")
     made = json.loads(run(*command, "up", "--workspace-folder", "."))

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, cast
 
 import pytest
-from swarm.errors import NotFound, Unavailable
+from swarm.errors import NotFound, SwarmError, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -64,3 +66,15 @@ def test_bars_fit_the_terminal() -> None:
         assert all(len(line) <= width for line in lines)
         assert lines[0].endswith("=>]")
     assert len(task_lines(tracker, (80, 5))) == 2  # one task, and that there is another
+
+
+def test_the_time_to_wait_may_end_where_exceptions_get_lost() -> None:
+    class Deaf:
+        def stream(self, *_: Any) -> Iterator[control.ServiceProgress]:
+            with suppress(BaseException):  # as in a destructor
+                time.sleep(60)
+            time.sleep(60)
+            yield progress(3, True)
+
+    with pytest.raises(SwarmError, match="did not converge"):
+        waiting.wait(cast(Any, Deaf()), service(), quiet=True, timeout=0.1)
