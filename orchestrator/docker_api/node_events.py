@@ -32,11 +32,7 @@ async def events(call: Call) -> Document:
     if not scopes or "local" in scopes:
         sources.append(_own(call, filters))
     wants_swarm = (not scopes or "swarm" in scopes) and not (types and types <= LOCAL_TYPES)
-    if (
-        wants_swarm
-        and not filters.keys() & LOCAL_FILTERS
-        and (await state_of(call.node)).control_socket
-    ):
+    if wants_swarm and not filters.keys() & LOCAL_FILTERS and (await state_of(call.node)).control_socket:
         sources.append(swarm_events(call))
     return await streamed(merged(sources))
 

@@ -28,7 +28,7 @@ from tests.support.lab import TestLab, eventually
         (("node", "inspect", "nosuch"), 3, ("nosuch",)),
         (("network", "rm", "nosuch"), 3, ("nosuch",)),
         (("network", "create", "-d", "overlay", "default"), 4, ("default",)),
-        (("network", "create", "-d", "bridge", "b"), 2, ("bridge",)),
+        (("network", "create", "-d", "macvlan", "b"), 2, ("macvlan",)),
         (("network", "create", "-d", "overlay", "--subnet", "0.1.0.0/16", "b"), 2, ("0.1.0.0/16", "reserved")),
         (("node", "update", "--name", "m1", "w1"), 4, ("m1",)),
     ],

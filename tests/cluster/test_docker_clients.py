@@ -126,7 +126,6 @@ def test_compose_runs_a_project(run: Run, tmp_path: Path, version: str) -> None:
             "install",
             "--quiet",
             "--no-deps",
-            "--no-compile",
             "--target",
             "packages",
             *OLD_COMPOSE,
@@ -174,10 +173,8 @@ def test_testcontainers_for_node(lab: TestLab, run: Run, node_modules: Path) -> 
 
 
 def test_dev_containers(run: Run, node_modules: Path, tmp_path: Path) -> None:
-    (tmp_path / "passwd").write_text("root:x:0:0::/:/bin/sh\n")  # the image has none
-    users = f"type=bind,source={tmp_path}/passwd,target=/etc/passwd"
     (tmp_path / ".devcontainer.json").write_text(
-        json.dumps({"image": "web", "mounts": [users], "postCreateCommand": "echo made > note"})
+        json.dumps({"image": "web", "containerUser": "0", "postCreateCommand": "echo made > note"})
     )
     command = ("unshare", "--net", node_modules / ".bin/devcontainer")  # it would ask its makers for news
     run("/usr/bin/docker", "pull", "web")

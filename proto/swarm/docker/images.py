@@ -84,7 +84,8 @@ def inspected(found: node.InspectImageResponse, default_registry: str, version: 
         "DockerVersion": document.get("docker_version") or "",
         "Author": document.get("author") or "",
         "Config": config,
-        **({"ContainerConfig": config, "Container": document.get("container") or ""} if version < (1, 45) else {}),
+        "ContainerConfig": config,  # in every version: Compose 1.29 asks for the newest, and crashes without it
+        **({"Container": document.get("container") or ""} if version < (1, 45) else {}),
         "Architecture": found.architecture,
         **({"Variant": document["variant"]} if document.get("variant") else {}),
         "Os": found.os or "linux",

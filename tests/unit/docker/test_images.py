@@ -77,7 +77,7 @@ def test_an_inspected_image_and_its_history() -> None:
     )  # fmt: skip
     shown = inspected(found, "", (1, 44))
     assert (shown["Author"], shown["Config"]["Cmd"], shown["ContainerConfig"]["Env"]) == ("me", ["sh"], None)
-    assert "ContainerConfig" not in inspected(found, "", (1, 45))
+    assert "ContainerConfig" in inspected(found, "", (1, 45))
     assert [(step["Id"][:8], step["Created"], step["Size"], step["Tags"]) for step in history(found, "")] == [
         ("sha256:a", 5, 0, ["web:1"]),
         ("<missing", 3, 7, None),
