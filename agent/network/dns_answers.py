@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import random
+import re
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -25,6 +26,7 @@ ADDRESS_BYTES = 16  # size of one address in an answer
 MAX_ADDRESSES = 4000
 MAX_UDP_ADDRESSES = MAX_UDP_BYTES // ADDRESS_BYTES + 1
 REVERSE_SUFFIX = ".in-addr.arpa"
+_TASK_SUFFIX = re.compile(r"\.(\d+|[0-9a-z]{20,})$")  # a slot or the id of a node (`swarm.names.task_name`)
 
 
 @dataclass(frozen=True)
@@ -35,6 +37,8 @@ class NetworkNames:
     subnet: ipaddress.IPv4Network
     names: Mapping[str, Sequence[str]] = field(default_factory=dict)
     reverse: Mapping[str, str] = field(default_factory=dict)
+    large: Mapping[str, Sequence[str]] = field(default_factory=dict)  # name or alias → large services
+    sampled: Sequence[str] = ()  # the large services that have more endpoints than `names` shows
 
 
 def lookup(name: str, networks: Sequence[NetworkNames], stack: str = "") -> Sequence[str] | None:
@@ -124,6 +128,26 @@ def answer(
             for one in rng.sample(list(addresses), min(len(addresses), limit)):
                 reply.add_answer(RR(request.q.qname, QTYPE.A, ttl=TIME_TO_LIVE, rdata=A(one)))
     return _pack(request, reply, stream=stream)
+
+
+def large_services(query: bytes, networks: Sequence[NetworkNames], stack: str = "") -> set[str]:
+    """The large services that the answer may depend on."""
+    request = _parsed(query) if any(network.large for network in networks) else None
+    if request is None:
+        return set()
+    asked = str(request.q.qname).rstrip(".").lower()
+    if asked.endswith(REVERSE_SUFFIX):
+        address = _reversed_address(asked)
+        return {key for one in networks if address and lookup_address(address, [one]) == "" for key in one.sampled}
+    found: set[str] = set()
+    for network in networks:
+        for name in (asked, asked.removesuffix(f".{network.name.lower()}")):
+            services = {name, name.removeprefix("tasks.")}
+            if name not in network.names:
+                services.add(_TASK_SUFFIX.sub("", name))
+            for service in services:
+                found.update(network.large.get(service, ()), network.large.get(f"{stack}_{service}", ()))
+    return found
 
 
 def failure(query: bytes) -> bytes:

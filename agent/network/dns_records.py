@@ -46,7 +46,17 @@ def _records(overlay: OverlayView) -> Record:
         "subnet": overlay.network.subnet,
         "names": {name: sorted(addresses) for name, addresses in {**hostnames, **names}.items()},
         "reverse": reverse,
+        **(_large_services(overlay) if overlay.large else {}),
     }
+
+
+def _large_services(overlay: OverlayView) -> Record:
+    keys = {large.service_id: f"{large.network_id}/{large.service_id}" for large in overlay.large}
+    names: dict[str, list[str]] = {}
+    for service in overlay.services:
+        for name in (service.name, *service.aliases) if service.service_id in keys else ():
+            names.setdefault(name.lower(), []).append(keys[service.service_id])
+    return {"large": names, "sampled": [keys[large.service_id] for large in overlay.large if not large.whole]}
 
 
 def resolv_conf(dns: types.DnsConfig | None, host: str) -> str:

@@ -18,9 +18,10 @@ from agent.network import rtnetlink
 from agent.network.layout import ALIAS, REMOVAL_GROUP, bridge_name, ours, overlay_alias, tunnel_name, vni_of
 from agent.network.namespaces import write_sysctl
 from agent.network.netlink import NetlinkSocket, Request
-from agent.network.overlay_plan import HostChanges, HostState, Overlay
-from agent.network.rtnetlink import NTF_SELF, NUD_PERMANENT, Link
+from agent.network.overlay_plan import LEARNED, HostChanges, HostState, Overlay
+from agent.network.rtnetlink import NTF_SELF, NUD_NOARP, NUD_PERMANENT, Link
 
+LEARNED_SECONDS = 20 * 86_400  # idle connections need learned entries; more would overflow 32 bits of kernel ticks
 LOOPBACK_INDEX = 1
 SYSCTLS = {"net.ipv4.ip_forward": "1", "net.bridge.bridge-nf-call-iptables": "0"}
 
@@ -90,11 +91,12 @@ def read(expected: Iterable[Overlay]) -> HostState:
         if entry.index not in vnis:
             continue
         if entry.flags & NTF_SELF:
-            own[vnis[entry.index], entry.mac] = entry.address
+            if entry.state & (NUD_NOARP | NUD_PERMANENT):
+                own[vnis[entry.index], entry.mac] = entry.address
         elif not entry.state & NUD_PERMANENT:  # the bridge lists its port's own MAC as permanent
             port.add((vnis[entry.index], entry.mac))
-    # Each MAC needs both entries. If one is missing, the empty destination makes `changes` repair it.
-    forwards = {key: own.get(key, "") if key in port else "" for key in {*own, *port}}
+    # If the bridge's entry is missing, the empty destination makes `changes` repair it.
+    forwards = {key: own.get(key, LEARNED) if key in port else "" for key in {*own, *port}}
     return HostState(
         overlays,
         forwards,
@@ -103,6 +105,7 @@ def read(expected: Iterable[Overlay]) -> HostState:
             for one in neighbours
             if one.index in vnis and one.state & NUD_PERMANENT and one.address
         },
+        frozenset(vnis[link.index] for link in links.values() if link.learning and link.index in vnis),
     )
 
 
@@ -195,6 +198,11 @@ def set_where_present(name: str, value: str) -> None:
 
 
 def _entry_requests(changes: HostChanges, indexes: dict[str, int]) -> Iterable[Request]:
+    for vni, learning in changes.learning:
+        yield rtnetlink.set_tunnel_learning(_index(indexes, vni), tunnel_name(vni), learning, LEARNED_SECONDS)
+    for vni, mac, end in changes.released_forwards:
+        what = f"release the entry of {mac} on {tunnel_name(vni)}"
+        yield rtnetlink.add_tunnel_entry(_index(indexes, vni), mac, end, what, static=False)
     for vni, mac in changes.removed_forwards:
         index = indexes.get(tunnel_name(vni))
         if index:
@@ -208,7 +216,8 @@ def _entry_requests(changes: HostChanges, indexes: dict[str, int]) -> Iterable[R
     for vni, mac, end in changes.added_forwards:
         index = _index(indexes, vni)
         what = f"add an entry for {mac} via {end} to {tunnel_name(vni)}"
-        yield rtnetlink.add_tunnel_entry(index, mac, end, what)
+        if end != LEARNED:
+            yield rtnetlink.add_tunnel_entry(index, mac, end, what)
         yield rtnetlink.add_port_entry(index, mac, what)
     for vni, address, mac in changes.added_neighbours:
         index = _index(indexes, vni)

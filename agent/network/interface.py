@@ -28,6 +28,7 @@ class OverlayView:
     network: types.Network
     endpoints: tuple[dispatcher.Endpoint, ...]
     services: tuple[dispatcher.ServiceEndpoint, ...]
+    large: tuple[dispatcher.LargeService, ...] = ()  # `endpoints` may have only samples of these services
 
 
 @dataclass(frozen=True)
@@ -76,6 +77,12 @@ class DataPlane(Protocol):
         Only the newest view counts; older ones may be skipped. Raises SwarmError; the next call retries the failed
         part.
         """
+        ...
+
+    async def used_services(self) -> set[str]:
+        """Waits up to half a second. Returns the large services that were used since the last call, as `NETWORK/SERVICE`.
+
+        Raises SwarmError."""
         ...
 
     async def reserve(self, task_id: str) -> Path:

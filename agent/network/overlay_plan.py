@@ -4,6 +4,10 @@ Pure: `desired` computes the state for a view, `changes` compares two states. A 
 it (the node has a task on it) or if a container is still attached. The view always lists the ingress network. Devices
 learn no addresses from traffic. Instead, each remote endpoint has a forwarding entry (MAC to tunnel end) and a
 neighbour entry (IP address to MAC).
+
+A network with large services is different, because the host must answer endpoints that it does not know. Every address
+that is not on this host has a neighbour entry, since MACs follow from addresses. The tunnel device learns the tunnel
+ends from arriving packets. If an endpoint leaves the view, its entry stays as a learned one, so open connections go on.
 """
 
 from __future__ import annotations
@@ -18,6 +22,8 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.interface import NetworkView, OverlayView
 from agent.network.layout import bridge_name, tunnel_mtu
+
+LEARNED = "learned"  # in place of a tunnel end: the MAC is behind the tunnel device, which learns where
 
 
 @dataclass(frozen=True)
@@ -47,6 +53,7 @@ class HostState:
     overlays: Mapping[int, Overlay] = field(default_factory=dict)  # by VNI
     forwards: Mapping[tuple[int, str], str] = field(default_factory=dict)  # (VNI, MAC) → tunnel end
     neighbours: Mapping[tuple[int, str], str] = field(default_factory=dict)  # (VNI, address) → MAC
+    learning: frozenset[int] = frozenset()  # VNIs
 
 
 @dataclass(frozen=True)
@@ -58,6 +65,8 @@ class HostChanges:
     added_forwards: tuple[tuple[int, str, str], ...] = ()
     removed_neighbours: tuple[tuple[int, str], ...] = ()
     added_neighbours: tuple[tuple[int, str, str], ...] = ()
+    released_forwards: tuple[tuple[int, str, str], ...] = ()  # become learned entries with their last tunnel end
+    learning: tuple[tuple[int, bool], ...] = ()  # tunnel devices that begin or cease to learn
 
     def __bool__(self) -> bool:
         return self != HostChanges()
@@ -111,10 +120,21 @@ def desired(view: NetworkView, overlays: Mapping[str, Overlay], tunnels: Tunnels
     tunnels = tunnels or Tunnels.of(view)
     forwards: dict[tuple[int, str], str] = {}
     neighbours: dict[tuple[int, str], str] = {}
+    learning = set()
     for seen in view.overlays:
         overlay = overlays.get(seen.network.id)
         if overlay is None:
             continue
+        if seen.large:
+            learning.add(overlay.vni)
+            all_forwards, all_neighbours = _whole_subnet(overlay.vni, overlay.subnet)
+            forwards.update(all_forwards)
+            neighbours.update(all_neighbours)
+            for address in (
+                seen.network.gateway,
+                *(one.address for one in seen.endpoints if one.node_id == view.node_id),
+            ):
+                forwards.pop((overlay.vni, neighbours.pop((overlay.vni, address), "")), None)
         for endpoint in seen.endpoints:
             end = tunnels.ends.get(endpoint.node_id)
             if end is None or not endpoint.address:
@@ -125,7 +145,15 @@ def desired(view: NetworkView, overlays: Mapping[str, Overlay], tunnels: Tunnels
         if overlay.ingress:
             # Replies from published ports go to the bridge of the node that the client connected to.
             forwards.update({(overlay.vni, mac): end for mac, end in tunnels.bridges.items()})
-    return HostState({overlay.vni: overlay for overlay in overlays.values()}, forwards, neighbours)
+    return HostState({overlay.vni: overlay for overlay in overlays.values()}, forwards, neighbours, frozenset(learning))
+
+
+@lru_cache(maxsize=32)
+def _whole_subnet(vni: int, subnet: str) -> tuple[Mapping[tuple[int, str], str], Mapping[tuple[int, str], str]]:
+    """The forwarding entries and neighbour entries of all addresses."""
+    addresses = map(str, ipaddress.IPv4Network(subnet).hosts())
+    neighbours = {(vni, address): names.endpoint_mac(address) for address in addresses}
+    return {(vni, mac): LEARNED for mac in neighbours.values()}, neighbours
 
 
 @lru_cache(maxsize=4096)
@@ -153,14 +181,19 @@ def changes(old: HostState, new: HostState) -> HostChanges:
     )
     fresh = {overlay.vni for overlay in (*added, *changed)}
     gone = {*removed, *fresh}
+    forwards = {key: end for key, end in new.forwards.items() if key[0] in fresh or old.forwards.get(key) != end}
     return HostChanges(
         removed_overlays=removed,
         added_overlays=added,
         changed_overlays=changed,
         removed_forwards=tuple(key for key in old.forwards if key not in new.forwards and key[0] not in gone),
-        added_forwards=tuple(
-            (*key, end) for key, end in new.forwards.items() if key[0] in fresh or old.forwards.get(key) != end
+        added_forwards=tuple((*key, end) for key, end in forwards.items()),
+        released_forwards=tuple(
+            (*key, old.forwards[key])
+            for key, end in forwards.items()
+            if end == LEARNED and _is_ipv4(old.forwards.get(key, ""))
         ),
+        learning=tuple((vni, vni in new.learning) for vni in sorted((old.learning - gone) ^ new.learning)),
         removed_neighbours=tuple(key for key in old.neighbours if key not in new.neighbours and key[0] not in gone),
         added_neighbours=tuple(
             (*key, mac) for key, mac in new.neighbours.items() if key[0] in fresh or old.neighbours.get(key) != mac

@@ -28,7 +28,7 @@ from swarm.specs.ports import PortKey
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import is_local
-from agent.network import connections, host_kernel, local_kernel, task_kernel, verification
+from agent.network import connections, host_kernel, local_kernel, task_kernel, usage, verification
 from agent.network.attachments import SwarmAttachments
 from agent.network.containers import Attached, Containers, as_swarm_error, verify_table
 from agent.network.dns_records import hosts_file, network_records, resolv_conf
@@ -85,6 +85,7 @@ class LinuxDataPlane:
         self._withdrawn_ports: set[str] = set()  # the same for published ports
         self._host: HostState | None = None  # None: unknown, read the kernel
         self._host_table: Table | None = None
+        self._usage_table: Table | None = None
 
     # ------------------------------------------------------------------------------------------------------ life
 
@@ -136,6 +137,7 @@ class LinuxDataPlane:
         with contextlib.ExitStack() as steps:
             steps.callback(self._containers.tasks.remove)
             steps.callback(_remove_links)
+            steps.callback(task_kernel.program_host, self._tools, removal(usage.usage_table(())))
             steps.callback(task_kernel.program_host, self._tools, removal(Table("ip", TABLE)))  # runs first
 
     async def stop(self) -> None:
@@ -215,10 +217,27 @@ class LinuxDataPlane:
         if self._host is None:
             self._host = await self._threads.run(host_kernel.read, tuple(overlays.values()))
         difference_ = changes(self._host, wanted)
+        if wanted.learning and (difference_.added_overlays or difference_.changed_overlays):
+            self._usage_table = None  # the kernel removes a chain together with its device
         if difference_:
             self._host = None
             await self._threads.run(host_kernel.carry_out, difference_)
         self._host, self._overlays = wanted, overlays
+        table = usage.usage_table(wanted.overlays[vni] for vni in wanted.learning)
+        if table != self._usage_table:
+            self._usage_table = None
+            await self._threads.run(task_kernel.program_host, self._tools, usage.installation(table))
+            self._usage_table = table
+
+    async def used_services(self) -> set[str]:
+        """See `DataPlane`."""
+        with as_swarm_error("the large services that this host uses cannot be found"):
+            used = await self._resolver.asked()
+            async with self._applying:
+                view = self._view
+                if view is not None and self._usage_table is not None and self._usage_table.chains:
+                    used |= usage.services_at(await self._threads.run(usage.take_called, self._tools.contexts), view)
+        return used
 
     async def _program_host_table(self, view: NetworkView) -> None:
         ports = published_ports(view, self._containers.wirings())
@@ -281,7 +300,7 @@ class LinuxDataPlane:
             if found and repair:
                 await self._threads.run(host_kernel.prepare)
                 async with self._applying:
-                    self._in_force = self._host = self._host_table = None
+                    self._in_force = self._host = self._host_table = self._usage_table = None
                     for attached in self._containers.attached.values():
                         attached.rules = None
                 await self.local.repair()
@@ -296,8 +315,10 @@ class LinuxDataPlane:
                 present = await self._threads.run(host_kernel.read, tuple(self._overlays.values()))
                 found += verification.describe_changes(changes(present, self._host), self._overlays.values())
             found += await self.local.differences()
-            if self._host_table is not None:
-                parts = await self._threads.run(verify_table, self._tools, None, self._host_table)
+            for table in (self._host_table, self._usage_table):
+                if table is None or not table.chains:
+                    continue
+                parts = await self._threads.run(verify_table, self._tools, None, table)
                 found += [f"{part} of the host's nftables table {TABLE} was changed" for part in parts]
         interfaces = self._containers.interfaces()
         found += await self._threads.run(lambda: list(verification.loose_ports(interfaces)))

@@ -32,9 +32,10 @@ from typing import Any
 
 from swarm.host import logs
 
-from agent.network.dns_answers import NetworkNames, answer, failure
+from agent.network.dns_answers import NetworkNames, answer, failure, large_services
 from agent.network.layout import RESOLVER_ADDRESS, RESOLVER_PORT
 from agent.network.namespaces import NamespaceThreads
+from agent.network.resolver_demand import Demand
 from agent.network.resolver_upstream import HostResolvers, forward
 from agent.network.resolver_wire import PID, STATE, VERSION, Message, read_message, socket_path, write_message
 
@@ -83,7 +84,8 @@ class Container(asyncio.DatagramProtocol):
         transport = self._transport
         if transport is None:
             return
-        reply = self._resolver.answer(self.description, data, stream=False)
+        may_wait = self._outstanding < MAX_CONTAINER_OUTSTANDING
+        reply = self._resolver.answer(self.description, data, stream=False, may_wait=may_wait)
         if reply is None:
 
             def send(found: bytes) -> None:
@@ -164,16 +166,32 @@ class Resolver:
         self._containers: dict[str, Container] = {}
         self._asking: set[asyncio.Task[None]] = set()
         self._streams: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}  # open connections and their tasks
+        self._demand = Demand()
         self._updating = asyncio.Lock()
         self.stopping = asyncio.Event()
 
     # ----------------------------------------------------------------------------------------------------- answers
 
-    def answer(self, container: Message, query: bytes, *, stream: bool) -> bytes | None:
-        networks = [self._networks[one] for one in container["networks"] if one in self._networks]
-        return answer(query, networks, self._rng, stream=stream, stack=container.get("stack", ""))
+    def answer(self, container: Message, query: bytes, *, stream: bool, may_wait: bool = True) -> bytes | None:
+        """The reply; None if it must come from `upstream`."""
+        networks, stack = self._scope(container)
+        large = large_services(query, networks, stack)
+        if self._demand.ask(large) and may_wait:
+            return None
+        reply = answer(query, networks, self._rng, stream=stream, stack=stack)
+        return failure(query) if reply is None and large & self._demand.sampled else reply
+
+    def _scope(self, container: Message) -> tuple[list[NetworkNames], str]:
+        return [self._networks[one] for one in container["networks"] if one in self._networks], container.get(
+            "stack", ""
+        )
 
     async def upstream(self, container: Message, query: bytes, *, stream: bool) -> bytes:
+        """The reply to a question that waits for a large service or for an upstream server."""
+        await self._demand.wait(large_services(query, *self._scope(container)))
+        reply = self.answer(container, query, stream=stream, may_wait=False)
+        if reply is not None:
+            return reply
         servers = tuple(container.get("nameservers") or ())
         if not servers and container.get("outside", True):  # else DNS would be a way out of internal networks
             servers = self._host.servers()
@@ -215,6 +233,7 @@ class Resolver:
                 if record is not None:
                     self._described[network_id] = record
                     self._networks[network_id] = _network_names(record)
+            self._demand.update({key for network in self._networks.values() for key in network.sampled})
             failed: dict[str, str] = {}
             for container_id, description in containers.items():
                 try:
@@ -286,6 +305,8 @@ class Resolver:
                 reply: Message = {"ok": True, "version": VERSION, "pid": os.getpid()}
                 if operation == "update":
                     reply["failed"] = await self.update(message)
+                elif operation == "asked":
+                    reply["services"] = await self._demand.take()
                 elif operation == "stop":
                     self.stopping.set()
                 elif operation != "ping":
@@ -321,7 +342,8 @@ class Resolver:
 
 
 def _network_names(record: Message) -> NetworkNames:
-    return NetworkNames(record["name"], ipaddress.IPv4Network(record["subnet"]), record["names"], record["reverse"])
+    subnet, large, sampled = ipaddress.IPv4Network(record["subnet"]), record.get("large", {}), record.get("sampled", ())
+    return NetworkNames(record["name"], subnet, record["names"], record["reverse"], large, sampled)
 
 
 async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -> int:

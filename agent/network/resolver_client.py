@@ -80,6 +80,17 @@ class ResolverClient:
         if container_id in self._failed and container is not None:
             raise Unavailable(f"the resolver cannot answer in the container: {self._failed[container_id]}")
 
+    async def asked(self) -> set[str]:
+        """The large services that containers asked for. This waits, so it has its own connection. Raises OSError."""
+        async with asyncio.timeout(REPLY_SECONDS):
+            reader, writer = await asyncio.open_unix_connection(socket_path(self._run_dir), limit=STREAM_LIMIT)
+            with contextlib.closing(writer):
+                await write_message(writer, {"op": "asked"})
+                reply = await read_message(reader)
+        if reply is None or not reply.get("ok"):
+            raise ConnectionError("the resolver does not answer")
+        return set(reply["services"])
+
     async def ended(self) -> None:
         """Waits until the resolver ends. Returns at once if there is none."""
         process = _find(self._run_dir)

@@ -2,6 +2,7 @@
 
 A request is {"op": "ping" | "update" | "stop"}. An update carries `networks` and `containers` by id; null removes an
 entry. If `complete` names one of the two, the update replaces all its entries. Repeating an update changes nothing.
+The request {"op": "asked"} returns the large `services` that containers asked for (resolver_demand).
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Any
 SOCKET = "resolver.sock"
 STATE = "resolver.json"
 PID = "resolver.pid"
-VERSION = 3  # the agent replaces a resolver of another version
+VERSION = 4  # the agent replaces a resolver of another version
 MAX_MESSAGE_BYTES = 64 << 20
 
 Message = dict[str, Any]

@@ -38,7 +38,7 @@ IFLA_LINKINFO, IFLA_IFALIAS, IFLA_GROUP, IFLA_NET_NS_FD = 18, 20, 27, 28
 IFLA_INFO_KIND, IFLA_INFO_DATA = 1, 2
 IFLA_BRPORT_LEARNING = 8
 VETH_INFO_PEER = 1
-IFLA_VXLAN_ID, IFLA_VXLAN_LOCAL, IFLA_VXLAN_LEARNING = 1, 4, 7
+IFLA_VXLAN_ID, IFLA_VXLAN_LOCAL, IFLA_VXLAN_LEARNING, IFLA_VXLAN_AGEING = 1, 4, 7, 8
 IFLA_VXLAN_PROXY, IFLA_VXLAN_PORT, IFLA_VXLAN_UDP_CSUM = 11, 15, 18
 IFF_UP = 1
 
@@ -71,6 +71,7 @@ class Link:
     mac: str
     up: bool
     local: str = ""  # source address of a VXLAN device's tunnels
+    learning: bool = False  # whether a VXLAN device learns tunnel ends
 
 
 @dataclass(frozen=True)
@@ -116,6 +117,13 @@ def add_vxlan(name: str, *, vni: int, local: str, port: int, mtu: int, master: i
     info = nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "vxlan"), nested(IFLA_INFO_DATA, *data))
     payload = _link(up=True) + text(IFLA_IFNAME, name) + u32(IFLA_MTU, mtu) + u32(IFLA_MASTER, master) + info
     return Request(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, payload, f"create the tunnel device {name} (VNI {vni})")
+
+
+def set_tunnel_learning(index: int, name: str, learning: bool, seconds: int) -> Request:
+    """Sets whether a VXLAN device learns tunnel ends from arriving packets, and how long it keeps unused ones."""
+    data = nested(IFLA_INFO_DATA, u8(IFLA_VXLAN_LEARNING, int(learning)), u32(IFLA_VXLAN_AGEING, seconds))
+    payload = _link(index) + nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "vxlan"), data)
+    return Request(RTM_NEWLINK, 0, payload, f"set up the tunnel device {name}")
 
 
 def add_veth(name: str, *, peer: str, peer_mac: str, peer_namespace: int, mtu: int, master: int) -> Request:
@@ -222,10 +230,10 @@ def add_mark_rule(mark: int, mask: int, table: int, priority: int) -> Request:
     return Request(RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, head + tail, f"add the rule for mark {mark:#x}", EXISTS)
 
 
-def _forward(index: int, mac: str, flags: int, destination: str = "") -> bytes:
+def _forward(index: int, mac: str, flags: int, destination: str = "", *, static: bool = True) -> bytes:
     # NOARP makes the entry static in the bridge and stops the VXLAN device from expiring it. The VXLAN device also
     # requires REACHABLE.
-    head = _NEIGHBOUR.pack(socket.AF_BRIDGE, index, NUD_NOARP | NUD_REACHABLE, flags, 0)
+    head = _NEIGHBOUR.pack(socket.AF_BRIDGE, index, (NUD_NOARP if static else 0) | NUD_REACHABLE, flags, 0)
     head += attribute(NDA_LLADDR, mac_bytes(mac))
     return head + attribute(NDA_DST, socket.inet_aton(destination)) if destination else head
 
@@ -239,9 +247,10 @@ def delete_port_entry(index: int, mac: str, what: str) -> Request:
     return Request(RTM_DELNEIGH, 0, _forward(index, mac, NTF_MASTER), what, GONE)
 
 
-def add_tunnel_entry(index: int, mac: str, destination: str, what: str) -> Request:
-    """Tells a VXLAN device which tunnel end `mac` is behind."""
-    return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, _forward(index, mac, NTF_SELF, destination), what)
+def add_tunnel_entry(index: int, mac: str, destination: str, what: str, *, static: bool = True) -> Request:
+    """Tells a VXLAN device which tunnel end `mac` is behind. Learning does not change a `static` entry."""
+    entry = _forward(index, mac, NTF_SELF, destination, static=static)
+    return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, entry, what)
 
 
 def delete_tunnel_entry(index: int, mac: str, what: str) -> Request:
@@ -287,6 +296,7 @@ def _decode_link(body: bytes) -> Link:
         mac=_mac_text(found.get(IFLA_ADDRESS, b"")),
         up=bool(flags & IFF_UP),
         local=socket.inet_ntoa(local) if len(local) == 4 else "",
+        learning=any(data.get(IFLA_VXLAN_LEARNING, b"")),
     )
 
 

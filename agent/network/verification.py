@@ -68,6 +68,9 @@ def describe_changes(changes: HostChanges, overlays: Iterable[Overlay]) -> Itera
     for vni in changes.removed_overlays:
         yield f"there are devices of a network with VXLAN id {vni} that this node does not need"
     rebuilt = {overlay.vni for overlay in (*changes.added_overlays, *changes.changed_overlays)}
+    for vni, learning in changes.learning:
+        if vni in names and vni not in rebuilt:
+            yield f"learning was turned {'off' if learning else 'on'} for the tunnel device of network {names[vni]}"
     entries = [entry[0] for entry in (*changes.added_forwards, *changes.added_neighbours)]
     entries += [entry[0] for entry in (*changes.removed_forwards, *changes.removed_neighbours)]
     for vni, count in Counter(entries).items():

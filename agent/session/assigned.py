@@ -18,6 +18,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.interface import DataPlane
 from agent.session.gates import Gate
+from agent.session.interest import InterestReporter
 from agent.session.mirror import Mirror, Self
 from agent.session.mirror_file import MirrorFile
 from agent.session.networks import NetworkApplier
@@ -50,6 +51,7 @@ class Assigned:
     ) -> None:
         self.mirror = Mirror()
         self.networks = NetworkApplier(data_plane, rng, self._networks_applied)
+        self.interest = InterestReporter(data_plane)
         self.objects = NamedObjects()
         self.watermark = Gate()
         self.ready = asyncio.Event()  # a manager sent assignments and their networks are in force
@@ -111,6 +113,7 @@ class Assigned:
             return
         mirror = self.mirror
         self.networks.submit(mirror.revision, mirror.index, lambda: mirror.network_view(self._me()))
+        self.interest.update(mirror.large)
         self.objects.update(mirror, complete=self._source is not Source.DISK)
         self._apply_tasks(mirror)
 

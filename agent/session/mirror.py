@@ -9,16 +9,17 @@ task updates do not touch the network.
 from __future__ import annotations
 
 import zlib
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from itertools import islice
+from itertools import groupby, islice
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 from swarm.errors import SwarmError
 from swarm.limited_ports import joined, separated
 from swarm.rpc.messages import unpacked
-from swarm.sections import MAX_SECTIONS, digest, peer_section
+from swarm.sections import MAX_SECTIONS, MAX_WANTED, digest, peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -31,10 +32,12 @@ _KINDS: dict[str, dispatcher.AssignedKind.ValueType] = {
     "endpoint": dispatcher.ASSIGNED_KIND_ENDPOINT,
     "service": dispatcher.ASSIGNED_KIND_SERVICE,
     "peer": dispatcher.ASSIGNED_KIND_PEER,
+    "large_service": dispatcher.ASSIGNED_KIND_LARGE_SERVICE,
     "other": dispatcher.ASSIGNED_KIND_OTHER,
 }
 MessageT = TypeVar("MessageT", bound=Message)
-_PROGRAMMED = frozenset({"network", "endpoint", "service", "peer"})
+_PROGRAMMED = frozenset({"network", "endpoint", "service", "peer", "large_service"})
+_FEW = 16  # endpoints; managers do not count a service of this size as large
 
 
 class StaleAssignments(SwarmError):
@@ -63,6 +66,7 @@ class Mirror:
         self.endpoints: dict[str, dispatcher.Endpoint] = {}
         self.services: dict[str, dispatcher.ServiceEndpoint] = {}
         self.peers: dict[str, dispatcher.NodePeer] = {}
+        self.large: dict[str, dispatcher.LargeService] = {}
         self.others: dict[str, dispatcher.AssignedObject] = {}  # `find` returns the objects in it
         self._parts: list[dispatcher.Assignments] = []
 
@@ -145,6 +149,7 @@ class Mirror:
             "endpoint": self.endpoints,
             "service": self.services,
             "peer": self.peers,
+            "large_service": self.large,
             "other": self.others,
         }
 
@@ -155,7 +160,15 @@ class Mirror:
         for section, kind, key in self._shared():
             change = separated(dispatcher.AssignedObject(**{kind: tables[kind][key]}))
             sections.setdefault(section, []).append(dispatcher.Assignments(changes=[change]).SerializeToString())
-        return dispatcher.Holdings(sections={name: digest(sections[name]) for name in islice(sections, MAX_SECTIONS)})
+        digests = {name: digest(sections[name]) for name in islice(sections, MAX_SECTIONS)}
+        return dispatcher.Holdings(sections=digests, interest=dispatcher.Interest(services=self._whole()[:MAX_WANTED]))
+
+    def _whole(self) -> list[str]:
+        """The services that this node has all endpoints of, and that the next manager may count as large."""
+        sizes = Counter(f"{endpoint.network_id}/{endpoint.service_id}" for endpoint in self.endpoints.values())
+        return [
+            key for key, size in sizes.most_common() if (self.large[key].whole if key in self.large else size > _FEW)
+        ]
 
     def _shared(self) -> Iterator[tuple[str, str, str]]:
         """The section, table and key of each object that belongs to a section."""
@@ -164,7 +177,8 @@ class Mirror:
         for key, service in self.services.items():
             yield service.network_id, "service", key
         for key, endpoint in self.endpoints.items():
-            yield endpoint.network_id, "endpoint", key
+            group = f"{endpoint.network_id}/{endpoint.service_id}"
+            yield group if group in self.large else endpoint.network_id, "endpoint", key
 
     def copy(self) -> Mirror:
         """A copy that later changes do not affect, so another thread may read it."""
@@ -205,12 +219,7 @@ class Mirror:
 
     def network_view(self, me: Self) -> NetworkView:
         """All networks of this node, sorted, so that equal mirrors give equal views."""
-        endpoints: dict[str, list[dispatcher.Endpoint]] = {}
-        services: dict[str, list[dispatcher.ServiceEndpoint]] = {}
-        for key in sorted(self.endpoints):
-            endpoints.setdefault(self.endpoints[key].network_id, []).append(self.endpoints[key])
-        for key in sorted(self.services):
-            services.setdefault(self.services[key].network_id, []).append(self.services[key])
+        endpoints, services, large = _by_network(self.endpoints), _by_network(self.services), _by_network(self.large)
         return NetworkView(
             index=self.index,
             node_id=me.node_id,
@@ -218,11 +227,16 @@ class Mirror:
             address=me.address,
             peers=tuple(self.peers[key] for key in sorted(self.peers)),
             overlays=tuple(
-                OverlayView(self.networks[key], tuple(endpoints.get(key, ())), tuple(services.get(key, ())))
+                OverlayView(self.networks[key], endpoints.get(key, ()), services.get(key, ()), large.get(key, ()))
                 for key in sorted(self.networks)
             ),
             host_ports=tuple(_host_ports(self.tasks)),
         )
+
+
+def _by_network(table: dict[str, MessageT]) -> dict[str, tuple[MessageT, ...]]:
+    groups = groupby(sorted(table), key=lambda key: key.partition("/")[0])
+    return {network_id: tuple(map(table.__getitem__, keys)) for network_id, keys in groups}
 
 
 def key_of(kind: str, message: object) -> str | None:
@@ -232,7 +246,7 @@ def key_of(kind: str, message: object) -> str | None:
         return None if found is None else f"{message.other.TypeName()}/{found.id}"
     if isinstance(message, dispatcher.Endpoint):
         return f"{message.network_id}/{message.task_id}"
-    if isinstance(message, dispatcher.ServiceEndpoint):
+    if isinstance(message, dispatcher.ServiceEndpoint | dispatcher.LargeService):
         return f"{message.network_id}/{message.service_id}"
     if isinstance(message, dispatcher.NodePeer):
         return message.node_id

@@ -7,7 +7,7 @@ A node's *mirror* contains:
 * the networks of containers that people run by hand on the node;
 * the volumes whose home or copy is on the node (`volume_places`);
 * the ingress network;
-* all endpoints and services on these networks;
+* all endpoints and services on these networks, but only `samples` of large services;
 * every other node, as a peer.
 
 `Mirrors` keeps the mirrors of the whole cluster. It serializes each endpoint, service and peer once, and all sessions
@@ -19,7 +19,9 @@ This module does no I/O. Each manager process has one instance, which the dispat
 
 from __future__ import annotations
 
+import random
 from collections.abc import Collection, Iterable, Mapping
+from functools import partial
 from typing import Any
 
 from swarm.names import DEFAULT_NETWORK
@@ -27,11 +29,13 @@ from swarm.sections import peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher import wire
-from orchestrator.dispatcher.contents import Contents
+from orchestrator.dispatcher.contents import Contents, Group, GroupChange
 from orchestrator.dispatcher.endpoints import attached_containers, is_assigned, peer_of, service_endpoints_of
+from orchestrator.dispatcher.large_services import Threshold
 from orchestrator.dispatcher.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.needs import Needs
 from orchestrator.dispatcher.objects import fragment_of, wire_key
+from orchestrator.dispatcher.samples import Moves, Reader, Samples
 from orchestrator.dispatcher.sections import Digests, Section
 from orchestrator.dispatcher.task_records import TaskRecords
 from orchestrator.dispatcher.volume_places import VolumePlaces
@@ -44,7 +48,9 @@ __all__ = ["MirrorDiff", "Mirrors"]
 class Mirrors:
     """The mirrors of all nodes at one snapshot."""
 
-    def __init__(self, snapshot: Snapshot) -> None:
+    def __init__(self, snapshot: Snapshot, threshold: Threshold | None = None, seed: str = "") -> None:
+        self._threshold = threshold or Threshold()
+        self._rng = random.Random(seed)
         self._rebuild(snapshot)
 
     @property
@@ -60,6 +66,7 @@ class Mirrors:
         self._ingress_id, self._default_id = _special_networks(snapshot)
         self._needs = Needs()
         self._contents = Contents()
+        self.samples = Samples(self._contents, self._rng)
         self._tasks = TaskRecords(self._needs, self._contents)
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, Section] = {}  # by name
@@ -68,7 +75,7 @@ class Mirrors:
         followed: tuple[Kind[Any], ...] = (kinds.NODE, kinds.VOLUME, kinds.SERVICE, kinds.TASK)
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
         self._needs.take()
-        self._contents.take()
+        self._contents.take(partial(self._threshold.is_large, snapshot))
 
     def apply(self, snapshot: Snapshot, keys: Collection[Key] | None) -> MirrorDiff | None:
         """Updates the mirrors to `snapshot`. `keys` names the objects that may have changed, or is None if events were
@@ -91,16 +98,22 @@ class Mirrors:
                 for id_ in ids:
                     self._send_object((kind, id_), diff)
         self._follow(touched, diff)
+        diff.networks, large = self._contents.take(partial(self._threshold.is_large, snapshot))
         self._send_networks(touched.get(kinds.NETWORK, ()), diff)
-        self._send_needs(diff)
+        moves = self._send_needs(diff)
+        self._send_samples(large, moves, diff)
         return diff
 
     # ------------------------------------------------------------------------------------------ what a session asks
 
-    def complete(self, node_id: str, held: Digests | None = None) -> list[bytes]:
-        """All fragments of the node's mirror. `held` is None for an agent that does not know sections."""
-        fragments: list[bytes] = []
-        for network_id in sorted(self.networks_of(node_id)):
+    def complete(self, node_id: str, held: Digests | None = None, reader: Reader | None = None) -> list[bytes]:
+        """All fragments of the node's mirror. `held` is None for an agent that does not know sections.
+
+        Only a `reader` gets endpoints of large services. Later diffs have its changes, until `samples` forgets it.
+        """
+        network_ids = sorted(self.networks_of(node_id))
+        fragments = self.samples.complete(reader, network_ids, held) if reader is not None else []
+        for network_id in network_ids:
             fragments.append(fragment_of(self._snapshot, (kinds.NETWORK, network_id)))
             fragments += self._contents.shared(network_id).complete(held)
         own = peer_section(node_id)
@@ -153,9 +166,11 @@ class Mirrors:
         node = self._snapshot.nodes.get(node_id)
         found = {(one.network_id, one.task_id): (one, name) for one, name in attached_containers(node)} if node else {}
         before, after = self._attachments.pop(node_id, frozenset()), frozenset(found)
-        for network_id, container_id in sorted(before | after):
-            endpoint, name = found.get((network_id, container_id), (None, None))
-            self._contents.put_endpoint(network_id, container_id, endpoint)
+        for network_id, container_id in sorted(before - after):
+            self._contents.remove_endpoint(network_id, container_id, container_id, node_id)
+            self._contents.put_service(network_id, container_id, None)
+        for (network_id, container_id), (endpoint, name) in found.items():
+            self._contents.put_endpoint(endpoint, node_id, named=True)
             self._contents.put_service(network_id, container_id, name)
         if after:
             self._attachments[node_id] = after
@@ -191,7 +206,6 @@ class Mirrors:
             _send({wire_key(key): fragment_of(self._snapshot, key)}, holders, diff)
 
     def _send_networks(self, changed_ids: Iterable[str], diff: MirrorDiff) -> None:
-        diff.networks = self._contents.take()
         for network_id in changed_ids:
             fragment = fragment_of(self._snapshot, (kinds.NETWORK, network_id))
             diff.networks.setdefault(network_id, {})[wire.network_key(network_id)] = fragment
@@ -202,11 +216,25 @@ class Mirrors:
             # Copy the set, because the diff may be read after the next batch was applied.
             diff.network_nodes[network_id] = set(self._needs.holders((kinds.NETWORK, network_id)))
 
-    def _send_needs(self, diff: MirrorDiff) -> None:
+    def _send_samples(self, large: Mapping[Group, GroupChange], moves: Moves, diff: MirrorDiff) -> None:
+        diff.readers, diff.sampled = self.samples.follow(large, moves, self._nodes_on), bool(large)
+        for network_id in {group.network_id for group, change in large.items() if change.withdraws}:
+            if network_id == self._ingress_id:
+                diff.programs_all = True
+            else:
+                diff.network_nodes[network_id] = set(self._nodes_on(network_id))
+
+    def _nodes_on(self, network_id: str) -> Collection[str]:
+        if network_id == self._ingress_id:
+            return list(self._snapshot.nodes.ids())
+        return self._needs.holders((kinds.NETWORK, network_id))
+
+    def _send_needs(self, diff: MirrorDiff) -> Moves:
         """Sends each node the objects that it now needs, and removes those that it no longer needs.
 
         A network is added and removed together with its endpoints and services.
         """
+        moves = Moves()
         for key, began, ceased in self._needs.take():
             if key == (kinds.NETWORK, self._ingress_id) or not (began or ceased):
                 continue
@@ -215,9 +243,11 @@ class Mirrors:
             _send(content, began, diff)
             if is_network:
                 diff.joined.update(began)
+                moves.joined[key[1]], moves.left[key[1]] = began, ceased
             if ceased:
                 changed = diff.networks.get(key[1], ()) if is_network else ()
                 _send({gone: wire.removed(gone) for gone in (*content, *changed)}, ceased, diff)
+        return moves
 
     def _content(self, key: Key) -> Fragments:
         """The object itself and, for a network, its endpoints and services. Only few services have logins."""

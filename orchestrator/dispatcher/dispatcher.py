@@ -17,28 +17,28 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from itertools import islice
 from typing import Protocol
 
 from swarm.clock import Clock, timestamp
 from swarm.ids import IdSource
 from swarm.rpc.cancellation import cancelled
-from swarm.sections import MAX_SECTIONS
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.consensus import Leadership
 from orchestrator.dispatcher.assignments import MirrorDiff, Mirrors
+from orchestrator.dispatcher.large_services import Threshold
 from orchestrator.dispatcher.liveness import LEADERLESS_CHECKS, LeaderContact
 from orchestrator.dispatcher.outbox import Outbox
 from orchestrator.dispatcher.pulse import Pulse
-from orchestrator.dispatcher.session import NO_MANAGER, Session
+from orchestrator.dispatcher.session import NO_MANAGER, Session, wanted_of
 from orchestrator.dispatcher.settings import SettingsSource, period_of
 from orchestrator.dispatcher.statuses import StatusQueue
 from orchestrator.store import Events, Snapshot, Store, Watch, kinds
 
 log = logging.getLogger(__name__)
 
+VOUCH_PAUSE = 0.1  # seconds between two acknowledgements for all sessions
 UPLINK_RETRY = 0.5  # seconds to wait after an uplink failed
 
 
@@ -107,7 +107,9 @@ class Dispatcher:
         self.election_timeout = election_timeout
         self._is_current = is_current
         self._make_uplink = make_uplink
-        self._mirrors = Mirrors(store.snapshot())
+        self._mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id)
+        self._samples_changed = False
+        self._vouching = asyncio.Event()
         self._sessions: dict[str, Session] = {}
         self._by_node: dict[str, set[str]] = {}
         self._uplink: Uplink | None = None
@@ -190,10 +192,6 @@ class Dispatcher:
         session: Session = Session(
             node_id, session_id, hello, Outbox(start, lambda: self._complete(session)), settings=settings
         )
-        if hello.HasField("holdings"):
-            sections = hello.holdings.sections
-            session.held = {name: sections[name] for name in islice(sections, MAX_SECTIONS)}
-            hello.ClearField("holdings")  # the leader gets the hello, and does not need them
         session.to_program = self._mirrors.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
             if other.hello.boot_id == hello.boot_id:
@@ -214,6 +212,7 @@ class Dispatcher:
         remaining.discard(session.session_id)
         if not remaining:
             del self._by_node[session.node_id]
+        self._mirrors.samples.forget(session.reader)
         self.statuses.forget(session.reporter)
         if self._uplink is not None:
             self._uplink.ended(session)
@@ -259,6 +258,13 @@ class Dispatcher:
         session.acknowledged = max(session.acknowledged, index)
         if self._uplink is not None:
             self._uplink.programmed(session.node_id, session.programmed(self._mirrors.index))
+
+    def interested(self, session: Session, interest: dispatcher.Interest) -> None:
+        """An agent wants all endpoints of these large services."""
+        index = self.catch_up()
+        changes = self._mirrors.samples.want(session.reader, wanted_of(interest))
+        if changes:
+            session.outbox.add(self.position[0], index, changes)
 
     def sessions(self) -> list[Session]:
         return list(self._sessions.values())
@@ -329,6 +335,7 @@ class Dispatcher:
         """Runs until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._follow_store())
+            group.create_task(self._vouch())
             group.create_task(self._follow_leadership())
             group.create_task(self._watch_leader())
 
@@ -349,6 +356,9 @@ class Dispatcher:
                 session.outbox.resynchronise()
         else:
             self._distribute(diff)
+            self._samples_changed |= diff.sampled
+        if self._samples_changed and self._mirrors.stopping_nodes:
+            self._vouching.set()
         if keys is None or any(kind in (kinds.CLUSTER, kinds.NODE, kinds.LOGIN) for kind, _ in keys):
             node_ids = None if keys is None else [id_ for kind, id_ in keys if kind is kinds.NODE]
             self._move_settings(node_ids)
@@ -364,18 +374,38 @@ class Dispatcher:
         for node_id in list(self._by_node) if concerned is None else concerned:
             for session_id in self._by_node.get(node_id, ()):
                 session = self._sessions[session_id]
-                changes = diff.of(node_id)
+                changes = diff.of(node_id, session.reader)
                 if not changes:
                     continue
-                if programming is None or node_id in programming:
+                if programming is None or node_id in programming or session.reader in diff.readers:
                     session.to_program = diff.index
                 session.outbox.add(epoch, diff.index, changes, may_wait=diff.may_wait(changes))
                 if self._watermark and self._mirrors.is_stopping(node_id):
                     session.outbox.watermark(self._watermark)
 
+    async def _vouch(self) -> None:
+        """Acknowledges for the sessions that changes of large services did not reach. The leader waits for them, too.
+
+        Only stopping tasks wait for the watermark, so this rests while there are none.
+        """
+        while True:
+            await self._vouching.wait()
+            index = self.catch_up()
+            self._vouching.clear()
+            self._samples_changed = False
+            if self._uplink is not None:
+                for session in self._sessions.values():
+                    self._uplink.programmed(session.node_id, session.programmed(index))
+            await asyncio.sleep(VOUCH_PAUSE)
+            # The leader may have seen the changes in a batch with a later index.
+            if self._watermark < self._mirrors.index:
+                self._samples_changed = True
+                if self._mirrors.index > index and self._mirrors.stopping_nodes:
+                    self._vouching.set()
+
     def _complete(self, session: Session) -> tuple[int, int, list[bytes]]:
         index = self.catch_up()
-        fragments = self._mirrors.complete(session.node_id, session.held)
+        fragments = self._mirrors.complete(session.node_id, session.held, session.reader)
         if session.held:
             session.held = {}  # the digests describe the mirror before this set
         return self.position[0], index, fragments

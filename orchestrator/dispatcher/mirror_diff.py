@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from orchestrator.dispatcher import wire
+from orchestrator.dispatcher.samples import Reader
 from orchestrator.dispatcher.wire import Fragments
 
 
@@ -18,7 +19,9 @@ class MirrorDiff:
     everybody: Fragments = field(default_factory=dict)  # changes of the ingress network and of peers
     nodes: dict[str, Fragments] = field(default_factory=dict)  # node → changes for this node only
     network_nodes: dict[str, set[str]] = field(default_factory=dict)  # changed network → its nodes
-    programs_all: bool = False  # `everybody` changes the endpoint table
+    readers: dict[Reader, Fragments] = field(default_factory=dict)  # what each session gets of large services
+    sampled: bool = False  # a large service changed
+    programs_all: bool = False  # the endpoint table of the ingress network changes
     joined: set[str] = field(default_factory=set)  # nodes that were added to a network
     begin_serving: dict[wire.Key, str] = field(default_factory=dict)  # known endpoints that now serve → service
 
@@ -26,21 +29,26 @@ class MirrorDiff:
         """The nodes that receive changes. None means all nodes."""
         if self.everybody:
             return None
-        return set(self.nodes).union(*(self.network_nodes.get(network_id, ()) for network_id in self.networks))
+        return {*self.nodes, *self._network_parts, *(reader.node_id for reader in self.readers)}
 
     def programming(self) -> set[str] | None:
-        """The nodes whose endpoint table changes, and which must acknowledge `index`. None means all nodes."""
+        """The nodes whose endpoint table may change, and which must acknowledge `index`. None means all nodes.
+
+        Only a session's own manager knows its samples. It acknowledges for the nodes that a change does not reach.
+        """
         if self.programs_all:
             return None
-        return self.joined.union(*(self.network_nodes.get(network_id, ()) for network_id in self.networks))
+        return self.joined.union(*self.network_nodes.values())
 
-    def of(self, node_id: str) -> Fragments:
+    def of(self, node_id: str, reader: Reader | None = None) -> Fragments:
         """The changes for `node_id`. Do not modify the result: sessions may share it."""
         parts = [self.everybody] if self.everybody else []
         parts += self._network_parts.get(node_id, ())
         own = self.nodes.get(node_id)
         if own:
             parts.append(own)
+        if reader in self.readers:
+            parts.append(self.readers[reader])
         if len(parts) == 1 and not self.everybody:
             return parts[0]
         peer = wire.peer_key(node_id)

@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from itertools import islice
 
+from swarm.sections import MAX_SECTIONS, MAX_WANTED
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.outbox import Outbox
+from orchestrator.dispatcher.samples import Reader
 from orchestrator.dispatcher.sections import Digests
 
 NO_MANAGER = "this node is no manager any more; try another one"
+MAX_NAME = 200  # characters of a section's name or bytes of its digest; longer ones cannot match
+
+
+def wanted_of(interest: dispatcher.Interest) -> set[str]:
+    return {name[:MAX_NAME] for name in interest.services[:MAX_WANTED]}
 
 
 @dataclass
@@ -25,6 +33,14 @@ class Session:
     to_program: int = 0  # the last sent index that changed its endpoint table
     settings: dispatcher.SessionSettings = field(default_factory=dispatcher.SessionSettings)
     leaving: bool = False  # the node leaves the swarm, but still reports how its tasks end
+
+    def __post_init__(self) -> None:
+        holdings = self.hello.holdings
+        self.reader = Reader(self.node_id, wanted_of(holdings.interest) if holdings.HasField("interest") else None)
+        if self.hello.HasField("holdings"):
+            sections = holdings.sections
+            self.held = {name[:MAX_NAME]: sections[name][:MAX_NAME] for name in islice(sections, MAX_SECTIONS)}
+            self.hello.ClearField("holdings")  # the leader gets the hello, and does not need them
 
     @property
     def reporter(self) -> str:

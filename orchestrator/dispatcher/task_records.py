@@ -141,7 +141,7 @@ class TaskRecords:
         self._needs.remove(old.node_id, old.uses.needs)
         for network_id in old.uses.networks:
             if network_id not in kept:
-                self._contents.put_endpoint(network_id, task_id, None)
+                self._contents.remove_endpoint(network_id, old.uses.service_id, task_id, old.node_id)
 
     def _count(self, task_id: str, record: _Record, step: int) -> None:
         node_id, _, phase, (service_id, _, _) = record
@@ -165,8 +165,9 @@ class TaskRecords:
             return
         serving = record.phase.serving or (record.phase.leaving and self._tallies[record.uses.service_id].serve_on)
         node, revision = snapshot.nodes.get(record.node_id), snapshot.revisions.get(task.revision_id)
+        named = revision is not None and bool(revision.spec.task.container.hostname)
         for endpoint in endpoints_of(task, node, revision, serving=serving):
-            self._contents.put_endpoint(endpoint.network_id, task.id, endpoint)
+            self._contents.put_endpoint(endpoint, record.node_id, named=named)
 
     def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:
         """After the task has ended, only its revision stays on the node."""

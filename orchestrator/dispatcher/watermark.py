@@ -9,6 +9,7 @@ Pure: the leader passes in changes, acknowledgements and live nodes.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
@@ -25,28 +26,29 @@ class AcknowledgementTable:
 
     _nodes: dict[str, _Progress] = field(default_factory=dict)
     _pending: set[str] = field(default_factory=set)
+    _held: Counter[int] = field(default_factory=Counter)  # acknowledged index → number of pending nodes
     _announced: int = 0
 
     def expect(self, node_id: str, index: int) -> None:
         """The node is live and must acknowledge everything up to `index`."""
         if node_id not in self._nodes:
             self._nodes[node_id] = _Progress(0, index)
-            self._pending.add(node_id)
+            self._hold(node_id)
 
     def drop(self, node_id: str) -> None:
         """The node is down, removed or has no session. The watermark no longer waits for it."""
+        self._release(node_id)
         self._nodes.pop(node_id, None)
-        self._pending.discard(node_id)
 
     def changed(self, node_ids: Iterable[str], index: int) -> None:
         """These nodes must program a change made at `index`."""
         for node_id in node_ids:
             progress = self._nodes.get(node_id)
-            if progress is None:
+            if progress is None or progress.acknowledged >= index:  # a follower may be ahead of these mirrors
                 continue
             if node_id not in self._pending:
-                progress.acknowledged = max(progress.acknowledged, index - 1)
-                self._pending.add(node_id)
+                progress.acknowledged = index - 1
+                self._hold(node_id)
             progress.concerned = index
 
     def acknowledged(self, node_id: str, index: int) -> None:
@@ -54,15 +56,28 @@ class AcknowledgementTable:
         progress = self._nodes.get(node_id)
         if progress is None:
             return
+        self._release(node_id)
         progress.acknowledged = max(progress.acknowledged, index)
-        if progress.acknowledged >= progress.concerned:
-            self._pending.discard(node_id)
+        if progress.acknowledged < progress.concerned:
+            self._hold(node_id)
+
+    def _hold(self, node_id: str) -> None:
+        self._pending.add(node_id)
+        self._held[self._nodes[node_id].acknowledged] += 1
+
+    def _release(self, node_id: str) -> None:
+        if node_id in self._pending:
+            self._pending.remove(node_id)
+            index = self._nodes[node_id].acknowledged
+            self._held[index] -= 1
+            if not self._held[index]:
+                del self._held[index]
 
     def waiting_for(self) -> frozenset[str]:
         return frozenset(self._pending)
 
     def watermark(self, index: int) -> int:
         """The highest index that every live node has programmed. `index` is the store's current index. Never decreases."""
-        held = min((self._nodes[node_id].acknowledged for node_id in self._pending), default=index)
+        held = min(self._held, default=index)
         self._announced = max(self._announced, min(held, index))
         return self._announced

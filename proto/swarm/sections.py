@@ -1,4 +1,4 @@
-"""Sections are the parts of a mirror that many nodes share: the content of a network, or a group of peers.
+"""Sections are the parts of a mirror that many nodes share: some peers, a network's content, or a large service.
 
 An agent's hello has a digest of each section that it holds. The manager sends only the sections that differ. Both
 sides compute digests from the serialized objects. If their versions serialize differently, the section is sent again.
@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 PEER_SECTIONS = 32  # a node that joins changes only one of them
 MAX_SECTIONS = 1_000  # digests in one hello
+MAX_WANTED = 1_000  # large services in one `Interest`
 
 
 def peer_section(node_id: str) -> str:

@@ -101,7 +101,7 @@ class Host:
             seen_epoch=self.seen[0],
             seen_index=self.seen[1],
             cluster_id=self.plan.cluster_id,
-            holdings=dispatcher.Holdings(sections=self.sections),
+            holdings=dispatcher.Holdings(sections=self.sections, interest=dispatcher.Interest()),
         )
 
     def settings(self, settings): ...

@@ -323,6 +323,10 @@ class FakeDataPlane:
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:
         return {port: program for port, program in self.programs.items() if ports is None or port in ports}
 
+    async def used_services(self) -> set[str]:
+        await asyncio.sleep(0.5)
+        return set()
+
     async def silenced_programs(self) -> dict[PortKey, str]:
         return {("tcp", 8080): "nginx (pid 7)"} if self.differences else {}
 

@@ -140,7 +140,7 @@ class ReferenceMirror:
         return {key.key for key in self.objects if key.kind == kind}
 
 
-def key_of(change: dispatcher.AssignedObject) -> Key:
+def key_of(change: dispatcher.AssignedObject) -> Key:  # noqa: PLR0911
     match change.WhichOneof("object"):
         case "task":
             return Key(dispatcher.ASSIGNED_KIND_TASK, change.task.id)
@@ -151,6 +151,9 @@ def key_of(change: dispatcher.AssignedObject) -> Key:
             return Key(dispatcher.ASSIGNED_KIND_ENDPOINT, f"{change.endpoint.network_id}/{change.endpoint.task_id}")
         case "service":
             return Key(dispatcher.ASSIGNED_KIND_SERVICE, f"{change.service.network_id}/{change.service.service_id}")
+        case "large_service":
+            large = change.large_service
+            return Key(dispatcher.ASSIGNED_KIND_LARGE_SERVICE, f"{large.network_id}/{large.service_id}")
         case "peer":
             return Key(dispatcher.ASSIGNED_KIND_PEER, change.peer.node_id)
         case "other":
