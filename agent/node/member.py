@@ -155,6 +155,7 @@ class Member:
                 group.create_task(self.role.run())
                 await self._insist(self._take_up, SwarmError, OSError)
                 group.create_task(self.assigned.networks.run())
+                group.create_task(self.assigned.interest.run(self.session.want))
                 group.create_task(self.session.run())
                 group.create_task(self.homes.run())
                 group.create_task(self._leases.run())

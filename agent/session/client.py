@@ -123,6 +123,7 @@ class SessionClient:
         self._leaving = False
         self._reopen = False
         self._describe = False
+        self._interest: dispatcher.Interest | None = None
         self._strangers: set[str] = set()  # managers that do not know this node; emptied when a session starts
         self.connected_to = ""
         self.clocks: ClockComparison | None = None
@@ -142,6 +143,11 @@ class SessionClient:
 
     def networks_applied(self, index: int) -> None:
         self._applied_index = index
+        self._wake.set()
+
+    def want(self, interest: dispatcher.Interest) -> None:
+        """Asks this manager and all later ones for the endpoints of large services."""
+        self._interest = interest
         self._wake.set()
 
     def leave(self, leaving: bool = True) -> None:
@@ -328,6 +334,7 @@ class SessionClient:
         ack_at = 0.0
         said_leaving = False
         beaten = looked = self._clock.monotonic()
+        interest: dispatcher.Interest | None = None
         while True:
             self._wake.clear()
             if self._reopen:
@@ -337,6 +344,9 @@ class SessionClient:
             if self._leaving and not said_leaving:
                 await call.write(dispatcher.AgentMessage(leaving=dispatcher.Leaving()))
                 said_leaving = True
+            if interest is not self._interest:
+                interest = self._interest
+                await call.write(dispatcher.AgentMessage(interest=interest))
             if self._describe:
                 self._describe = False
                 await call.write(dispatcher.AgentMessage(description=self._handler.described()))

@@ -205,6 +205,8 @@ class SessionServicer:
             case "heartbeat":
                 if message.heartbeat.lease_request:
                     self._hub.lease_asked(session, message.heartbeat.lease_request)
+            case "interest":
+                self._hub.interested(session, message.interest)
             case "leaving":
                 self._hub.leaving(session)
             case "description":
