@@ -33,6 +33,7 @@ log = logging.getLogger(__name__)
 
 EVERY = 60.0  # seconds between two rounds, unless the volume says otherwise
 RETRY = 10.0  # seconds after a failed round
+REST = 30  # after a failed round, the next one waits this many times as long as the containers were frozen
 CHECK_PERIOD = 10.0  # seconds between two looks at what this node has
 MOVE_PERIOD = 2.0  # the same while a volume moves away
 TELL_PERIOD = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
@@ -49,6 +50,7 @@ class Progress:
     problem: str = ""
     froze: float = 0.0  # seconds
     moved: int = 0  # bytes that this round has sent to the next home
+    sent_ahead_to: str = ""  # see `HeldVolume`
     size: int = 0  # bytes of a volume that moves
     settled: Timestamp = field(
         default_factory=Timestamp
@@ -60,7 +62,7 @@ class Progress:
         if not targets or (volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled):
             return NEVER
         if self.problem:
-            return self.began + RETRY
+            return self.began + max(RETRY, 0.0 if volume.home.next_node_id else REST * self.froze)
         if volume.home.HasField("leaving_since") or not targets <= self.reached:
             return -NEVER
         return self.began + (seconds_of(volume.spec.copies.every) or EVERY)
@@ -152,6 +154,7 @@ class Homes:
         held = types.HeldVolume(name=about.volume, generation=about.generation, problem=progress.problem)
         held.volume_id = about.volume_id
         held.moved_bytes, held.size_bytes = progress.moved, progress.size
+        held.sent_ahead_to = progress.sent_ahead_to
         held.leased = self.is_leased(about.volume_id)
         if progress.froze:
             held.froze.CopyFrom(duration(round(progress.froze + 0.05, 1)))
@@ -179,6 +182,8 @@ class Homes:
         """Makes rounds for one volume while its home is here."""
         progress = self._progress.setdefault(volume_id, Progress())
         while volume := next((volume for volume in self.mine() if volume.id == volume_id), None):
+            if progress.sent_ahead_to != volume.home.next_node_id:
+                progress.sent_ahead_to = ""
             delay = progress.due(volume) - self._clock.monotonic()
             if delay > 0:
                 if not copied_to(volume):
@@ -209,6 +214,8 @@ class Homes:
         start = About(volume=name, volume_id=volume.id, generation=home.generation)
         if home.HasField("leaving_since"):
             start.left_at.CopyFrom(home.leaving_since)
+            if home.next_node_id in targets:  # stopped tasks do not wait for the other copies
+                targets = {home.next_node_id: targets[home.next_node_id]}
             async with self._store.unused(name) as source:
                 made = await copy_round(start, source, targets, nullcontext, self._clock)
         else:
@@ -227,6 +234,10 @@ class Homes:
         if unknown := [id_ for id_ in copied_to(volume) if id_ not in peers]:
             progress.problem = f"the address of node {unknown[0]} is not known yet"
         progress.froze = made.froze
+        progress.sent_ahead_to = ""
+        if home.next_node_id in made.ahead and not home.HasField("leaving_since"):
+            # A move needs neither the other copies nor a frozen pass, which a busy database may never complete.
+            progress.sent_ahead_to, progress.problem, progress.reached = home.next_node_id, "", frozenset(targets)
         if home.HasField("leaving_since") and not progress.problem:
             progress.settled.CopyFrom(home.leaving_since)
 

@@ -35,6 +35,7 @@ class Round:
     froze: float  # seconds
     sent: int  # bytes
     problems: Mapping[str, SwarmError] = field(default_factory=dict)  # node id → why it has no new copy
+    ahead: frozenset[str] = frozenset()  # the nodes that took all but the last differences
 
 
 async def copy_round(
@@ -69,6 +70,7 @@ async def copy_round(
         start.contents_at.CopyFrom(timestamp(clock.wall()))
         passes.begin(start, changing=changing)
         await passes.ready()
+        ahead = frozenset(targets) - frozenset(passes.problems)
         began = clock.monotonic()
         async with still():
             passes.go()
@@ -78,7 +80,7 @@ async def copy_round(
         await passes.finish()
     finally:
         await passes.cancel()
-    return Round(seconds_of(start.contents_at), 0.0 if changing else froze, passes.sent, passes.problems)
+    return Round(seconds_of(start.contents_at), 0.0 if changing else froze, passes.sent, passes.problems, ahead)
 
 
 class _Passes:

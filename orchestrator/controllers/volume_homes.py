@@ -176,7 +176,8 @@ def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
     """Whether the target has a recent copy, so that little is left to send."""
     held, recent = report_of(target, volume), max(RECENT, 2 * seconds_of(volume.spec.copies.every))
     is_recent = held.generation == volume.home.generation and seconds_of(held.contents_at) > now - recent
-    return is_recent and not report_of(node, volume).problem
+    own = report_of(node, volume)
+    return (is_recent or own.sent_ahead_to == target.id) and not own.problem
 
 
 def _places_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:

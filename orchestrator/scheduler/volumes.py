@@ -14,7 +14,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import seconds_of, timestamp
 from swarm.since import Need
 from swarm.specs.schedules import show_time
-from swarm.specs.volumes import has_home
+from swarm.specs.volumes import binds, has_home
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
     NODE_STATE_DOWN,
@@ -28,7 +28,9 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.states import has_run
 from orchestrator.store.tables import node_name
+from orchestrator.store.task_table import slot_key
 
 OTHERWISE = "; to go on elsewhere: "  # between the reason and the command that helps
 NEEDS = Need(4, "copies of volumes")  # older agents make no copies, and do not know that a volume has left them
@@ -113,6 +115,28 @@ def why_not_at_home(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
     if moving is not None and moving.home.HasField("leaving_since"):
         return f"waits for its volume {moving.spec.name}, which moves to {snapshot.nodes.name_of(moving.home.next_node_id)}"
+    return _stayed_behind(snapshot, task, volumes[0])
+
+
+def _stayed_behind(snapshot: Snapshot, task: Task, moved: Volume) -> str:
+    """Says that the task has another volume, without copies, on a node that `moved` has left. Empty if it has none."""
+    revision, home = snapshot.revisions.get(task.revision_id), moved.home.node_id
+    ran_on = {other.node_id for other in snapshot.tasks.in_slot(task.service_id, slot_key(task)) if has_run(other)}
+    for mount in revision.spec.task.container.mounts if revision is not None else ():
+        name, holders = mount.source, {node.id for node in snapshot.nodes.with_volume(mount.source)}
+        declared = snapshot.table(kinds.VOLUME).by_name(name) or Volume()
+        if (
+            home not in holders
+            and holders & ran_on
+            and not has_home(declared)
+            and binds(mount.volume.spec, declared.spec)
+        ):
+            here, there = map(snapshot.nodes.name_of, (home, min(holders & ran_on)))
+            return (
+                f"no suitable node: its volume {name} is on {there}, but {moved.spec.name} is on {here}{OTHERWISE}"
+                f"swarmctl volume restore --restart --node {here} {name} < ARCHIVE (if {there} is up: "
+                f"swarmctl service move {task.service_name} {here})"
+            )
     return ""
 
 

@@ -28,7 +28,7 @@ def test_a_service_moves_with_all_that_it_has_written(lab: TestLab) -> None:
     source = database(lab)
     target = other_than(source)
     before = rows(lab)
-    said = lab.swarmctl("service", "move", "--quiet", "db", target, timeout=150)
+    said = lab.swarmctl("service", "move", "db", target, timeout=150)
     assert f"volume data → {target}" in said and "The service was down for" in said
     (task,) = lab.wait_running("db", 1)
     assert task.node == target and rows(lab)[: len(before)] == before

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
@@ -71,12 +72,11 @@ def move(
     for name in moving:
         output.line(f"{name} → {node}")
     if not moving:
-        output.note(f"{service} is on {node} already")
+        output.note(f"{service} is on {node} already, and stays there")
     if not moving or options.dry_run or options.detach:
         return
     ends = time.monotonic() + seconds if seconds is not None else float("inf")
-    for volume in answer.volumes:
-        _wait_for(managers, volume, ends, quiet=options.quiet)
+    _wait_for(managers, answer.volumes, ends, quiet=options.quiet)
     progress.wait(managers, answer.service, quiet=options.quiet, timeout=seconds)
     if answer.volumes and (gap := _gap(managers, answer.service)) is not None:
         output.line(f"The service was down for {gap:.1f}s")
@@ -106,8 +106,7 @@ def drain(
                 f"The volume {volume.spec.name} stays on {node}; `swarmctl status` names tasks that wait for it"
             )
     if not options.detach:
-        for volume in moving:
-            _wait_for(managers, volume, ends, quiet=options.quiet)
+        _wait_for(managers, moving, ends, quiet=options.quiet)
         for name in sorted({name for volume in moving for name in volume.services}):
             service = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=name)).summary.service
             if mode_name(service.spec) == "replicated" and not service.stopped:
@@ -132,25 +131,27 @@ def _state(managers: Caller[ControlStub], name: str, home: types.VolumeHome) -> 
 
 
 def _wait_for(
-    managers: Caller[ControlStub], volume: types.Volume | control.VolumeSummary, ends: float, *, quiet: bool
+    managers: Caller[ControlStub], volumes: Sequence[types.Volume | control.VolumeSummary], ends: float, *, quiet: bool
 ) -> None:
-    """Waits until the volume has its new home. Raises FailedPrecondition if the managers gave the move up."""
-    shown = ""
-    while True:
-        home = _VOLUMES.get(managers, volume.id).home
-        if home.node_id == volume.home.next_node_id:
-            return
-        if home.next_node_id != volume.home.next_node_id:
-            raise FailedPrecondition(
-                f"volume {volume.spec.name} could not move, and the service goes on where it was; `swarmctl status` says "
-                "what is wrong"
-            )
-        if time.monotonic() > ends:
-            raise DeadlineExceeded(f"volume {volume.spec.name} is still being copied; the move goes on")
-        if not quiet and (state := _state(managers, volume.spec.name, home)) != shown:
-            shown = state
-            output.note(f"volume {volume.spec.name}: {state}")
+    """Waits until the volumes have their new homes. Raises FailedPrecondition if the managers gave a move up."""
+    shown: dict[str, str] = {}
+    moving = list(volumes)
+    while moving:
         time.sleep(PAUSE)
+        for volume in tuple(moving):
+            name, home = volume.spec.name, _VOLUMES.get(managers, volume.id).home
+            if home.node_id == volume.home.next_node_id:
+                moving.remove(volume)
+            elif home.next_node_id != volume.home.next_node_id:
+                raise FailedPrecondition(
+                    f"volume {name} could not move, and the service goes on where it was; `swarmctl status` says what is "
+                    "wrong"
+                )
+            elif time.monotonic() > ends:
+                raise DeadlineExceeded(f"volume {name} is still being copied; the move goes on")
+            elif not quiet and (state := _state(managers, name, home)) != shown.get(name):
+                shown[name] = state
+                output.note(f"volume {name}: {state}")
 
 
 def _gap(managers: Caller[ControlStub], service: types.Service) -> float | None:

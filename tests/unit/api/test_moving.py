@@ -11,7 +11,9 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api import moving, volumes
 from orchestrator.controllers.volume_copies import choose_copies
+from orchestrator.controllers.volume_homes import decide_home
 from orchestrator.scheduler.homes import home_of
+from orchestrator.scheduler.volumes import why_not_at_home
 from orchestrator.store import Change, Create, Snapshot, Update, features, kinds
 
 
@@ -181,3 +183,20 @@ def test_new_slots_find_the_volumes_that_a_removed_service_left(source: str, nam
         each.description.used_volumes.add(name=name, used_at=timestamp(at))
     homes = [home_of(world(*nodes, db), task(slot, ""), db.spec.task) for slot in (1, 2, 3)]
     assert [home and home.node_id for home in homes] == ["n2", "n1", None]
+
+
+def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
+    db, lost, data = service(), node(1, down=True), volume("n2")
+    db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="wal", target="/wal")
+    lost.description.used_volumes.add(name="wal")
+    snapshot = world(lost, node(2), db, task(1, "n1"), data)
+    assert "its volume wal is on w1, but data is on w2" in why_not_at_home(snapshot, task(1, ""), [data])
+
+
+@pytest.mark.parametrize("ahead", ["n2", "n3", ""])
+def test_a_volume_that_is_too_busy_for_a_frozen_copy_can_move(ahead: str) -> None:
+    home, data = node(1), volume()
+    home.description.volumes.add(name="data", generation=1, sent_ahead_to=ahead)
+    data.home.next_node_id = "n2"
+    decide_home(world(home, node(2), service()), data, 2000, 0)
+    assert data.home.HasField("leaving_since") == (ahead == "n2")
