@@ -23,6 +23,7 @@ from swarm.v1 import control_pb2
 from orchestrator.api.listing import fitting
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.store import Snapshot, Store
+from orchestrator.store.aside import aside
 
 log = logging.getLogger(__name__)
 
@@ -98,7 +99,7 @@ class HealthHistory:
         snapshot, watch = store.watch()
         with watch:
             while True:
-                self.observe(snapshot, clock.wall())
+                self._note(await aside(snapshot, _health_of), clock.wall())
                 await asyncio.sleep(PAUSE)
                 snapshot = (await watch.next()).snapshot
 
@@ -123,22 +124,30 @@ class HealthHistory:
                 log.warning("the health of the services cannot be kept for the next start: %s", error)
 
     def observe(self, snapshot: Snapshot, now: float) -> None:
-        counts = TaskCounts(snapshot)
-        curves: dict[str, Curve] = {}
-        for service in snapshot.services:
-            counted = counts.of(service)
-            revision = snapshot.revisions.get(service.revision_id)
-            curve = curves[service.id] = self._curves.get(service.id) or self._earlier.pop(service.id, None) or Curve()
-            failing = counted.healthy < counted.left and bool(counts.problem(service))
-            number = 0 if revision is None else revision.number
-            wanted = counted.left if failing or not is_job(service.spec) else counted.healthy
-            curve.note(now, Health(wanted, counted.healthy, number, failing))
+        self._note(_health_of(snapshot), now)
+
+    def _note(self, found: dict[str, Health], now: float) -> None:
+        curves = {id_: self._curves.get(id_) or self._earlier.pop(id_, None) or Curve() for id_ in found}
+        for id_, health in found.items():
+            curves[id_].note(now, health)
         self._curves = curves
 
     def answer(self, service_ids: Iterable[str], now: float) -> control_pb2.ListServiceHealthResponse:
         """The curves of these services, or of all if there are none."""
         found = (_message(id_, self._curves[id_], now) for id_ in service_ids or self._curves if id_ in self._curves)
         return control_pb2.ListServiceHealthResponse(services=fitting(found, len(self._curves)))
+
+
+def _health_of(snapshot: Snapshot) -> dict[str, Health]:
+    """By service."""
+    counts, found = TaskCounts(snapshot), {}
+    for service in snapshot.services:
+        counted = counts.of(service)
+        revision = snapshot.revisions.get(service.revision_id)
+        failing = counted.healthy < counted.left and bool(counts.problem(service))
+        wanted = counted.left if failing or not is_job(service.spec) else counted.healthy
+        found[service.id] = Health(wanted, counted.healthy, 0 if revision is None else revision.number, failing)
+    return found
 
 
 def _read(file: Path) -> dict[str, Curve]:

@@ -1,29 +1,32 @@
 """What the scheduler remembers between its steps, so that placing a task need not look at every node.
 
-The census has the tally of each node, and the spread trees of the revisions that were placed last. If a node or one of its
-tasks changes, the next step counts this node again. A tree hears of it when it is used again. A new census decides the same,
-only more slowly.
+The census has the tally of each node, and the spread trees that were used last. If a node or one of its tasks changes, the next
+step counts this node again. A tree hears of it when it is used again. A new census decides the same, only more slowly.
+
+Small services with the same placement share a tree. Their rankings differ only in the few nodes that have their tasks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Hashable
 
 from orchestrator.scheduler.filters import Demand, Refusals
 from orchestrator.scheduler.nodes import NodeTally, tally
-from orchestrator.scheduler.spread import SpreadTree
+from orchestrator.scheduler.spread import Seeker, SpreadTree
 from orchestrator.store import Snapshot
 
-MAX_TREES = 16  # a tree of 3,000 nodes takes 1 MiB
+MAX_TREES = 32  # a tree of 3,000 nodes takes 1 MiB
+SMALL = 1 / 8  # of all nodes; a service with tasks on more has a tree of its own
 
 
 class Census:
     def __init__(self) -> None:
         self.tallies: dict[str, NodeTally] = {}
+        self.explanations: dict[Hashable, str] = {}  # why no node is suitable; valid until a tally changes
         self._touched: set[str] = set()
-        self._trees: dict[
-            Hashable, tuple[SpreadTree, set[str]]
-        ] = {}  # with the nodes that changed since; oldest use first
+        self._nodes_of: dict[str, set[str]] = {}  # service → the nodes with its live tasks
+        # Each with the nodes that have changed since. The tree that was used last comes last.
+        self._trees: dict[Hashable, tuple[SpreadTree, set[str]]] = {}
 
     def touch(self, node_id: str) -> None:
         """The node or one of its tasks has changed."""
@@ -32,32 +35,43 @@ class Census:
     def count(self, snapshot: Snapshot) -> None:
         """Brings the tallies up to date."""
         for node_id in self._touched if self.tallies else snapshot.nodes.ids():
-            node = snapshot.nodes.get(node_id)
-            if node is None:
-                self.tallies.pop(node_id, None)
-            elif (counted := tally(snapshot, node)) != self.tallies.get(node_id):
-                self.tallies[node_id] = counted
-            else:
+            node, old = snapshot.nodes.get(node_id), self.tallies.get(node_id)
+            new = None if node is None else tally(snapshot, node)
+            if new == old:
                 continue
-            self.changed(node_id)
+            for service_id in self.tallies.pop(node_id).by_service if old is not None else ():
+                self._nodes_of[service_id].remove(node_id)
+                if not self._nodes_of[service_id]:
+                    del self._nodes_of[service_id]
+            if new is not None:
+                self.tallies[node_id] = new
+            self.changed(node_id, *(new.by_service if new is not None else ()))
         self._touched = set()
 
-    def changed(self, node_id: str) -> None:
-        """The tally of the node has changed."""
+    def changed(self, node_id: str, *service_ids: str) -> None:
+        """The tally of the node has changed, and now has tasks of these services."""
+        self.explanations.clear()
+        for service_id in service_ids:
+            self._nodes_of.setdefault(service_id, set()).add(node_id)
         for _, outdated in self._trees.values():
             outdated.add(node_id)
 
-    def tree(
-        self, key: Hashable, make: Callable[[], SpreadTree], demand: Demand, avoided: Mapping[str, int]
-    ) -> SpreadTree:
-        """The up-to-date tree for all tasks with the same `key`. `make` returns an empty one."""
+    def tree(self, seeker: Seeker, demand: Demand) -> SpreadTree:
+        """The suitable nodes, ranked for `seeker`. Valid until the next call."""
+        revision = seeker.revision
+        is_small = len(self._nodes_of.get(revision.service_id, ())) <= SMALL * len(self.tallies)
+        owner = revision.spec.task.placement.SerializeToString() if is_small else revision.id
+        key = owner, seeker.companions, demand.version.level
         known = self._trees.pop(key, None)
-        tree, outdated = self._trees[key] = known or (make(), set(self.tallies))
+        tree, outdated = self._trees[key] = known or (SpreadTree(seeker), set(self.tallies))
         if len(self._trees) > MAX_TREES:
             del self._trees[next(iter(self._trees))]
-        if avoided is not tree.avoided:
-            outdated.update(node_id for node_id, _ in avoided.items() ^ tree.avoided.items())
-            tree.avoided = avoided
+        before, tree.seeker = tree.seeker, seeker
+        outdated.update(node_id for node_id, _ in before.avoided.items() ^ seeker.avoided.items())
+        if (before.revision.id, before.ports) != (revision.id, seeker.ports):
+            outdated.update(
+                tree.refused, *(self._nodes_of.get(each.revision.service_id, ()) for each in (before, seeker))
+            )
         unread = Refusals()
         for node_id in outdated:
             found = self.tallies.get(node_id)

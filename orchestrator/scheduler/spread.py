@@ -19,9 +19,11 @@ import heapq
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from swarm.clock import seconds_of
 from swarm.specs.constraints import attribute
+from swarm.specs.ports import PortKey
 from swarm.v1.types_pb2 import ServiceRevision
 
 from orchestrator.scheduler.companions import Companions
@@ -42,6 +44,15 @@ def avoided_nodes(snapshot: Snapshot, revision: ServiceRevision, now: float) -> 
     return {node_id: count for node_id, count in counts.items() if count >= AVOIDED_FROM}
 
 
+class Seeker(NamedTuple):
+    """The tasks that look for nodes."""
+
+    revision: ServiceRevision
+    avoided: Mapping[str, int]  # see `avoided_nodes`
+    companions: Companions
+    ports: tuple[PortKey, ...] = ()  # of the host
+
+
 @dataclass
 class _Branch:
     tasks: int = 0  # of the service
@@ -53,17 +64,16 @@ class _Branch:
 class SpreadTree:
     """The nodes that can run the tasks of one revision. `put` a node again after its tally has changed."""
 
-    def __init__(self, revision: ServiceRevision, avoided: Mapping[str, int], companions: Companions) -> None:
-        self.avoided = avoided
-        self._companions = companions
-        self._service_id = revision.service_id
-        self._revision_id = revision.id
-        self._preferences = list(revision.spec.task.placement.spread)
+    def __init__(self, seeker: Seeker) -> None:
+        self.seeker = seeker
+        self.refused: set[str] = set()
+        self._preferences = list(seeker.revision.spec.task.placement.spread)
         self._root = _Branch()
         self._nodes: dict[str, tuple[NodeTally, int, list[_Branch]]] = {}  # with the tasks that it adds to its branches
 
     def put(self, tally: NodeTally) -> None:
-        node_id, tasks = tally.node.id, tally.by_service.get(self._service_id, 0)
+        revision, avoided, companions, _ = self.seeker
+        node_id, tasks = tally.node.id, tally.by_service.get(revision.service_id, 0)
         self.remove(node_id)
         leaf = self._root
         path = [leaf]
@@ -74,9 +84,9 @@ class SpreadTree:
             branch.tasks += tasks
         self._nodes[node_id] = tally, tasks, path
         rank = leaf.ranks[node_id] = (
-            self.avoided.get(node_id, 0),
-            not (self._companions.services and self._companions.are_on(tally)),
-            tally.by_revision.get(self._revision_id, 0),
+            avoided.get(node_id, 0),
+            not (companions.services and companions.are_on(tally)),
+            tally.by_revision.get(revision.id, 0),
             tasks,
             tally.tasks,
             node_id,
@@ -88,6 +98,7 @@ class SpreadTree:
     def remove(self, node_id: str) -> None:
         if node_id in self._nodes:
             _, tasks, path = self._nodes.pop(node_id)
+            self.refused.discard(node_id)
             path[-1].ranks.pop(node_id, None)
             for branch in path:
                 branch.tasks -= tasks
@@ -104,6 +115,7 @@ class SpreadTree:
                 if not refuses(tally):
                     return tally
                 del branch.ranks[node_id]
+                self.refused.add(node_id)
             heapq.heappop(branch.heap)
         for _, value in sorted((each.tasks, value) for value, each in branch.branches.items()):
             if (found := self._best_in(branch.branches[value], refuses)) is not None:

@@ -38,7 +38,7 @@ from orchestrator.scheduler.companions import Companions, companions
 from orchestrator.scheduler.filters import Refusals, demand_of, explain, explain_one
 from orchestrator.scheduler.homes import home_of, is_sent_away, waits_for
 from orchestrator.scheduler.nodes import NodeTally
-from orchestrator.scheduler.spread import SpreadTree, avoided_nodes
+from orchestrator.scheduler.spread import Seeker, avoided_nodes
 from orchestrator.scheduler.volumes import NEEDS, begin, volumes_with_home, waits_at_home, why_not_at_home
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, kinds
 from orchestrator.store.decisions import waiting_because
@@ -196,11 +196,10 @@ class _Group:
 
     def _place_free(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
         """Places tasks that any node may get, and that need the same host ports."""
-        demand, unread, why_not = self.demand, Refusals(), ""
+        demand, unread, why_not = self.demand, Refusals(), self.census.explanations
         retries = any(task.consecutive_failures for task in tasks)
         avoided = avoided_nodes(self.snapshot, self.revision, self.now) if retries else {}
-        key = self.revision.id, ports, self.sharing, demand.version
-        tree = self.census.tree(key, lambda: SpreadTree(self.revision, avoided, self.sharing), demand, avoided)
+        tree = self.census.tree(Seeker(self.revision, avoided, self.sharing, ports), demand)
         for task in tasks:
             found = tree.best(lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None)
             if found is not None:
@@ -211,8 +210,10 @@ class _Group:
             if leaving is not None:
                 yield self._take_over(task, self.tallies[leaving.node_id], leaving)
             else:
-                why_not = why_not or self._explain(task)
-                yield from waiting_because(self.now, task, why_not)
+                key = self.revision.id, ports, demand.version
+                if key not in why_not:
+                    why_not[key] = self._explain(task)
+                yield from waiting_because(self.now, task, why_not[key])
 
     def _explain(self, task: Task) -> str:
         """Why no node can run the task."""
@@ -282,5 +283,5 @@ class _Group:
         status.state, status.message = TASK_STATE_ASSIGNED, "assigned to a node"
         status.at.CopyFrom(self.at)
         found.take(assigned, self.demand.resources)
-        self.census.changed(assigned.node_id)
+        self.census.changed(assigned.node_id, assigned.service_id)
         return Update(assigned)

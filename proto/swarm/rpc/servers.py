@@ -21,9 +21,9 @@ import logging
 import os
 import shutil
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextvars import ContextVar
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
@@ -293,28 +293,19 @@ class _Guard(grpc.aio.ServerInterceptor):
             expires_at=float(expires_at),
         )
 
-    @contextlib.asynccontextmanager
-    async def _admitted(
-        self, method: str, context: grpc.aio.ServicerContext[Any, Any]
-    ) -> AsyncIterator[tuple[Peer, ...]]:
-        """Surrounds the work of a handler."""
-        try:
-            peers = self._admit(method, context)
-            with self._slot(peers[0], context):
-                yield peers
-        except SwarmError as error:
-            await _abort(context, error)
-        except grpc.aio.AbortError:
-            raise
-        except Exception as error:  # noqa: BLE001 – the last fence: the caller gets a sentence, the log the traceback
-            await _abort(context, _unexpected(method, error))
+    @contextlib.contextmanager
+    def _admitted(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> Iterator[tuple[Peer, ...]]:
+        peers = self._admit(method, context)
+        with self._slot(peers[0], context):
+            yield peers
 
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
-            async with self._admitted(method, context):
-                if handler.request_streaming:
-                    return await handler.stream_unary(requests, context)
-                return await handler.unary_unary(await first_request(requests), context)
+            async with _Fence(method, context):
+                with self._admitted(method, context):
+                    if handler.request_streaming:
+                        return await handler.stream_unary(requests, context)
+                    return await handler.unary_unary(await first_request(requests), context)
 
         return serve
 
@@ -322,14 +313,15 @@ class _Guard(grpc.aio.ServerInterceptor):
         async def serve(
             requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]
         ) -> AsyncIterator[Any]:
-            async with self._admitted(method, context) as peers:
-                if handler.request_streaming:
-                    answers = handler.stream_stream(requests, context)
-                else:
-                    answers = handler.unary_stream(await first_request(requests), context)
-                async with contextlib.aclosing(self._while_welcome(method, peers, answers)) as welcome:
-                    async for answer in welcome:
-                        yield answer
+            async with _Fence(method, context):
+                with self._admitted(method, context) as peers:
+                    if handler.request_streaming:
+                        answers = handler.stream_stream(requests, context)
+                    else:
+                        answers = handler.unary_stream(await first_request(requests), context)
+                    async with contextlib.aclosing(self._while_welcome(method, peers, answers)) as welcome:
+                        async for answer in welcome:
+                            yield answer
 
         return serve
 
@@ -339,8 +331,9 @@ class _Guard(grpc.aio.ServerInterceptor):
         It gets a third argument, which it must call for each message: that raises if the caller is no longer welcome."""
 
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> None:
-            async with self._admitted(method, context) as peers:
-                await handler.stream_stream(requests, context, lambda: self._still_allowed(method, peers))
+            async with _Fence(method, context):
+                with self._admitted(method, context) as peers:
+                    await handler.stream_stream(requests, context, lambda: self._still_allowed(method, peers))
 
         return serve
 
@@ -393,13 +386,22 @@ async def first_request(requests: AsyncIterator[Any]) -> Any:
         raise InvalidArgument("the call ended without a request") from error
 
 
-def _unexpected(method: str, error: Exception) -> InternalError:
-    log.exception("%s failed", method)
-    return InternalError(
-        f"{method} failed unexpectedly ({type(error).__name__}); the log of process {os.getpid()} says more"
-    )
+@dataclass
+class _Fence:
+    """Ends a call whose handler fails. The caller gets a sentence, and the log the traceback of an unexpected error."""
 
+    method: str
+    context: grpc.aio.ServicerContext[Any, Any]
 
-async def _abort(context: grpc.aio.ServicerContext[Any, Any], error: SwarmError) -> None:
-    status, details, metadata = to_status(error)
-    await context.abort(status, details, metadata)
+    async def __aenter__(self) -> None:
+        pass
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if not isinstance(error, Exception) or isinstance(error, grpc.aio.AbortError):
+            return
+        if not isinstance(error, SwarmError):
+            log.error("%s failed", self.method, exc_info=error)
+            error = InternalError(
+                f"{self.method} failed unexpectedly ({type(error).__name__}); the log of process {os.getpid()} says more"
+            )
+        await self.context.abort(*to_status(error))

@@ -100,8 +100,6 @@ class Agent:
 
 
 class World:
-    compares = True  # see `decide`
-
     def __init__(self, seed: int, *, nodes: int = 4, crash_rate: float = 0.0, reject_rate: float = 0.0) -> None:
         self.rng = random.Random(seed)
         self.clock = ManualClock()
@@ -183,8 +181,6 @@ class World:
 
     def decide(self) -> Decision:
         """A round of the core. It must decide the same as a core that looks at all slots and counts all nodes anew."""
-        if not self.compares:
-            return self.core.decide(self.snapshot, self.now, self.leader_clock())
         drawn = self.rng.getstate()
         twin = ControlCore(**{name: copy.copy(part) for name, part in vars(self.core).items()})
         twin.rotation, twin.volume_homes = pickle.loads(pickle.dumps((twin.rotation, twin.volume_homes)))

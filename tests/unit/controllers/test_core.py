@@ -64,6 +64,8 @@ def costs(hosts):
     note("a task fails", failure("web"))
     note("a global task fails", failure("exporter"))
     note("a node is lost", [lost(leader.snapshot.nodes["n3"])])
+    leader.create("small", 1)
+    found["a small service is created"] = lines_of(lambda: leader.create("another", 1))
     web = control.ListRequest(filters=[control.Filter(key="name", value="web")])
     found["service ls"] = lines_of(lambda: lists.list_services(leader.snapshot, web))
     page = control.ListTasksRequest(filters=[control.Filter(key="service", value="web")], page_size=100)
