@@ -75,7 +75,7 @@ class Mirrors:
         followed: tuple[Kind[Any], ...] = (kinds.NODE, kinds.VOLUME, kinds.SERVICE, kinds.TASK)
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
         self._needs.take()
-        self._contents.take(partial(self._threshold.is_large, snapshot))
+        self._contents.take(partial(self._threshold.large_size, snapshot))
 
     def apply(self, snapshot: Snapshot, keys: Collection[Key] | None) -> MirrorDiff | None:
         """Updates the mirrors to `snapshot`. `keys` names the objects that may have changed, or is None if events were
@@ -98,7 +98,7 @@ class Mirrors:
                 for id_ in ids:
                     self._send_object((kind, id_), diff)
         self._follow(touched, diff)
-        diff.networks, large = self._contents.take(partial(self._threshold.is_large, snapshot))
+        diff.networks, large = self._contents.take(partial(self._threshold.large_size, snapshot))
         self._send_networks(touched.get(kinds.NETWORK, ()), diff)
         moves = self._send_needs(diff)
         self._send_samples(large, moves, diff)

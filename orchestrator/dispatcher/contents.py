@@ -24,7 +24,11 @@ class Group:
         self.on_node: dict[str, set[wire.Key]] = {}
         self.serving: dict[wire.Key, str] = {}  # endpoint → its node
         self.named: set[wire.Key] = set()  # endpoints whose hostname does not tell their service
-        self.large = False
+        self.size = 0  # number of endpoints that a large group has or will have; 0 for a small group
+
+    @property
+    def large(self) -> bool:
+        return self.size > 0
 
 
 @dataclass
@@ -96,7 +100,7 @@ class Contents:
             change.fragments[key], change.nodes[key] = sent, node_id
         return group, change
 
-    def take(self, is_large: Callable[[Group], bool]) -> tuple[dict[str, Fragments], dict[Group, GroupChange]]:
+    def take(self, large_size: Callable[[Group], int]) -> tuple[dict[str, Fragments], dict[Group, GroupChange]]:
         """The changes since the last call: for all nodes of each network, and of the groups that are or were large."""
         large = {}
         for group, change in self._group_changes.items():
@@ -105,7 +109,7 @@ class Contents:
                 del self._groups[group.network_id, group.service_id]
             if not change.fragments:
                 continue
-            group.large = bool(endpoints) and is_large(group)
+            group.size = large_size(group) if endpoints else 0
             if group.large != change.was_large:
                 self._move(group, change)
             if group.large or change.was_large:

@@ -31,17 +31,20 @@ class Threshold(NamedTuple):
             log.warning("%s=%s is ignored; write it as NODES,TASKS, for example 100,64", VARIABLE, text)
         return cls()
 
-    def is_large(self, snapshot: Snapshot, group: Group) -> bool:
-        """A large service stays large down to half of the tasks, so that updates do not switch it back and forth."""
+    def large_size(self, snapshot: Snapshot, group: Group) -> int:
+        """The number of tasks if the service is large, or else 0.
+
+        A large service stays large down to half of the threshold, so that updates do not switch it back and forth.
+        """
         network = snapshot.networks.get(group.network_id)
         if len(snapshot.nodes) <= self.nodes or network is None:
-            return False
+            return 0
         if group.named:  # a resolver could not tell which service it must ask for
-            return False
+            return 0
         if int(network.subnet.partition("/")[2] or 0) < SHORTEST_PREFIX:
-            return False
+            return 0
         tasks = max(len(group.endpoints.fragments), _planned_tasks(snapshot, group.service_id))
-        return tasks > (self.tasks // 2 if group.large else self.tasks)
+        return tasks if tasks > (self.tasks // 2 if group.large else self.tasks) else 0
 
 
 def _planned_tasks(snapshot: Snapshot, service_id: str) -> int:

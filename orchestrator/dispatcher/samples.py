@@ -124,7 +124,7 @@ class _Audience:
     def _draw_again_if_grown(self, sent: Sent) -> None:
         serving = len(self.group.serving)
         self._drawn_from = min(self._drawn_from, serving)
-        if serving <= GROWTH * self._drawn_from or 2 * serving < len(self.group.endpoints.fragments):
+        if serving <= GROWTH * self._drawn_from or 2 * serving < self.group.size:
             return
         self._drawn_from, self._holders, self._short = serving, {}, dict.fromkeys(self.backends)
         for reader, backends in self.backends.items():

@@ -129,12 +129,15 @@ async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) 
 
 
 @pytest.mark.parametrize("network", [BACK, INGRESS])
-async def test_a_task_of_a_large_service_reaches_few_nodes(network: str) -> None:
+@pytest.mark.parametrize("one_by_one", [False, True])
+async def test_a_task_of_a_large_service_reaches_few_nodes(network: str, one_by_one: bool) -> None:
     count = 120
     world = await world_of(count, replicas=count)
     nodes = Nodes(world, Threshold())
     tasks = [task(f"t{n}", f"n{n + 1}", network, address=n + 3, state=types.TASK_STATE_ASSIGNED) for n in range(count)]
     changes: list[Change] = [*map(Create, tasks), *(SetTaskStatus(one.id, RUNNING) for one in tasks)]
+    if one_by_one:
+        changes = [change for first in range(count) for change in changes[first::count]]
     sent = 0
     for change in changes:
         await world.commit(change)
