@@ -7,7 +7,7 @@ import time
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition, Unavailable
+from swarm.errors import FailedPrecondition, ManagerLocked, Unavailable
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli import output
@@ -27,7 +27,7 @@ def unlock(context: typer.Context) -> None:
         try:
             here.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
             return
-        except Unavailable as error:  # the manager is still starting
+        except (Unavailable, ManagerLocked) as error:  # the manager is still starting, or its lock still answers
             if time.monotonic() > deadline:
                 raise Unavailable(f"the manager is unlocked and does not serve yet: {error}") from error
             time.sleep(0.2)

@@ -100,6 +100,8 @@ class Served:
             streams = {"WatchService", "ServiceLogs", "SaveSnapshot"}
             servicer = _servicer(control_pb2_grpc.ControlServicer, self.script, streams)
             control_pb2_grpc.add_ControlServicer_to_server(servicer, server.server)
+            lock = _servicer(control_pb2_grpc.ManagerLockServicer, self.script, set())
+            control_pb2_grpc.add_ManagerLockServicer_to_server(lock, server.server)
             server.listen_unix(self.control_socket)
             servers.append(server)
         if self._with[1]:
