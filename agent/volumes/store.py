@@ -107,7 +107,9 @@ class VolumeStore:
                 self._touch(name)
                 if not self.users(name):
                     await self._unmount(name)
-        for volume in self._directory.glob(f"anonymous.{container_id}.*"):
+        for volume in self._directory.glob("anonymous.*"):  # a pattern with the id would be compiled for each container
+            if not volume.name.startswith(f"anonymous.{container_id}."):
+                continue
             await self._unmount(volume.name)  # before anything below it is removed
             self._spec_file(volume.name).unlink(missing_ok=True)
             await remove_tree(volume)
