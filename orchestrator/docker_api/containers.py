@@ -10,7 +10,7 @@ from swarm.clock import seconds_of
 from swarm.docker.container_spec import changed_container, discarded, read_container
 from swarm.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
 from swarm.docker.images import as_typed, line_of
-from swarm.docker.parts import Json
+from swarm.docker.parts import Json, understood
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.host.http_messages import Document
 from swarm.v1 import containers_pb2 as containers
@@ -123,7 +123,8 @@ async def rename(call: Call) -> None:
 async def update(call: Call) -> Json:
     before = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
     changes = await call.json()
-    request = containers.UpdateContainerRequest(reference=before.id, spec=changed_container(before.spec, changes))
+    with understood("the changes"):
+        request = containers.UpdateContainerRequest(reference=before.id, spec=changed_container(before.spec, changes))
     return {"Warnings": list((await call.node.containers.Update(request)).warnings) or None}
 
 

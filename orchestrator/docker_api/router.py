@@ -108,6 +108,8 @@ class DockerApi:
 
     async def _answered(self, request: Request) -> Document:
         authorize_request(request.method)
+        if any("\0" in text for text in (request.path, *request.query.values())):
+            raise InvalidArgument("the URL contains a NUL character; leave it out")
         api, path = _split(request.path)
         for route in self._routes:
             if route.method == request.method and (found := route.pattern.fullmatch(path)):

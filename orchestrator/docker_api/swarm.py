@@ -32,6 +32,8 @@ async def swarm(call: Call) -> Json:
 @routes.add("POST", "/swarm/update")
 async def update(call: Call) -> None:
     managers, body = call.managers.control, await call.json()
+    with understood("the swarm"):  # before anything is rotated
+        _apply(types.ClusterSpec(), body)
     for key, role in (("rotateWorkerToken", types.NODE_ROLE_WORKER), ("rotateManagerToken", types.NODE_ROLE_MANAGER)):
         if call.says(key):
             await managers.RotateJoinToken(control.RotateJoinTokenRequest(role=role))

@@ -225,3 +225,9 @@ async def test_images_and_volumes(api: Any) -> None:
 async def test_the_use_of_disks(api: Any) -> None:
     found = (await ask(api, "GET", "/system/df")).json
     assert [len(found[key]) for key in ("Images", "Containers", "Volumes", "BuildCache")] == [1, 0, 1, 0]
+
+
+async def test_malformed_values_are_the_fault_of_the_client(api: Any) -> None:
+    await created(api)
+    assert (await ask(api, "GET", "/containers/web/archive?path=/%00")).status == 400
+    assert (await ask(api, "POST", "/containers/web/update", {"RestartPolicy": 5})).status == 400
