@@ -18,7 +18,7 @@ async def read(
     record: LocalContainer, request: containers.FilesRequest, parts: Parts
 ) -> AsyncGenerator[containers.FileChunk, None]:
     view = await file_view(record, parts)
-    async with aclosing(files.read(view, request.path, only_status=request.only_status)) as chunks:
+    async with aclosing(files.read(view, request.path, only_status=request.only_status, pipe=request.pipe)) as chunks:
         async for chunk in chunks:
             yield chunk
 
@@ -31,4 +31,4 @@ async def write(
     user = record.spec.task.container.user or image_config(record).user
     who = identity(view.rootfs, user) if options.keep_owner and user else None
     owner = (who.uid, who.gid) if who is not None else None
-    await files.write(view, options.path, pieces, replace=not options.keep_kinds, owner=owner)
+    await files.write(view, options.path, pieces, replace=not options.keep_kinds, pipe=options.pipe, owner=owner)

@@ -17,7 +17,6 @@ from agent.engine import settings
 from agent.engine.parts import Parts
 from agent.engine.places import check_source, reserve_etc, within, write_etc
 from agent.engine.settings import Places
-from agent.host.disk import remove_tree
 from agent.host.layout import Directories
 from agent.images.interface import Image, ImageConfig
 from agent.images.layers import parse_configuration
@@ -46,7 +45,8 @@ async def launch(record: LocalContainer, parts: Parts, welcome: Callable[[], Awa
     The container is created in an empty network namespace while its network is still being set up, as for tasks.
     `welcome` is called before the first process begins. Cleans up after a failure. Raises SwarmError.
     """
-    await parts.runtime.delete(record.id)  # the last run
+    if await parts.runtime.state(record.id) is not None:
+        await parts.runtime.delete(record.id)  # the last run
     try:
         shared = _owner_of_network(record)
         mode = record.spec.network_mode
@@ -210,5 +210,4 @@ async def remove(record: LocalContainer, parts: Parts, *, volumes: bool) -> None
                     await parts.volumes.remove(mount.source)
                 except (NotFound, FailedPrecondition):
                     continue  # another container uses it
-    await remove_tree(parts.directories.etc(record.id))
     await asyncio.to_thread(parts.records.remove, record.id)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 from swarm import ids
@@ -26,29 +27,29 @@ class Directories:
     state: Path
     run: Path
 
-    @property
+    @cached_property
     def volumes(self) -> Path:
         return self.state / "volumes"
 
-    @property
+    @cached_property
     def containers(self) -> Path:
         """Of tasks."""
         return self.state / "containers"
 
-    @property
+    @cached_property
     def engine(self) -> Path:
         """Everything about containers and networks that people made by hand."""
         return self.state / "engine"
 
-    @property
+    @cached_property
     def local_containers(self) -> Path:
         return self.engine / "containers"
 
-    @property
+    @cached_property
     def local_networks(self) -> Path:
         return self.engine / "networks"
 
-    @property
+    @cached_property
     def engine_run(self) -> Path:
         """Their sockets and pid files. The name is short, because paths of sockets are limited."""
         return self.run / "e"
@@ -69,7 +70,7 @@ class Directories:
         """What the image store keeps of a container's root filesystem."""
         return (self.engine if is_local(container_id) else self.state) / "rootfs" / container_id
 
-    @property
+    @cached_property
     def files(self) -> Path:
         """The secrets and configs of all containers, in memory."""
         return self.run / "files"

@@ -81,7 +81,12 @@ def hierarchies() -> Hierarchies:
 
 
 def group_paths(host: Hierarchies, parent: str, name: str) -> list[Path]:
-    return [root / parent.strip("/") / name for root in host.roots]
+    return [group / name for group in _parents(host, parent)]
+
+
+@functools.lru_cache(maxsize=4)
+def _parents(host: Hierarchies, parent: str) -> list[Path]:
+    return [root / parent.strip("/") for root in host.roots]
 
 
 def _counter(path: Path) -> int:

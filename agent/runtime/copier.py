@@ -4,13 +4,12 @@ This program makes mounts of its own: the container's root filesystem, with its 
 it sees as `/` is the container's, so links cannot lead out. It runs no program from there.
 
 It answers with a line of JSON. When it reads files, a tar archive follows. When it writes files, the archive comes on its
-standard input.
+standard input. The orders may name a pipe for the archive instead.
 """
 
 from __future__ import annotations
 
 import bz2  # noqa: F401 – tarfile imports these when it needs them, and then the container's files would come first
-import fcntl
 import gzip  # noqa: F401
 import json
 import lzma  # noqa: F401
@@ -19,11 +18,10 @@ import stat
 import sys
 import tarfile
 import zlib  # noqa: F401
-from contextlib import suppress
 from typing import IO, Any
 
 from swarm.errors import InternalError, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted, SwarmError
-from swarm.host import copying
+from swarm.host import copying, footprint
 from swarm.host.unpacking import EXACT, Unpacker
 
 from agent.host import mount_calls
@@ -131,18 +129,26 @@ def _below(target: str, name: str) -> str:
 
 def serve(orders: dict[str, Any], requests: IO[bytes], answers: IO[bytes]) -> None:
     path = orders["path"]
+    writes = orders["action"] == "write"
+    archive = requests if writes else answers
+    if pipe := orders.get("pipe"):
+        if not os.readlink(pipe).startswith("pipe:"):  # noqa: PTH115
+            raise NotADirectoryError(20, "this is no pipe", pipe)
+        archive = open(pipe, "rb" if writes else "wb")  # noqa: PTH123, SIM115 - until this process ends
     if "pid" in orders:
         archiver.enter(orders["pid"], orders["group"])
     else:
         enter(orders["rootfs"], orders["mounts"], orders["volumes"], read_only=orders["read_only"])
-    if orders["action"] == "write":
-        unpack(requests, path, orders["owner"] and tuple(orders["owner"]), replace=orders["replace"])
+    if writes:
+        unpack(archive, path, orders["owner"] and tuple(orders["owner"]), replace=orders["replace"])
         answers.write(b"{}\n")
         return
     place, status = examine(path)
     answers.write(json.dumps(status).encode() + b"\n")
     if orders["action"] == "read":
-        pack(place, status["name"], answers)
+        answers.flush()
+        pack(place, status["name"], archive)
+        archive.flush()
 
 
 def explained(error: Exception, path: str) -> SwarmError:
@@ -158,9 +164,7 @@ def explained(error: Exception, path: str) -> SwarmError:
 
 def main() -> None:
     orders = json.loads(sys.argv[1])
-    for descriptor in (0, 1):
-        with suppress(OSError):  # it only saves time
-            fcntl.fcntl(descriptor, fcntl.F_SETPIPE_SZ, 1 << 20)
+    footprint.bound_heaps(8 << 20)  # else each piece of a large file gets fresh pages
     try:
         serve(orders, sys.stdin.buffer, sys.stdout.buffer)
         sys.stdout.buffer.flush()

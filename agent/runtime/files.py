@@ -60,10 +60,10 @@ def _orders(view: FileView | ProcessView, action: str, path: str, **further: obj
 
 
 async def read(
-    view: FileView | ProcessView, path: str, *, only_status: bool
+    view: FileView | ProcessView, path: str, *, only_status: bool, pipe: str = ""
 ) -> AsyncGenerator[containers.FileChunk, None]:
-    """Yields the status of a file, then a tar archive of it. Raises NotFound, InvalidArgument."""
-    async with _copier(_orders(view, "status" if only_status else "read", path)) as process:
+    """Yields the status of a file, then a tar archive of it, unless `pipe` gets that. Raises NotFound, InvalidArgument."""
+    async with _copier(_orders(view, "status" if only_status else "read", path, pipe=pipe)) as process:
         assert process.stdout is not None
         found = await _answer(process.stdout)
         status = containers.FileStatus(
@@ -84,12 +84,13 @@ async def write(
     *,
     replace: bool = True,
     owner: tuple[int, int] | None = None,
+    pipe: str = "",
 ) -> None:
-    """Unpacks a tar archive, which may be compressed, into an existing directory.
+    """Unpacks a tar archive, which may be compressed, into an existing directory. It comes in `pieces` or from `pipe`.
 
     `replace`: files may replace directories, and the reverse. `owner` gets all files, else they keep the owners in the
     archive. Raises NotFound, InvalidArgument, PermissionDenied (read-only) or ResourceExhausted."""
-    async with _copier(_orders(view, "write", path, replace=replace, owner=owner)) as process:
+    async with _copier(_orders(view, "write", path, replace=replace, owner=owner, pipe=pipe)) as process:
         assert process.stdin is not None and process.stdout is not None
         try:
             async for piece in pieces:
@@ -98,10 +99,10 @@ async def write(
             process.stdin.close()
         except (BrokenPipeError, ConnectionResetError):
             pass  # it says why
-        await _answer(process.stdout, _LAST_ANSWER)
+        await _answer(process.stdout, None if pipe else _LAST_ANSWER)  # with a pipe, the caller has the deadline
 
 
-async def _answer(stream: asyncio.StreamReader, timeout: float = _FIRST_ANSWER) -> dict[str, Any]:
+async def _answer(stream: asyncio.StreamReader, timeout: float | None = _FIRST_ANSWER) -> dict[str, Any]:
     async with asyncio.timeout(timeout):
         line = await stream.readline()
     if not line:

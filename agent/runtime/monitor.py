@@ -17,6 +17,7 @@ import re
 import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -47,38 +48,38 @@ class MonitorFiles:
     bundle: Path  # on disk: config.json, the exit code and the monitor's notes
     run: Path  # pid files; a reboot removes them
 
-    @property
+    @cached_property
     def configuration(self) -> Path:
         return self.bundle / "config.json"
 
-    @property
+    @cached_property
     def container_pid(self) -> Path:
         return self.run / "pid"
 
-    @property
+    @cached_property
     def monitor_pid(self) -> Path:
         return self.run / "monitor.pid"
 
-    @property
+    @cached_property
     def complaints(self) -> Path:
         """The monitor's own error output."""
         return self.run / "monitor.log"
 
-    @property
+    @cached_property
     def socket(self) -> Path:
         """Where the monitor serves the container's standard streams."""
         return self.bundle / "attach"
 
-    @property
+    @cached_property
     def control(self) -> Path:
         return self.bundle / "ctl"
 
-    @property
+    @cached_property
     def shared_memory(self) -> Path:
         """What the container has at /dev/shm if others may join its IPC namespace. Else it does not exist."""
         return self.run / "shm"
 
-    @property
+    @cached_property
     def without_namespace(self) -> Path:
         """Exists if the container has no process namespace of its own, which would kill all its processes at the end."""
         return self.bundle / "shares-processes"
@@ -86,7 +87,7 @@ class MonitorFiles:
     def exit_code(self, container_id: str) -> Path:
         return self.bundle / container_id
 
-    @property
+    @cached_property
     def exit_code_in_memory(self) -> Path:
         """The monitor writes this copy first. It is the only one if the disk is full."""
         return self.run / "exit"

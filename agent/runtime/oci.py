@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import json
 import logging
 import os
@@ -38,6 +39,7 @@ from agent.host import mounting, processes
 from agent.host.disk import disk_error
 from agent.runtime import cgroups, host, monitor, usage
 from agent.runtime.access import Neighbour, grant_all, neighbours_of, updated_limits, with_access
+from agent.runtime.compiled_filters import CompiledFilters
 from agent.runtime.devices import all_devices
 from agent.runtime.execution import execute
 from agent.runtime.interface import (
@@ -93,6 +95,8 @@ class OciRuntime:
         self._runtime: Path | None = None
         self._conmon: Path | None = None
         self._facts: HostFacts | None = None
+        self._filters = CompiledFilters()
+        self._files = functools.lru_cache(maxsize=32)(self._files_of)  # paths are slow to build
 
     # ------------------------------------------------------------------------------------------------------- creation
 
@@ -103,7 +107,7 @@ class OciRuntime:
         FailedPrecondition (a program is missing, a mount failed) or ResourceExhausted (disk full).
         """
         files = self._files(settings.id)
-        words, notices = self._prepare(settings, files)
+        words, spec = self._prepare(settings, files)
         try:
             await monitor.start(words, files, self.place_apart)
         except BaseException as error:
@@ -112,10 +116,11 @@ class OciRuntime:
             if isinstance(error, OSError):
                 raise _disk_error(error, files.bundle) from error
             raise
-        return notices
+        self._filters.learn(spec.document, self._runtime_root / settings.id)
+        return spec.warnings
 
-    def _prepare(self, settings: ContainerSettings, files: MonitorFiles) -> tuple[list[str], tuple[str, ...]]:
-        """Writes the bundle. Returns the command line of the monitor, and what the host cannot give."""
+    def _prepare(self, settings: ContainerSettings, files: MonitorFiles) -> tuple[list[str], Specification]:
+        """Writes the bundle. Returns the command line of the monitor, and the specification."""
         if files.configuration.exists():
             raise AlreadyExists(f"container {settings.id} exists already; delete it first")
         conmon, runtime, facts = self._programs()
@@ -130,7 +135,7 @@ class OciRuntime:
         try:
             for directory in (files.bundle, files.run, settings.log_path.parent):
                 directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-            files.configuration.write_text(json.dumps(spec.document))
+            files.configuration.write_text(json.dumps(self._filters.added_to(spec.document)))
             if settings.access is not None:
                 _prepare_access(settings.access, files)
         except OSError as error:
@@ -144,7 +149,7 @@ class OciRuntime:
             runtime=runtime,
             runtime_arguments=("--root", str(self._runtime_root)),
         )
-        return words, spec.warnings
+        return words, spec
 
     def _specification(self, settings: ContainerSettings, who: Identity, facts: HostFacts) -> Specification:
         access = settings.access
@@ -238,6 +243,7 @@ class OciRuntime:
             raise NotFound(f"container {container_id} was deleted while it was waited for")
         log.warning("container %s: %s; killing what is left of it", container_id, MONITOR_LOST)
         await self._kill(container_id)
+        cgroups.kill(cgroups.hierarchies(), self._cgroup_parent, container_id)
         self._record_exit(container_id, KILLED)
         return self._ended(container_id) or ContainerState(
             container_id, ContainerPhase.EXITED, exit_code=KILLED, reason=MONITOR_LOST
@@ -430,7 +436,7 @@ class OciRuntime:
             files.bundle.parent.rmdir()
 
     async def _kill(self, container_id: str) -> None:
-        """Kills every process of the container and waits until its monitor ends."""
+        """Kills the container's first process and waits until its monitor ends."""
         try:
             async with asyncio.timeout(KILL_TIMEOUT):
                 container, watched = self._container(container_id), self._monitor(container_id)
@@ -448,15 +454,13 @@ class OciRuntime:
                                     os.kill(pid, signal.SIGKILL)
                             watched.send(signal.SIGKILL)
                         await watched.ended()
-                # An interrupted creation may leave processes that no pid file names.
-                cgroups.kill(cgroups.hierarchies(), self._cgroup_parent, container_id)
         except TimeoutError:
             raise DeadlineExceeded(
                 f"container {container_id} did not end within {KILL_TIMEOUT:g} s of SIGKILL; a process hangs in the kernel"
             ) from None
 
     async def _remove_groups(self, container_id: str) -> None:
-        """Removes the container's control groups.
+        """Removes the container's control groups. Kills processes in them that no pid file names.
 
         A group stays busy for some milliseconds after its last process ended. Version 1 sends no event for this, so we
         retry.
@@ -490,7 +494,7 @@ class OciRuntime:
 
     # ---------------------------------------------------------------------------------------------------------- places
 
-    def _files(self, container_id: str) -> MonitorFiles:
+    def _files_of(self, container_id: str) -> MonitorFiles:
         if not container_id or "/" in container_id or container_id.startswith("."):
             raise InternalError(f"{container_id!r} is not a container id")
         return MonitorFiles(self._state / container_id / "bundle", self._run / container_id)

@@ -145,7 +145,7 @@ class NodeContainersService(NodeContainersServicer):
 
     async def ReadFiles(self, request: containers.FilesRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
         if task := self._task(request.reference):
-            chunks = files.read(_files_of(task), request.path, only_status=request.only_status)
+            chunks = files.read(_files_of(task), request.path, only_status=request.only_status, pipe=request.pipe)
         else:
             chunks = copies.read(self._engine.find(request.reference).record, request, self._engine.parts)
         async with aclosing(chunks):
@@ -158,7 +158,7 @@ class NodeContainersService(NodeContainersServicer):
         options = (await first_request(requests)).options
         pieces = (request.data async for request in requests)
         if task := self._task(options.reference):
-            await files.write(_files_of(task), options.path, pieces, replace=not options.keep_kinds)
+            await files.write(_files_of(task), options.path, pieces, replace=not options.keep_kinds, pipe=options.pipe)
         else:
             await copies.write(self._engine.find(options.reference).record, options, pieces, self._engine.parts)
         return containers.WriteFilesResponse()

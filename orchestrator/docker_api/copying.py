@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
 import stat
 from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from typing import Any
 
 from swarm.docker.images import tagged
@@ -13,10 +15,12 @@ from swarm.docker.parts import Json
 from swarm.docker.wording import when
 from swarm.errors import InvalidArgument, NotFound
 from swarm.host.http_messages import Document
+from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.images import TAR
+from orchestrator.docker_api.pipes import Pipe
 from orchestrator.docker_api.router import Routes, streamed
 
 routes = Routes()
@@ -60,35 +64,34 @@ async def _id(call: Call) -> str:
     return (await call.node.containers.Get(containers.ContainerRequest(reference=call.name))).id
 
 
-async def _reading(call: Call, *, only_status: bool) -> tuple[dict[str, str], AsyncGenerator[bytes, None]]:
-    """The status of what is at the path as a header, and its archive."""
-    request = containers.FilesRequest(path=_path(call), reference=await _id(call), only_status=only_status)
-    answers: Any = call.node.containers.ReadFiles(request)
-    try:
-        first = await anext(answers)
-    except NotFound as error:
-        if str(error).startswith("No such container"):
-            raise
-        raise NotFound(f"Could not find the file {request.path} in container {call.name}") from error
-
-    async def parts() -> AsyncGenerator[bytes, None]:
-        async for answer in answers:
-            yield answer.data
-
-    return _status(first.status), parts()
-
-
 @routes.add("HEAD", "/containers/{name}/archive")
-async def status(call: Call) -> Document:
-    headers, parts = await _reading(call, only_status=True)
-    await parts.aclose()
-    return Document(b"", TAR, headers=headers)
-
-
 @routes.add("GET", "/containers/{name}/archive")
 async def read(call: Call) -> Document:
-    headers, parts = await _reading(call, only_status=False)
-    return Document(parts, TAR, headers=headers)
+    """The status of what is at the path as a header, and its archive."""
+    request = containers.FilesRequest(
+        path=_path(call), reference=await _id(call), only_status=call.request.method == "HEAD"
+    )
+    headers: dict[str, str] = {}
+
+    async def parts() -> AsyncGenerator[bytes, None]:
+        with Pipe() as pipe:
+            request.pipe = pipe.path
+            answers: Any = call.node.containers.ReadFiles(request)
+            async with aclosing(answers):
+                headers.update(_status((await anext(answers)).status))
+                yield b""
+                while part := await pipe.read():
+                    yield part
+                await anext(answers, None)  # raises if the archive is not complete
+
+    archive = parts()
+    try:
+        await anext(archive)
+    except NotFound as error:
+        raise NotFound(f"Could not find the file {request.path} in container {call.name}") from error
+    if request.only_status:
+        await archive.aclose()
+    return Document(b"" if request.only_status else archive, TAR, headers=headers)
 
 
 @routes.add("PUT", "/containers/{name}/archive")
@@ -102,10 +105,18 @@ async def write(call: Call) -> None:
 
     async def requests() -> AsyncIterator[containers.WriteFilesRequest]:
         yield containers.WriteFilesRequest(options=options)
-        async for part in call.request.body:
-            yield containers.WriteFilesRequest(data=part)
 
-    await call.node.containers.WriteFiles(requests(), timeout=COMMITTING)
+    with Pipe() as pipe:
+        options.pipe = pipe.path
+        sending = asyncio.create_task(pipe.write_all(call.request.body))
+        writing = asyncio.ensure_future(call.node.containers.WriteFiles(requests(), timeout=COMMITTING))
+        try:
+            await asyncio.wait([sending, writing], return_when=asyncio.FIRST_COMPLETED)
+            if sending.done():
+                sending.result()  # the client may have broken off
+            await writing
+        finally:
+            await cancelled(sending, writing)
 
 
 @routes.add("GET", "/containers/{name}/export")

@@ -150,6 +150,7 @@ async def open_socket(path: str | Path) -> socket.socket:
     """A connection with a container's monitor. Raises FailedPrecondition if it has ended."""
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
     try:
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)  # large input then seldom has to wait
         await _connected(connection, Path(path))
         return connection
     except BaseException as error:

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _KEPT_BYTES = 1 << 20  # free memory that stays at the end of the heap
 _MAPPED_BYTES = 1 << 20  # allocations of at least this size are mapped, and returned to the system when freed
+# Daemons load these at their first use (see `postponed`), which saves each of them 2 MB.
+_RARELY_USED = frozenset(("google.protobuf.internal.python_message", "bz2", "calendar", "h11", "lzma", "pickle"))
 
 
 @contextlib.contextmanager
@@ -103,10 +105,11 @@ class _Postponed(ModuleType):
         return ModuleType.__getattribute__(self, name)
 
 
-def begin() -> None:
+def begin(*, kept_bytes: int = _KEPT_BYTES) -> None:
     """Loads asyncio and hashlib without OpenSSL, which saves 4 MB per process. gRPC encrypts connections with its
     own TLS library. Other users of TLS call `load_tls` first."""
-    _bound_heaps()
+    bound_heaps(kept_bytes)
+    sys.meta_path.insert(0, _Finder(_RARELY_USED))
     with without("ssl"):
         import asyncio  # noqa: F401
     # Python's own hash functions are fast enough for our few hundred bytes. Some Python builds have only those of
@@ -139,13 +142,13 @@ def give_back() -> None:
         trim(0)
 
 
-def _bound_heaps() -> None:
+def bound_heaps(kept_bytes: int) -> None:
     """Limits the memory that glibc keeps. By default it gives each thread its own heap and keeps large freed blocks.
     gRPC has many threads that need little memory."""
     mallopt = getattr(_c_library(), "mallopt", None)  # musl has no mallopt, and no heaps per thread
     if mallopt is not None:
         mallopt(_M_ARENA_MAX, 1)
-        mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
+        mallopt(_M_TRIM_THRESHOLD, kept_bytes)
         mallopt(_M_MMAP_THRESHOLD, _MAPPED_BYTES)
 
 

@@ -10,6 +10,7 @@ import asyncio
 import fcntl
 import logging
 import select
+import socket
 import struct
 import termios
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
@@ -219,6 +220,9 @@ class Connection:
 
     async def _stream(self, parts: AsyncGenerator[bytes, None]) -> None:
         async with aclosing(parts):
+            connection = self._writer.get_extra_info("socket")
+            if connection is not None and connection.family == socket.AF_UNIX:  # TCP enlarges its buffer by itself
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * PIECE)
             async for part in parts:
                 self._writer.write(self._wire.send(h11.Data(data=part)) or b"")
                 await self._writer.drain()
