@@ -49,6 +49,8 @@ LEASE_PERIOD = LEASE / 5  # seconds between two heartbeats of a node that needs 
 RARE_HEARTBEAT = 2.0  # seconds; with a longer period the managers are busy, and get one batch of statuses at a time
 START_TIMEOUT = 8.0  # seconds for its first message; the manager may first wait for a leader and catch up
 CONNECTIONS_PER_SECOND = 400  # of all agents together, after the power came back or a manager ended
+PING = 8.0  # seconds between two pings, at least; a manager that answers none within this time hangs
+PINGS_PER_SECOND = 50  # of all agents together, at most
 DEFAULT_HEARTBEAT = 1.0
 ACK_PAUSE = 0.03  # seconds between two acknowledgements of networks; limits their number in a burst of changes
 CONFLICT_PAUSE = 10.0  # seconds before retrying, if another host uses the same node id
@@ -107,7 +109,7 @@ class SessionClient:
         *,
         clock: Clock,
         rng: random.Random,
-        connect: Callable[[str, TlsMaterial, str], grpc.aio.Channel] = open_session_channel,
+        connect: Callable[[str, TlsMaterial, str, float], grpc.aio.Channel] = open_session_channel,
     ) -> None:
         self._handler = handler
         self._managers = managers
@@ -238,7 +240,8 @@ class SessionClient:
         """Runs until the session is over, which always raises an exception."""
         self._reopen = False
         tls = await asyncio.to_thread(self._tls)
-        async with self._connect(address, tls, MANAGER_TLS_NAME) as channel:
+        ping = max(PING, self.crowd() / PINGS_PER_SECOND)
+        async with self._connect(address, tls, MANAGER_TLS_NAME, ping) as channel:
             await self._reach(channel, address)
             call: Any = DispatcherStub(channel).Session()
             try:

@@ -276,7 +276,7 @@ class LeaderSide:
                 nodes = self._hub.snapshot.nodes
                 self._forget_removed()
             silent = [self._hub.snapshot.nodes.get(node_id) for node_id in self._liveness.late(now)]
-            slow = self._slow_nodes.among(node for node in silent if node is not None)
+            slow = self._slow_nodes.among((node for node in silent if node is not None), now, self.period)
             gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
             for node_id in self._liveness.judge(now, slow, gone):
                 why = (

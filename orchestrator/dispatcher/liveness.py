@@ -11,7 +11,7 @@ silent for `MISSED_PERIODS` periods is down. Silence counts only while the leade
   Its tasks run on, so the node gets SLOW_FACTOR times the usual time.
 * If this process itself did not run for a while, that time does not count as silence.
 * If many nodes are silent at once, the managers probably are the cause. Nodes whose agents live then get CROWD_FACTOR times the
-  usual time. The others get one more grace, in which the probes are repeated.
+  usual time. The others get one more grace, in which they may connect again.
 
 In a large swarm the period is long. There a node is also down if its connection has broken and its host answers no probe. The
 kernel of its manager notices a dead host within 3 s (`swarm.rpc.keepalive`).
@@ -68,6 +68,7 @@ class Liveness:
         default_factory=dict
     )  # when the node's connection broke, if it was not heard since
     _crowded: float = -math.inf  # when many nodes whose agents live were last silent
+    _many_lost: float = -math.inf  # the same for all silent nodes
     _judged: float | None = None
 
     @property
@@ -144,7 +145,9 @@ class Liveness:
         late, nodes = self.late(now), len(self._deadlines)
         if len(slow) >= max(CROWD, SLOW_SHARE * nodes):
             self._crowded = now
-        grace = RECONNECT_GRACE if len(late) >= max(CROWD, LOST_SHARE * nodes) else 0.0
+        if len(late) >= max(CROWD, LOST_SHARE * nodes):
+            self._many_lost = now
+        grace = RECONNECT_GRACE if now < self._many_lost + RECONNECT_GRACE else 0.0
 
         def due(node_id: str) -> float:
             if node_id in slow:

@@ -9,39 +9,34 @@
 * statuses in batches, with a few batches on their way at a time.
 
 The leader sends acknowledgements, the watermark, sessions that must end, and its own signs of life. If the stream
-breaks, the follower announces everything again on the next one. `RelayServicer` is the leader's end of the stream.
+breaks, the follower announces everything again on the next one. `relay_service` is the leader's end of the stream.
+
+A busy manager reads only a few messages of a stream each second. So messages that wait travel together.
 """
 
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
 import random
 from collections.abc import AsyncIterator, Callable
-from functools import partial
 from typing import Any
 
 import grpc
-from swarm.clock import duration, seconds_of, timestamp
+from swarm.clock import seconds_of
 from swarm.errors import (
-    InvalidArgument,
     NodeRemoved,
-    NotLeader,
     PermissionDenied,
-    ResourceExhausted,
     Unavailable,
     from_rpc,
 )
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
-from swarm.rpc.servers import current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
-from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayServicer, DispatcherRelayStub
+from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
 from orchestrator.dispatcher.assignments import MirrorDiff
 from orchestrator.dispatcher.dispatcher import Dispatcher
-from orchestrator.dispatcher.leader import LeaderSide, relay_reporter
 from orchestrator.dispatcher.liveness import judge_tick
 from orchestrator.dispatcher.session import Session
 from orchestrator.dispatcher.statuses import StatusBatch
@@ -51,10 +46,10 @@ log = logging.getLogger(__name__)
 GATHER = 0.002  # seconds in which a follower gathers statuses; the leader gathers them again
 GATHER_ACKS = 0.02  # seconds between two messages with programmed indexes
 MAX_FLIGHTS = 3  # unacknowledged batches of statuses
-SILENT_TICKS = 4  # judge ticks without a message, after which a follower counts as silent
 UNHEARD_TIMEOUT = 3.0  # seconds without a message from the leader, after which the stream is reopened
-UNHEARD_ELECTIONS = 3.0  # the same in election timeouts; the longer time applies
+UNHEARD_ELECTIONS = 3.0  # the same in election timeouts; the longer time applies, and at least a heartbeat period
 MAXIMUM_QUEUE = 10_000  # messages that wait for a slow peer
+BUNDLE_BYTES = 64 << 10  # waiting messages travel together until they have this size
 _BACKOFF = Backoff(first=0.05, maximum=1.0)
 
 
@@ -69,6 +64,8 @@ class RelayClient:
         self._heard: set[str] = set()
         self._programmed: dict[str, int] = {}
         self._watermark = 0
+        self._answered = asyncio.Event()
+        self._takes_more = False  # the leader
         self._programmed_waiting = asyncio.Event()
         self._statuses_waiting = asyncio.Event()
         self._batches: list[StatusBatch] = []  # sent but not acknowledged, in order
@@ -143,15 +140,15 @@ class RelayClient:
             except Unavailable as error:
                 raise_if_cancelled()
                 log.info("the relay to the leader broke and is opened again: %s", error)
-            if self._hub.clock.monotonic() - began > _unheard_timeout(self._hub):
+            if self._hub.clock.monotonic() - began > unheard_timeout(self._hub):
                 delays = _BACKOFF.delays(self._rng)
             await asyncio.sleep(next(delays))
 
     async def _relay(self) -> None:
         """Runs one stream until it breaks. Raises Unavailable."""
         queue: asyncio.Queue[dispatcher.RelayUp] = asyncio.Queue()
-        self._queue = queue
-        self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id)))
+        self._queue, self._answered = queue, asyncio.Event()
+        self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id, takes_more=True)))
         for session in self._hub.sessions():
             self._send(self._session_message(session, resumed=True))
             self._programmed[session.node_id] = session.programmed(self._hub.mirrors.index)
@@ -159,13 +156,24 @@ class RelayClient:
         self._programmed_waiting.set()
         try:
             async with self._open_channel() as channel:
-                call = DispatcherRelayStub(channel).Relay(_from_queue(queue))
+                call = DispatcherRelayStub(channel).Relay(self._outgoing(queue))
                 await self._while_it_lasts(call)
         finally:
             self._queue = None
             for batch in reversed(self._batches):  # newest first, so that newer statuses win
                 self._hub.statuses.give_back(batch)
             self._batches.clear()
+
+    async def _outgoing(self, queue: asyncio.Queue[dispatcher.RelayUp]) -> AsyncIterator[dispatcher.RelayUp]:
+        yield await queue.get()  # the hello
+        await self._answered.wait()
+        while True:
+            message = await queue.get()
+            size = message.ByteSize()
+            while self._takes_more and size < BUNDLE_BYTES and not queue.empty():
+                message.more.append(queue.get_nowait())
+                size += message.more[-1].ByteSize()
+            yield message
 
     async def _while_it_lasts(self, call: Any) -> None:
         """Sends and receives until the stream breaks. Raises Unavailable."""
@@ -184,15 +192,18 @@ class RelayClient:
 
     async def _receive(self, call: Any) -> str:
         """Handles the leader's messages. Returns why the stream ended."""
-        timeout = _unheard_timeout(self._hub)
+        timeout = unheard_timeout(self._hub)
         try:
             while self._queue is not None:
-                timeout = _unheard_timeout(self._hub)
+                timeout = unheard_timeout(self._hub)
                 async with asyncio.timeout(timeout):
                     answer = await call.read()
                 if answer is grpc.aio.EOF:
                     return "the leader ended the relay"
-                self._take(answer)
+                self._takes_more = answer.takes_more
+                self._answered.set()
+                for each in (answer, *answer.more):
+                    self._take(each)
         except TimeoutError:
             return f"the leader was silent for {timeout:g} s"
         except grpc.aio.AioRpcError as error:
@@ -263,146 +274,5 @@ class RelayClient:
                     self._batch_done.clear()
 
 
-def _unheard_timeout(hub: Dispatcher) -> float:
-    return max(UNHEARD_TIMEOUT, UNHEARD_ELECTIONS * hub.election_timeout())
-
-
-async def _from_queue(queue: asyncio.Queue[dispatcher.RelayUp]) -> AsyncIterator[dispatcher.RelayUp]:
-    while True:
-        yield await queue.get()
-
-
-class RelayConnection:
-    """The leader's end of one follower's stream. `number` is unique for each connection within this process."""
-
-    def __init__(self, manager_id: str, number: int) -> None:
-        self.manager_id = manager_id
-        self.number = number
-        self.queue: asyncio.Queue[dispatcher.RelayDown | None] = asyncio.Queue()
-        self._period = 0.0
-
-    def acknowledge(self, sequence: int) -> None:
-        self._put(dispatcher.RelayDown(status_ack=dispatcher.StatusAck(sequence=sequence)))
-
-    def watermark(self, index: int) -> None:
-        self._put(dispatcher.RelayDown(watermark=dispatcher.Watermark(index=index)))
-
-    def supersede(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None:
-        superseded = dispatcher.RelaySupersede(node_id=node_id, session_id=session_id, end=end)
-        self._put(dispatcher.RelayDown(supersede=superseded))
-
-    def grant(self, session_id: str, leases: dispatcher.Leases) -> None:
-        self._put(dispatcher.RelayDown(leases=dispatcher.RelayLeases(session_id=session_id, leases=leases)))
-
-    def alive(self, period: float, now: float) -> None:
-        if period != self._period:
-            self._period = period
-            self._put(dispatcher.RelayDown(heartbeat_period=duration(period)))
-        else:
-            self._put(dispatcher.RelayDown(leader_alive=timestamp(now)))
-
-    def _put(self, message: dispatcher.RelayDown) -> None:
-        if self.queue.qsize() < MAXIMUM_QUEUE:
-            self.queue.put_nowait(message)
-        else:
-            self.close()  # the follower opens another stream and gets the current state there
-
-    def close(self) -> None:
-        self.queue.put_nowait(None)
-
-
-class RelayServicer(DispatcherRelayServicer):
-    """The gRPC service `DispatcherRelay`. `leader` returns the leader's side, or None if this manager does not lead."""
-
-    def __init__(self, hub: Dispatcher, leader: Callable[[], LeaderSide | None]) -> None:
-        self._hub = hub
-        self._leader = leader
-        self._numbers = itertools.count(1)
-
-    async def Relay(
-        self, requests: AsyncIterator[dispatcher.RelayUp], context: grpc.aio.ServicerContext[Any, Any]
-    ) -> AsyncIterator[dispatcher.RelayDown]:
-        leader = self._leader()
-        if leader is None:
-            raise NotLeader("this manager does not lead; relay to the leader")
-        try:
-            async with asyncio.timeout(_unheard_timeout(self._hub)):
-                first = await anext(requests)
-        except (TimeoutError, StopAsyncIteration) as error:
-            raise InvalidArgument("the relay began without a hello") from error
-        manager_id = current_peer().name
-        if first.WhichOneof("message") != "hello":
-            raise InvalidArgument("a relay begins with a hello")
-        if first.hello.manager_id != manager_id:
-            raise PermissionDenied(f"manager {manager_id} may not relay as {first.hello.manager_id}")
-        connection = RelayConnection(manager_id, next(self._numbers))
-        leader.relay_opened(connection)
-        reader = asyncio.create_task(self._read(leader, connection, requests))
-        try:
-            while (message := await connection.queue.get()) is not None and self._leader() is leader:
-                yield message
-            raise NotLeader("this relay ended; open another one")
-        finally:
-            leader.relay_closed(connection)
-            await cancelled(reader)
-
-    async def _read(
-        self, leader: LeaderSide, connection: RelayConnection, requests: AsyncIterator[dispatcher.RelayUp]
-    ) -> None:
-        messages = aiter(requests)
-        try:
-            while True:
-                following = asyncio.ensure_future(anext(messages))
-                try:
-                    while not (await asyncio.wait({following}, timeout=SILENT_TICKS * judge_tick(leader.period)))[0]:
-                        leader.relay_silent(connection.manager_id)
-                    message = following.result()
-                finally:
-                    following.cancel()
-                self._take(leader, connection, message)
-        except StopAsyncIteration:
-            pass
-        except ResourceExhausted as error:
-            log.warning("the relay of manager %s ends: %s", connection.manager_id, error)
-        except Exception:
-            log.exception("what manager %s relayed could not be taken in", connection.manager_id)
-            raise
-        finally:
-            connection.close()
-
-    def _take(self, leader: LeaderSide, connection: RelayConnection, message: dispatcher.RelayUp) -> None:
-        manager_id = connection.manager_id
-        match message.WhichOneof("message"):
-            case "session" if message.session.ended:
-                leader.over(message.session.node_id, message.session.session_id)
-            case "session":
-                relayed = message.session
-                leader.announced(
-                    relayed.node_id, relayed.session_id, relayed.hello, via=manager_id, resumed=relayed.resumed
-                )
-                if relayed.leaving:
-                    leader.left(relayed.node_id, relayed.session_id)
-            case "description":
-                changed = message.description
-                leader.redescribed(changed.node_id, changed.session_id, changed.description)
-            case "lease_request":
-                wanted = message.lease_request
-                answer = partial(connection.grant, wanted.session_id)
-                leader.lease_wanted(wanted.node_id, wanted.session_id, wanted.request, answer)
-            case "alive":
-                for node_id in message.alive.node_ids:
-                    leader.heard(node_id, manager_id)
-            case "acks":
-                for ack in message.acks.acks:
-                    leader.programmed(ack.node_id, ack.index)
-            case "statuses":
-                self._offer(relay_reporter(connection), message.statuses)
-                leader.reported()
-            case _:
-                pass  # a message of a newer version
-
-    def _offer(self, reporter: str, statuses: dispatcher.RelayStatuses) -> None:
-        for part in statuses.nodes:
-            self._hub.statuses.offer(reporter, statuses.sequence, part.node_id, part.updates)
-        if not statuses.nodes:
-            self._hub.statuses.offer(reporter, statuses.sequence, "", ())
+def unheard_timeout(hub: Dispatcher) -> float:
+    return max(UNHEARD_TIMEOUT, UNHEARD_ELECTIONS * hub.election_timeout(), hub.period)

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from itertools import product
 
-from tests.bench import dashboard, engine, failover, raft
+from tests.bench import dashboard, engine, failover, raft, stack
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, usable
 from tests.bench.scale import table as scale
@@ -41,6 +41,7 @@ def main() -> None:
     )
     parser.add_argument("--failover", action="store_true", help="only how long writes wait when a leader is lost")
     parser.add_argument("--trials", type=int, default=30, help="of each kind, with --failover")
+    parser.add_argument("--stack", action="store_true", help="only what stacks of 10 and 100 services cost the agents")
     parser.add_argument("--scale", action="store_true", help="only large swarms: real managers, simulated hosts")
     parser.add_argument("--hosts", type=int, help="with --scale: one size instead of four")
     parser.add_argument("--tasks", type=int, help="with --scale")
@@ -51,6 +52,9 @@ def main() -> None:
     options = parser.parse_args()
     if options.dashboard:
         dashboard.main(options.dashboard)
+        return
+    if options.stack:
+        stack.main()
         return
     if options.scale:
         scale.main(options.hosts, options.tasks, options.managers)

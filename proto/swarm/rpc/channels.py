@@ -39,8 +39,6 @@ _OPTIONS: list[tuple[str, int | str]] = [
 # A manager has thousands of sessions, and each ping costs it time. A cut link shows sooner anyway, when TCP cannot deliver a
 # heartbeat. Pings find a manager that hangs, before the leader gives up the nodes behind it.
 _FOR_SESSIONS = {
-    "grpc.keepalive_time_ms": 9000,
-    "grpc.http2.ping_timeout_ms": 7000,
     "grpc.http2.bdp_probe": 0,  # it would answer most messages with a ping
     "grpc.http2.lookahead_bytes": 1 << 20,
     "grpc.min_reconnect_backoff_ms": 60_000,  # the agent decides how long it waits for a handshake
@@ -57,9 +55,10 @@ def open_channel(
     return grpc.aio.secure_channel(address, credentials, options=list(merged.items()))
 
 
-def open_session_channel(address: str, tls: TlsMaterial, expected_name: str) -> grpc.aio.Channel:
-    """Like `open_channel`, for the session of an agent."""
-    return open_channel(address, tls, expected_name, _FOR_SESSIONS)
+def open_session_channel(address: str, tls: TlsMaterial, expected_name: str, ping: float) -> grpc.aio.Channel:
+    """Like `open_channel`, for the session of an agent. It pings every `ping` seconds, and waits as long for the answer."""
+    pings = dict.fromkeys(("grpc.keepalive_time_ms", "grpc.http2.ping_timeout_ms"), round(1000 * ping))
+    return open_channel(address, tls, expected_name, _FOR_SESSIONS | pings)
 
 
 def open_enrolment_channel(address: str, ca_pem: bytes, expected_name: str) -> grpc.aio.Channel:

@@ -64,7 +64,9 @@ class Host:
     def __init__(self, plan, node_id, tls, description, totals):
         self.plan, self.node_id, self.totals = plan, node_id, totals
         self.description = types.NodeDescription.FromString(description)
-        self.listener = socket.create_server((self.description.address, self.description.agent_port))  # for probes
+        self.listener = socket.create_server(
+            (self.description.address, self.description.agent_port), backlog=4096
+        )  # for probes
         self.tasks = {}  # id → the state that was last reported
         self.fresh = None  # the tasks of a complete set that is still arriving
         self.seen = (0, 0)

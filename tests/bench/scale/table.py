@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import statistics
 import subprocess
 import sys
 import threading
 import time
 from pathlib import Path
+
+import grpc
 
 from tests.bench.scale.placing import placed_per_second
 from tests.bench.scale.swarm import LIMIT, cpu_of, large_swarm, until
@@ -80,7 +83,8 @@ def deploy(swarm, tasks):
     def ask():
         while not done.wait(0.1):
             began = time.monotonic()
-            swarm.all_run(meter.leader)
+            with contextlib.suppress(grpc.RpcError):
+                swarm.all_run(meter.leader)
             waits.append(time.monotonic() - began)
 
     asking = threading.Thread(target=ask, daemon=True)

@@ -23,7 +23,8 @@ from orchestrator.controllers import ControlLoop
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.leader import LeaderSide
-from orchestrator.dispatcher.relay import RelayClient, RelayServicer
+from orchestrator.dispatcher.relay import RelayClient
+from orchestrator.dispatcher.relay_service import RelayServicer
 from orchestrator.dispatcher.slow_nodes import SlowNodes
 from orchestrator.store import Create, Store, Transactions
 from tests.simulation.large.loop import PROCESS

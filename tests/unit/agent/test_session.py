@@ -115,7 +115,7 @@ async def session(
         lambda: TlsMaterial(b"", b"", b""),
         clock=SystemClock(),
         rng=random.Random(3),
-        connect=lambda address, tls, name: open_local(Path(address)),
+        connect=lambda address, tls, name, ping: open_local(Path(address)),
     )
     task = asyncio.create_task(connected.run())
     handler.task = task  # type: ignore[attr-defined]

@@ -11,22 +11,22 @@ import pytest
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from orchestrator.dispatcher import relay
+from orchestrator.dispatcher import relay_service
 from orchestrator.dispatcher.leader import relay_reporter
-from orchestrator.dispatcher.relay import RelayServicer
+from orchestrator.dispatcher.relay_service import RelayServicer
 
 
 async def test_no_connection_is_taken_for_an_earlier_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """A follower was restarted while nothing could be written, and counts its batches from one again: what its connection
     before had sent counted for this one, and statuses were acknowledged that no manager had written."""
-    monkeypatch.setattr(relay, "current_peer", lambda: Peer("m2", Role.MANAGER, "c1"))
+    monkeypatch.setattr(relay_service, "current_peer", lambda: Peer("m2", Role.MANAGER, "c1"))
     reporters: list[str] = []
 
     def opened(connection: Any) -> None:
         reporters.append(relay_reporter(connection))
         connection.alive(1.0, 0.0)
 
-    hub: Any = SimpleNamespace(election_timeout=lambda: 0.6)
+    hub: Any = SimpleNamespace(period=1.0, election_timeout=lambda: 0.6)
     leader: Any = SimpleNamespace(relay_opened=opened, relay_closed=lambda _: None, period=1.0)
     servicer = RelayServicer(hub, lambda: leader)
 
