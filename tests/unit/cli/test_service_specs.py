@@ -88,7 +88,7 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--label", "a=1"], {"labels.a": "1"}),
     (["-l", "a=1"], {"labels.a": "1"}),
     (["--container-label", "a=1"], {f"{BOX}.labels.a": "1"}),
-    (["--network", "name=net,alias=db"], {f"{TASK}.networks": [{"network": "net", "aliases": ["db"]}]}),
+    (["--network", "name=net,alias=db"], {f"{TASK}.networks": [{"network": "net", "aliases": ["db"], "container": ""}]}),
     (["--constraint", "node.role==worker"], {f"{TASK}.placement.constraints": ["node.role==worker"]}),
     (["--placement-pref", "spread=node.labels.z"], {f"{TASK}.placement.spread": ["node.labels.z"]}),
     (["--replicas-max-per-node", "2"], {f"{TASK}.placement.max_replicas_per_node": 2}),
@@ -156,7 +156,8 @@ CREATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--memory-swappiness", "7"], {f"{TASK}.limits.memory_swappiness": 7}),
     (["--log-driver", "syslog", "--log-opt", "tag=x"], {f"{TASK}.log.name": "syslog", f"{TASK}.log.options.tag": "x"}),
     (["--isolation", "default"], {}),
-    (["--network", "host"], {f"{TASK}.networks": [{"network": "host", "aliases": []}]}),
+    (["--network", "host"], {f"{TASK}.networks": [{"network": "host", "aliases": [], "container": ""}]}),
+    (["--network", "container:vpn"], {f"{TASK}.networks": [{"network": "none", "aliases": [], "container": "vpn"}]}),
     (["--sysctl", "net.core.somaxconn=99"], {f"{BOX}.sysctls.net.core.somaxconn": "99"}),
     (["--ulimit", "nofile=5:6"], {f"{BOX}.ulimits": [{"name": "nofile", "soft": 5, "hard": 6}]}),
     (["--entrypoint", "sh -c 'a b'"], {f"{BOX}.command": ["sh", "-c", "a b"]}),
@@ -370,7 +371,7 @@ UPDATE: list[tuple[list[str], dict[str, Any]]] = [
     (["--generic-resource-rm", "gpu"], {f"{TASK}.reservations.generic": []}),
     (["--log-driver", "local"], {f"{TASK}.log.name": "local", f"{TASK}.log.options.tag": None}),
     (["--log-opt", "tag=new"], {f"{TASK}.log.options.tag": "new"}),
-    (["--network-add", "net"], {f"{TASK}.networks": [{"network": "id-of-net", "aliases": []}]}),
+    (["--network-add", "net"], {f"{TASK}.networks": [{"network": "id-of-net", "aliases": [], "container": ""}]}),
 ]  # fmt: skip
 
 
