@@ -44,6 +44,13 @@ async def list_networks(call: Call) -> list[Json]:
 
 @routes.add("GET", "/networks/{name}")
 async def inspect(call: Call) -> Json:
+    found = await _found(call)
+    if call.query.get("scope", found["Scope"]) != found["Scope"]:
+        raise NotFound(f"network {call.name} not found")
+    return found
+
+
+async def _found(call: Call) -> Json:
     """Of two networks with the same name, the node's own counts."""
     if call.query.get("scope") != "swarm":
         try:
@@ -58,8 +65,6 @@ async def inspect(call: Call) -> Json:
                     {**await _of_swarm(call), "Containers": shown["Containers"]} if shown["Scope"] == "swarm" else shown
                 )
             return shown
-    if call.query.get("scope") == "local":
-        raise NotFound(f"network {call.name} not found")
     return await _of_swarm(call)
 
 
