@@ -11,6 +11,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.ids import IdSource
 from swarm.since import level_of_node
 from swarm.specs.modes import mode_name
+from swarm.specs.templates import in_slot
 from swarm.specs.volumes import DRIVER
 from swarm.v1 import control_pb2, types_pb2
 
@@ -23,7 +24,7 @@ from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
 from orchestrator.scheduler.homes import local_volumes
 from orchestrator.scheduler.volumes import NEEDS, begin, copies_of, is_lost, newest_copy, way_out
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
-from orchestrator.store.states import is_live
+from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
 
 
@@ -65,7 +66,7 @@ def move(
     """Moves a service, or one of its tasks, to a node. Volumes go first and take the tasks along.
 
     Raises NotFound, FailedPrecondition, InvalidArgument."""
-    service, tasks = _tasks_of(snapshot, request.reference)
+    service, slot, tasks = _tasks_of(snapshot, request.reference)
     node, spec = find_node(snapshot, request.node), service.spec.task
     if mode_name(service.spec) != "replicated":
         raise InvalidArgument(f'service "{service.spec.name}" is {mode_name(service.spec)}; its tasks cannot move')
@@ -73,7 +74,7 @@ def move(
     if reason := demand.static_refusal(node, refusals):
         raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}')
     answer = control_pb2.MoveServiceResponse(service=service)
-    volumes = sorted(set(local_volumes(snapshot, spec, with_fresh=False)))
+    volumes = _names(snapshot, service, slot)
     if not volumes:
         moves = [Move(task, node.id) for task in tasks if task.node_id != node.id]
         answer.tasks.extend(each.task for each in moves)
@@ -82,8 +83,8 @@ def move(
         raise FailedPrecondition("volumes can move when every manager runs this version; update the others, and repeat")
     _check_can_receive(node)
     changes: list[Change] = []
-    for name in volumes:
-        changed = _with_home(snapshot, service, name, now, ids)
+    for name, source in volumes.items():
+        changed = _with_home(snapshot, service, name, source, now=now, ids=ids)
         if changed.home.node_id == node.id:
             changes += _stay(changed)
             continue
@@ -105,7 +106,7 @@ def follow_drain(
 ) -> list[Change]:
     """Moves the volumes of a node that `spec` drains, or keeps them there if it ends the drain.
 
-    The volumes of a service move together or not at all."""
+    The volumes of a slot move together or not at all."""
     drained, drains = (each.availability == types_pb2.AVAILABILITY_DRAIN for each in (node.spec, spec))
     if drained and not drains and node.status.state == types_pb2.NODE_STATE_READY:
         here = (volume for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node.id)
@@ -113,9 +114,13 @@ def follow_drain(
     if drained or not drains or not _can_send(node) or features.level_of(snapshot.cluster) < NEEDS.level:
         return []
     changes: list[Change] = []
-    for service_id in sorted({task.service_id for task in snapshot.tasks.on_node(node.id)}):
+    for service_id, slot in sorted({(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}):
         service = snapshot.services.get(service_id)
-        volumes = _movable(snapshot, service, node, now, ids) if service is not None and not service.removing else []
+        volumes = (
+            _movable(snapshot, service, slot, node, now=now, ids=ids)
+            if service is not None and not service.removing
+            else []
+        )
         if not volumes:
             continue
         target = refuge(snapshot.with_changes([_written(snapshot, volume) for volume in volumes]), volumes[0])
@@ -126,31 +131,43 @@ def follow_drain(
     return changes
 
 
+def _names(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, str]:
+    """The volumes that move with a slot, each with its name in the spec. All slots move if `slot` is 0 or they share one."""
+    sources, slots = sorted(local_volumes(snapshot, service.spec.task, with_fresh=False)), [slot]
+    if sources and not (slot and all(".Task.Slot" in source for source in sources)):
+        tasks = list(snapshot.tasks.of_service(service.id))
+        slots = sorted({task.slot for task in list(filter(is_wanted, tasks)) or tasks}) or [1]
+    return {in_slot(source, service.spec.name, each): source for each in slots for source in sources}
+
+
 def _can_send(node: types_pb2.Node) -> bool:
     return node.status.state == types_pb2.NODE_STATE_READY and level_of_node(node.description) >= NEEDS.level
 
 
 def _movable(
-    snapshot: Snapshot, service: types_pb2.Service, node: types_pb2.Node, now: float, ids: IdSource
+    snapshot: Snapshot, service: types_pb2.Service, slot: int, node: types_pb2.Node, *, now: float, ids: IdSource
 ) -> list[types_pb2.Volume]:
-    """The volumes of a service that have yet to leave the node. Empty if one of them cannot move."""
-    names = sorted(set(local_volumes(snapshot, service.spec.task, with_fresh=False)))
+    """The volumes of a slot that have yet to leave the node. Empty if one of them cannot move."""
     try:
-        volumes = [_with_home(snapshot, service, name, now, ids) for name in names]
+        volumes = [
+            _with_home(snapshot, service, *each, now=now, ids=ids) for each in _names(snapshot, service, slot).items()
+        ]
     except FailedPrecondition:  # the tasks wait for the node, and say so
         return []
     return [volume for volume in volumes if volume.home.node_id == node.id and not volume.home.next_node_id]
 
 
 def _with_home(
-    snapshot: Snapshot, service: types_pb2.Service, name: str, now: float, ids: IdSource
+    snapshot: Snapshot, service: types_pb2.Service, name: str, source: str, *, now: float, ids: IdSource
 ) -> types_pb2.Volume:
     """A copy of the volume's object with a home, or a new object. Raises FailedPrecondition."""
     declared = snapshot.table(kinds.VOLUME).by_name(name)
     if declared is not None:
         volume = copy_of(declared)
     else:
-        labels = next(mount.volume.spec.labels for mount in service.spec.task.container.mounts if mount.source == name)
+        labels = next(
+            mount.volume.spec.labels for mount in service.spec.task.container.mounts if mount.source == source
+        )
         volume = types_pb2.Volume(id=ids(), spec=types_pb2.VolumeSpec(name=name, driver=DRIVER, labels=labels))
     if not volume.home.node_id:
         begin(volume, _only_home(snapshot, service, name), now)
@@ -172,7 +189,9 @@ def _stay(volume: types_pb2.Volume) -> list[Change]:
 
 def _only_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     if "{{" in name:
-        raise FailedPrecondition(f"each task has its own volume {name}; such volumes cannot move yet")
+        raise FailedPrecondition(
+            f"volume {name} cannot move: only .Task.Slot and .Service.Name may be placeholders in its name"
+        )
     check_one_home(snapshot, name)
     for other in snapshot.services:
         if mode_name(other.spec).startswith("global") and mounts_volume(other.spec.task, name):
@@ -186,16 +205,16 @@ def _only_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str
     return homes.pop()
 
 
-def _tasks_of(snapshot: Snapshot, reference: str) -> tuple[types_pb2.Service, Sequence[types_pb2.Task]]:
-    """A service with its live tasks, or with the one that `reference` names."""
+def _tasks_of(snapshot: Snapshot, reference: str) -> tuple[types_pb2.Service, int, Sequence[types_pb2.Task]]:
+    """A service with 0 and its live tasks, or with the slot and the task that `reference` names."""
     try:
         service = find_service(snapshot, reference)
     except NotFound:
         if "." not in reference:
             raise
         task = find_task(snapshot, reference)
-        return snapshot.services[task.service_id], [task]
-    return service, [task for task in snapshot.tasks.of_service(service.id) if is_live(task)]
+        return snapshot.services[task.service_id], task.slot, [task]
+    return service, 0, [task for task in snapshot.tasks.of_service(service.id) if is_live(task)]
 
 
 def _check_can_receive(node: types_pb2.Node) -> None:

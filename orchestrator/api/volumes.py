@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument
-from swarm.specs.templates import expanded, values_of
+from swarm.specs.templates import expanded, in_slot, values_of
 from swarm.specs.volumes import has_home
 from swarm.v1 import types_pb2 as types
 
@@ -66,7 +66,7 @@ def check_one_home(snapshot: Snapshot, name: str) -> None:
     homes = {
         node_id
         for service in snapshot.services
-        if name in local_volumes(snapshot, service.spec.task)
+        if any(source == name or "{{" in source for source in local_volumes(snapshot, service.spec.task))
         for node_id in homes_of(snapshot, service, name)
     }
     if len(homes) > 1:
@@ -84,7 +84,10 @@ def homes_of(snapshot: Snapshot, service: types.Service, name: str) -> set[str]:
     found = set()
     for _, tasks in snapshot.tasks.slots(service.id):
         home = home_of(snapshot, tasks[-1], service.spec.task)
-        if home is not None and home.volume:
+        names = [
+            in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
+        ]
+        if home is not None and home.volume and name in names:
             found.add(home.node_id)
     return found
 

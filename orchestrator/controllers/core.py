@@ -267,9 +267,9 @@ def _held_volumes(obj: object) -> Sequence[HeldVolume]:
 
 
 def _users(snapshot: Snapshot, volume: str) -> Iterable[str]:
-    """The services that mount the volume of this name."""
+    """The services that may mount the volume of this name."""
     for service in snapshot.services:
-        if any(mount.source == volume for mount in service.spec.task.container.mounts):
+        if any(mount.source == volume or "{{" in mount.source for mount in service.spec.task.container.mounts):
             yield service.id
 
 

@@ -33,7 +33,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.allocator.ports import has_ingress_ports, is_ingress
 from orchestrator.controllers.losses import ReplacementBudget
-from orchestrator.scheduler.volumes import volumes_with_home
+from orchestrator.scheduler.volumes import has_slot_volumes, volumes_with_home
 from orchestrator.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.store.task_table import SlotKey
@@ -76,7 +76,7 @@ class ServiceState:
     revision: ServiceRevision
     now: float  # wall clock
     _dirty: dict[str, bool] = field(default_factory=dict, init=False)
-    _places: dict[str, Place] = field(default_factory=dict, init=False)
+    _places: dict[tuple[str, int], Place] = field(default_factory=dict, init=False)
 
     @cached_property
     def _host_ports(self) -> list[PortConfig]:
@@ -107,20 +107,26 @@ class ServiceState:
         return slot
 
     @cached_property
-    def _moving(self) -> dict[str, bool]:
-        """The nodes that volumes of the service will leave, each with whether the tasks there have to stop now."""
-        homes = [volume.home for volume in volumes_with_home(self.snapshot, self.revision.spec.task)]
+    def _has_slot_volumes(self) -> bool:
+        return has_slot_volumes(self.revision.spec.task)
+
+    def _moving(self, slot: int) -> dict[str, bool]:
+        """The nodes that volumes of the slot will leave, each with whether the tasks there have to stop now."""
+        spec = self.revision.spec.task
+        if not spec.container.mounts:
+            return {}
+        homes = [volume.home for volume in volumes_with_home(self.snapshot, spec, self.service.spec.name, slot)]
         leaving = {home.node_id: False for home in homes if home.next_node_id}
         return leaving | {home.node_id: True for home in homes if home.HasField("leaving_since")}
 
     def place(self, task: Task) -> Place:
-        node_id = task.node_id
-        found = self._places.get(node_id)
+        key = task.node_id, task.slot if self._has_slot_volumes else 0
+        found = self._places.get(key)
         if found is None:
-            found = self._places[node_id] = self._place_of(node_id)
+            found = self._places[key] = self._place_of(*key)
         return found
 
-    def _place_of(self, node_id: str) -> Place:
+    def _place_of(self, node_id: str, slot: int) -> Place:
         if not node_id:
             return Place.FINE
         node = self.snapshot.nodes.get(node_id)
@@ -128,8 +134,9 @@ class ServiceState:
             return Place.GONE
         if node.status.state == NODE_STATE_DOWN:
             return Place.LOST
-        if node_id in self._moving:  # on a drained node the tasks go on until their volume has a copy elsewhere
-            return Place.DATA_LEAVES if self._moving[node_id] else Place.FINE
+        moving = self._moving(slot)
+        if node_id in moving:  # on a drained node the tasks go on until their volume has a copy elsewhere
+            return Place.DATA_LEAVES if moving[node_id] else Place.FINE
         return Place.DRAINING if node.spec.availability == AVAILABILITY_DRAIN else Place.FINE
 
     def is_released(self, task: Task) -> bool:

@@ -16,7 +16,7 @@ from swarm.since import level_of_node
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volume
 
 from orchestrator.scheduler.filters import Demand, Refusals, demand_of
-from orchestrator.scheduler.volumes import NEEDS, copies_of, volumes_with_home
+from orchestrator.scheduler.volumes import NEEDS, copies_of, uses, volume_sets
 from orchestrator.store import Snapshot, kinds
 
 ZONE = "zone"  # the label of nodes that may fail together
@@ -74,9 +74,10 @@ def siblings(snapshot: Snapshot, volume: Volume) -> Sequence[Volume]:
     """The other volumes of the services that use this one. A task needs them all on one node."""
     found: dict[str, Volume] = {}
     for service in snapshot.services:
-        used = {each.id: each for each in volumes_with_home(snapshot, service.spec.task)}
-        if used.pop(volume.id, None) is not None and not service.removing:
-            found |= used
+        for together in volume_sets(snapshot, service):
+            used = {each.id: each for each in together}
+            if used.pop(volume.id, None) is not None and not service.removing:
+                found |= used
     return list(found.values())
 
 
@@ -93,9 +94,8 @@ def can_receive(node: Node | None) -> bool:
 
 def demands_on(snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
     """The demands of all services that use the volume."""
-    specs = (service.spec.task for service in snapshot.services if not service.removing)
     return [
-        demand_of(spec) for spec in specs if any(used.id == volume.id for used in volumes_with_home(snapshot, spec))
+        demand_of(each.spec.task) for each in snapshot.services if not each.removing and uses(snapshot, each, volume)
     ]
 
 

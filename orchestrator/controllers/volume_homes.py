@@ -31,7 +31,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.volume_copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
-from orchestrator.scheduler.volumes import begin, copies_of, is_lost, report_of, volumes_with_home
+from orchestrator.scheduler.volumes import begin, copies_of, is_lost, report_of, uses, volumes_with_home
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earliest, kinds
 
 RECENT = (
@@ -95,9 +95,11 @@ def _last_user(snapshot: Snapshot, volume: Volume) -> str:
     users = [
         task
         for service in snapshot.services
-        if any(used.id == volume.id for used in volumes_with_home(snapshot, service.spec.task))
+        if uses(snapshot, service, volume)
         for task in snapshot.tasks.of_service(service.id)
         if task.node_id in snapshot.nodes
+        and volume.id
+        in [used.id for used in volumes_with_home(snapshot, service.spec.task, task.service_name, task.slot)]
     ]
     newest = max(users, key=lambda task: (task.status.HasField("running_since"), task.meta.created_index), default=None)
     return newest.node_id if newest is not None else ""

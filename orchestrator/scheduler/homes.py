@@ -13,13 +13,13 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from swarm.specs.templates import expanded, values_of
+from swarm.specs.templates import expanded, in_slot, values_of
 from swarm.specs.volumes import binds, is_directory
 from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Node, NodeDescription, ServiceSpec, Task, TaskSpec
 
 from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.nodes import NodeTally
-from orchestrator.scheduler.volumes import copies_of, volumes_with_home
+from orchestrator.scheduler.volumes import copies_of, volume_sets, volumes_with_home
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.store.task_table import SlotKey, slot_key
@@ -60,7 +60,7 @@ def home_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Home | None:
         if volume:
             there = [each for each in earlier if each.node_id == other.node_id]
             is_stopping = any(not is_wanted(each) and not is_confirmed_stopped(each) for each in there)
-            return Home(other.node_id, volume, is_stopping)
+            return Home(other.node_id, in_slot(volume, task.service_name, task.slot), is_stopping)
     for volume in volumes if task.slot and not task.node_id else ():
         if left := _left_behind(snapshot, task, spec, volume):
             return left
@@ -96,13 +96,17 @@ def data_on(snapshot: Snapshot, node_id: str) -> Mapping[str, str]:
     """The services that wait for this node or run on it, because only it has their data. Each with one of its volumes."""
     found: dict[str, str] = {}
     for service in snapshot.services:
-        homes = [volume for volume in volumes_with_home(snapshot, service.spec.task) if volume.home.node_id]
+        homes = [volume for each in volume_sets(snapshot, service) for volume in each if volume.home.node_id]
         lost = [volume for volume in homes if volume.home.node_id == node_id and not copies_of(snapshot, volume)]
         if lost:
             found[service.spec.name] = lost[0].spec.name
-        elif not homes and any(local_volumes(snapshot, service.spec.task, with_fresh=False)):
+        elif any(local_volumes(snapshot, service.spec.task, with_fresh=False)):
             for _, tasks in snapshot.tasks.slots(service.id):
-                home = home_of(snapshot, tasks[-1], service.spec.task) if tasks[-1].slot else None
+                slot, spec = tasks[-1].slot, service.spec
+                is_plain = not any(
+                    volume in homes for volume in volumes_with_home(snapshot, spec.task, spec.name, slot)
+                )
+                home = home_of(snapshot, tasks[-1], spec.task) if slot and is_plain else None
                 if home is not None and home.volume and home.node_id == node_id:
                     found[service.spec.name] = home.volume
     return found

@@ -40,7 +40,7 @@ from orchestrator.scheduler.homes import home_of, is_sent_away, waits_for
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.spread import Seeker, avoided_nodes
 from orchestrator.scheduler.volumes import NEEDS, begin, volumes_with_home, waits_at_home, why_not_at_home
-from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of, kinds
+from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
 from orchestrator.store.states import is_live
 from orchestrator.store.tables import node_name
@@ -99,19 +99,23 @@ class _Group:
         self.now = now
         self.demand = demand_of(revision.spec.task)
         self.new_homes = new_homes
-        self.volumes = [volume.id for volume in volumes_with_home(snapshot, revision.spec.task)]
-        if self.volumes:
-            self.demand = replace(self.demand, version=max(self.demand.version, NEEDS))
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
-        if not self.volumes:
+        spec, others, demand = self.revision.spec.task, [], self.demand
+        if not spec.container.mounts:
             yield from self._place_all(tasks)
             return
+        self.demand = replace(demand, version=max(demand.version, NEEDS))
         for task in tasks:  # one by one, because the first may choose the home of the others
-            yield from self._place_at_home(task)
+            found = volumes_with_home(self.snapshot, spec, task.service_name, task.slot)
+            if volumes := [self.new_homes.get(volume.id, volume) for volume in found]:
+                yield from self._place_at_home(task, volumes)
+            else:
+                others.append(task)
+        self.demand = demand
+        yield from self._place_all(others)
 
-    def _place_at_home(self, task: Task) -> Iterable[Change]:
-        volumes = [self.new_homes.get(id_) or self.snapshot.table(kinds.VOLUME)[id_] for id_ in self.volumes]
+    def _place_at_home(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
         placed = [volume for volume in volumes if volume.home.node_id]
         changes = list(self._return_to(placed, task) if placed else self._place_all([task]))
         assigned = (each.object for each in changes if isinstance(each, Update))

@@ -14,6 +14,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import seconds_of, timestamp
 from swarm.since import Need
 from swarm.specs.schedules import show_time
+from swarm.specs.templates import in_slot
 from swarm.specs.volumes import binds, has_home
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
@@ -21,6 +22,7 @@ from swarm.v1.types_pb2 import (
     NODE_STATE_READY,
     HeldVolume,
     Node,
+    Service,
     Task,
     TaskSpec,
     Volume,
@@ -53,14 +55,33 @@ class Copy:
         return self.node.status.state == NODE_STATE_READY
 
 
-def volumes_with_home(snapshot: Snapshot, task: TaskSpec) -> Iterator[Volume]:
-    """The volumes of a task that have a home, or will have one as soon as a task uses them."""
+def volumes_with_home(snapshot: Snapshot, task: TaskSpec, service: str = "", slot: int = 0) -> Iterator[Volume]:
+    """The volumes of a task that have a home, or will have one as soon as a task uses them.
+
+    With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`."""
     volumes = snapshot.table(kinds.VOLUME)
     for mount in task.container.mounts:
         if mount.type == MOUNT_TYPE_VOLUME and mount.source:
-            volume = volumes.by_name(mount.source)  # it may have been declared after the service was created
+            # By name, because it may have been declared after the service was created.
+            volume = volumes.by_name(in_slot(mount.source, service, slot))
             if volume is not None and has_home(volume):
                 yield volume
+
+
+def has_slot_volumes(task: TaskSpec) -> bool:
+    return any("{{" in mount.source for mount in task.container.mounts)
+
+
+def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
+    """The volumes with a home that tasks of the service need together: one set, or one for each slot."""
+    spec, slots = service.spec, {0}
+    if has_slot_volumes(spec.task):
+        slots = {tasks[0].slot for _, tasks in snapshot.tasks.slots(service.id)} or slots
+    return (list(volumes_with_home(snapshot, spec.task, spec.name, slot)) for slot in sorted(slots))
+
+
+def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
+    return any(each.id == volume.id for found in volume_sets(snapshot, service) for each in found)
 
 
 def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
@@ -108,7 +129,7 @@ def why_not_at_home(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -
     if len(homes) > 1:
         return (
             f"no suitable node: its volumes are on different nodes ({', '.join(where)}); to bring them together: "
-            f"swarmctl service move {task.service_name} NODE"
+            f"swarmctl service move {_to_move(snapshot, task)} NODE"
         )
     if task.node_id and task.node_id not in homes:
         return f"no suitable node: it belongs to another node than its volume ({where[0]})"
@@ -123,7 +144,8 @@ def _stayed_behind(snapshot: Snapshot, task: Task, moved: Volume) -> str:
     revision, home = snapshot.revisions.get(task.revision_id), moved.home.node_id
     ran_on = {other.node_id for other in snapshot.tasks.in_slot(task.service_id, slot_key(task)) if has_run(other)}
     for mount in revision.spec.task.container.mounts if revision is not None else ():
-        name, holders = mount.source, {node.id for node in snapshot.nodes.with_volume(mount.source)}
+        name = in_slot(mount.source, task.service_name, task.slot)
+        holders = {node.id for node in snapshot.nodes.with_volume(name)}
         declared = snapshot.table(kinds.VOLUME).by_name(name) or Volume()
         if (
             home not in holders
@@ -135,7 +157,7 @@ def _stayed_behind(snapshot: Snapshot, task: Task, moved: Volume) -> str:
             return (
                 f"no suitable node: its volume {name} is on {there}, but {moved.spec.name} is on {here}{OTHERWISE}"
                 f"swarmctl volume restore --restart --node {here} {name} < ARCHIVE (if {there} is up: "
-                f"swarmctl service move {task.service_name} {here})"
+                f"swarmctl service move {_to_move(snapshot, task)} {here})"
             )
     return ""
 
@@ -145,8 +167,14 @@ def waits_at_home(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> s
     name, home = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     reason = f"no suitable node: its volume {name} is on {snapshot.nodes.name_of(volume.home.node_id)}, which {why}"
     if home is not None and home.status.state == NODE_STATE_READY:
-        return f"{reason}{OTHERWISE}swarmctl service move {task.service_name} NODE"
+        return f"{reason}{OTHERWISE}swarmctl service move {_to_move(snapshot, task)} NODE"
     return f"{reason}{OTHERWISE}{way_out(snapshot, volume)}"
+
+
+def _to_move(snapshot: Snapshot, task: Task) -> str:
+    revision = snapshot.revisions.get(task.revision_id)
+    alone = task.slot and revision is not None and has_slot_volumes(revision.spec.task)
+    return f"{task.service_name}.{task.slot}" if alone else task.service_name
 
 
 def way_out(snapshot: Snapshot, volume: Volume) -> str:

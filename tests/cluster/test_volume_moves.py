@@ -46,3 +46,26 @@ def test_a_service_that_is_created_again_finds_its_volume(lab: TestLab) -> None:
     lab.swarmctl("node", "update", "--availability", "active", home)
     lab.wait_running("db", 1)
     assert rows(lab)[: len(before)] == before
+
+
+def test_a_slot_moves_with_its_own_volume_and_the_others_go_on(lab: TestLab) -> None:
+    mount, program = "type=volume,source=data-{{.Task.Slot}},target=/data", "hostname >> /data/ran; exec sleep 1000"
+    options = ("--name", "db", "--replicas", "2", "--init", "--update-monitor", "0s", "--mount", mount)
+    lab.swarmctl("service", "create", *options, "web", "sh", "-c", program)
+
+    def tasks():
+        return sorted(lab.wait_running("db", 2), key=lambda task: task.name)
+
+    def starts(task):
+        return len(lab.inside(task.id, "cat", "/data/ran").split())
+
+    first, _ = tasks()
+    assert "data-1" not in lab.swarmctl("service", "move", "db.2", first.node, timeout=150)
+    assert [task.node for task in tasks()] == [first.node] * 2
+    lab.swarmctl("service", "move", "db.2", other_than(first.node), timeout=150)
+    same, second = tasks()
+    assert (same.id, second.node) == (first.id, other_than(first.node))
+    lab.swarmctl("node", "drain", first.node, timeout=150)
+    moved, same = tasks()
+    assert moved.node != first.node and same.id == second.id
+    eventually(lambda: [starts(moved), starts(same)] == [2, 3])

@@ -155,10 +155,11 @@ def _wait_for(
 
 
 def _gap(managers: Caller[ControlStub], service: types.Service) -> float | None:
-    """The seconds between the end of the service's last task and the start of its newest one."""
+    """The seconds for which the slot of the service's newest task had none."""
     request = control.ListTasksRequest(filters=[control.Filter(key="service", value=service.id)])
     tasks = managers.call(lambda stub: stub.ListTasks, request).tasks
     ran = [task for task in tasks if task.status.HasField("running_since")]
-    started = max((seconds_of(task.status.running_since) for task in ran), default=0.0)
-    ended = [seconds_of(task.status.at) for task in ran if task.status.state >= types.TASK_STATE_COMPLETE]
+    newest = max(ran, key=lambda task: seconds_of(task.status.running_since), default=types.Task())
+    started, slot = seconds_of(newest.status.running_since), [task for task in ran if task.slot == newest.slot]
+    ended = [seconds_of(task.status.at) for task in slot if task.status.state >= types.TASK_STATE_COMPLETE]
     return max(0.0, started - max(ended)) if ended else None

@@ -63,6 +63,12 @@ def expanded(text: str, values: Values) -> str:
     return _ACTION.sub(lambda found: _value(found, values), text) if "{{" in text else text
 
 
+def in_slot(text: str, service: str, slot: int) -> str:
+    """Fills in what all tasks of a numbered slot have in common, on any node. Other placeholders stay."""
+    known = {".Task.Slot": str(slot), ".Service.Name": service}
+    return _ACTION.sub(lambda found: known.get(found[1], found[0]), text) if slot and "{{" in text else text
+
+
 def _value(found: re.Match[str], values: Values) -> str:
     name = found[1]
     if name in values.plain:
