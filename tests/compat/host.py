@@ -40,6 +40,8 @@ def lone_host(home: Path) -> Iterator[LabHost]:
     configuration = home / ".config/containers"
     configuration.mkdir(parents=True)
     (configuration / "registries.conf").write_text(REGISTRIES)
+    (home / ".docker").mkdir()
+    (home / ".docker/config.json").write_text("{}")  # without it, docker-py keeps its contexts in the working directory
     os.environ["HOME"] = str(home)
     name = f"compat{os.getpid()}"
     try:
