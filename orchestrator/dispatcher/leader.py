@@ -79,6 +79,7 @@ class LeaderSide:
         self._registry = SessionRegistry()
         self._liveness = Liveness(hub.fitting_period(), now)
         self._acknowledgements = AcknowledgementTable()
+        self._moved_to = hub.mirrors.index
         self._intents = NodeIntents()
         self._leases = LeaseOffice(lambda timeout: transactions.barrier(timeout=timeout), hub.store_snapshot)
         self._down: set[str] = set()  # nodes that this leader declared down
@@ -142,7 +143,8 @@ class LeaderSide:
         index = self._hub.mirrors.index
         concerned = None if diff is None else diff.programming()
         node_ids = snapshot.nodes.ids() if concerned is None else concerned
-        self._acknowledgements.changed(node_ids, index)
+        self._acknowledgements.changed(node_ids, index, max(1, index - self._moved_to))
+        self._moved_to = index
         self._watermark_moves.set()
 
     def reported(self) -> None:

@@ -40,14 +40,14 @@ class AcknowledgementTable:
         self._release(node_id)
         self._nodes.pop(node_id, None)
 
-    def changed(self, node_ids: Iterable[str], index: int) -> None:
-        """These nodes must program a change made at `index`."""
+    def changed(self, node_ids: Iterable[str], index: int, entries: int = 1) -> None:
+        """These nodes must program a change made in one of the last `entries` up to `index`."""
         for node_id in node_ids:
             progress = self._nodes.get(node_id)
             if progress is None or progress.acknowledged >= index:  # a follower may be ahead of these mirrors
                 continue
             if node_id not in self._pending:
-                progress.acknowledged = index - 1
+                progress.acknowledged = max(progress.acknowledged, index - entries)
                 self._hold(node_id)
             progress.concerned = index
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import random
+import statistics
 import time
+from itertools import islice
 
 from swarm.clock import timestamp
 from swarm.ids import id_source
@@ -11,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.services import create_service
 from orchestrator.controllers import ControlCore
-from orchestrator.store import Create, Snapshot
+from orchestrator.store import Create, SetTaskStatus, Snapshot
 from orchestrator.store.collector import paused
 from orchestrator.store.snapshot import Stamp, apply_changes
 
@@ -52,10 +54,16 @@ class Leader:
         self.commit(create_service(self.snapshot, spec, ids=self.ids))
 
 
-def placed_per_second(tasks):
+def decide_alone(tasks):
+    """Tasks that are placed per second of processor time, and the seconds to replace one that failed."""
     with paused():  # managers keep the garbage collector away from their store, too
         leader = Leader(NODES)
         leader.deciding = 0.0
         leader.create("web", tasks)
     assert sum(bool(task.node_id) for task in leader.snapshot.tasks) == tasks
-    return tasks / leader.deciding
+    placed, failures = tasks / leader.deciding, []
+    for task in islice(leader.snapshot.tasks, 21):
+        leader.deciding = 0.0
+        leader.commit([SetTaskStatus(task.id, types.TaskStatus(state=types.TASK_STATE_FAILED))])
+        failures.append(leader.deciding)
+    return placed, statistics.median(failures)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import grpc
 
-from tests.bench.scale.placing import placed_per_second
+from tests.bench.scale.placing import decide_alone
 from tests.bench.scale.swarm import LIMIT, cpu_of, large_swarm, until
 
 SIZES = ((100, 1_000), (1_000, 10_000), (3_000, 15_000), (3_000, 100_000))  # hosts and tasks
@@ -148,7 +148,9 @@ def measure(hosts, tasks, managers):
     with large_swarm(hosts, managers) as swarm:
         for step in (connect, overlay, deploy, idle, commands, losses):
             yield from step(swarm, tasks)
-    yield "placing alone, tasks per CPU second", placed_per_second(tasks)
+    placed, failure = decide_alone(tasks)
+    yield "placing alone, tasks per CPU second", placed
+    yield "  deciding on one failed task, ms", 1000 * failure
 
 
 def shown(value):

@@ -72,3 +72,11 @@ def test_strangers_are_ignored() -> None:
     acks.changed(["nobody"], 99)
     assert acks.watermark(11) == 11
     assert acks.waiting_for() == frozenset()
+
+
+def test_a_batch_of_entries_holds_the_watermark_before_its_first() -> None:
+    acks = AcknowledgementTable()
+    acks.expect("n1", 10)
+    acks.acknowledged("n1", 10)
+    acks.changed(["n1"], 20, entries=3)
+    assert acks.watermark(20) == 17
