@@ -26,6 +26,8 @@ _ANIMALS = (
 
 def check_name(name: str) -> None:
     """Raises InvalidArgument."""
+    if len(name) == 1:
+        raise InvalidArgument(f"Invalid container name ({name}), it needs at least two characters")
     if not _NAME.fullmatch(name):
         raise InvalidArgument(f"Invalid container name ({name[:80]}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed")
 

@@ -22,7 +22,7 @@ from agent.volumes import archive
 from agent.volumes.freezing import Freezer
 from agent.volumes.generations import name_aside, take_up
 from agent.volumes.snapshots import CONTENT, snapshot
-from agent.volumes.store import VolumeStore
+from agent.volumes.store import VolumeStore, is_empty
 
 PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the tasks
 
@@ -34,7 +34,10 @@ class NodeVolumesService(NodeVolumesServicer):
         self._clock = clock
 
     async def List(self, request: node.ListNodeVolumesRequest, context: Any) -> node.ListNodeVolumesResponse:
-        return node.ListNodeVolumesResponse(volumes=await self._volumes.listed(sizes=request.sizes))
+        answer = node.ListNodeVolumesResponse(volumes=await self._volumes.listed(sizes=request.sizes))
+        for about in await asyncio.to_thread(self._volumes.copies.held):
+            answer.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
+        return answer
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
         return node.RemoveNodeVolumeResponse(reclaimed_bytes=await self._volumes.remove(_checked(request.name)))
@@ -78,14 +81,16 @@ class NodeVolumesService(NodeVolumesServicer):
         volumes = self._volumes
         async with volumes.at_rest(_checked(start.name)), volumes.scratch() as directory:
             size = await _fetch(start, requests, directory)
-            volumes.replace(start.name, directory / CONTENT)
+            aside = self._replace(start.name, directory / CONTENT)
+        if aside:
+            yield control.VolumeTransfer(aside=aside)
         yield control.VolumeTransfer(end=size)
 
     async def _restore_staged(
         self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
     ) -> AsyncGenerator[control.VolumeTransfer, None]:
         """Fetches the contents while tasks may run, waits until the caller has stopped them, and keeps the old contents."""
-        volumes, name, aside = self._volumes, _checked(start.name), ""
+        volumes, name = self._volumes, _checked(start.name)
         async with volumes.scratch() as directory:
             size, content = await _fetch(start, requests, directory), directory / CONTENT
             yield control.VolumeTransfer(ready=True)
@@ -96,16 +101,22 @@ class NodeVolumesService(NodeVolumesServicer):
                 raise DeadlineExceeded("the tasks did not stop; the volume was left as it was") from error
             if volume.spec.name == name:  # or else the first task of a new home would put the restored contents aside
                 await take_up(volumes, volume, volume.home.node_id, self._clock)
-            async with volumes.at_rest(name) as path:
-                try:
-                    volumes.replace(name, content)
-                    if content.exists():
-                        aside = name_aside(volumes, name, self._clock.wall())
-                        volumes.keep(aside, content)
-                except OSError as error:
-                    raise disk_error(error, path) from error
+            async with volumes.at_rest(name):
+                aside = self._replace(name, content)
         yield control.VolumeTransfer(aside=aside)
         yield control.VolumeTransfer(end=size)
+
+    def _replace(self, name: str, content: Path) -> str:
+        """Makes `content` the volume. Returns the name of the volume that keeps the old files, if there were any."""
+        volumes, aside = self._volumes, ""
+        try:
+            volumes.replace(name, content)
+            if content.exists() and not is_empty(content):
+                aside = name_aside(volumes, name, self._clock.wall())
+                volumes.keep(aside, content)
+        except OSError as error:
+            raise disk_error(error, volumes.path(name)) from error
+        return aside
 
 
 async def _fetch(

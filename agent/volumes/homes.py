@@ -37,6 +37,7 @@ REST = 30  # after a failed round, the next one waits this many times as long as
 CHECK_PERIOD = 10.0  # seconds between two looks at what this node has
 MOVE_PERIOD = 2.0  # the same while a volume moves away
 TELL_PERIOD = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
+OVERDUE = 5.0  # seconds by which a copy may be late before its home seems lost
 COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
 NEVER = float("inf")
 
@@ -113,11 +114,19 @@ class Homes:
                     if volume.id not in running or running[volume.id].done():
                         running[volume.id] = group.create_task(self._keep(volume.id))
                 held, used = await asyncio.to_thread(lambda: (self.held(), self._store.used()))
-                if used != self.used or differs(self._told, held, self._clock.monotonic() - self._told_at):
+                age = self._clock.monotonic() - self._told_at
+                if used != self.used or differs(self._told, held, age) or self._has_untold_last_copy(held):
                     self._told, self._told_at, self.used = held, self._clock.monotonic(), used
                     self._tell()
                 if not changed.is_set():
                     await self._wait(MOVE_PERIOD if any(each.home.next_node_id for each in mine) else CHECK_PERIOD)
+
+    def _has_untold_last_copy(self, held: Sequence[types.HeldVolume]) -> bool:
+        return any(
+            is_last_copy(each, volume, self._clock.wall())
+            for each in held
+            if each not in self._told and (volume := self._mirror().find(types.Volume, each.volume_id))
+        )
 
     async def _adopt(self) -> None:
         """Takes up volumes without waiting for a new task: containers may use them already, or their service is stopped."""
@@ -280,6 +289,12 @@ def differs(told: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], 
     if age >= TELL_PERIOD:
         return list(told) != list(held)
     return list(map(_without_times, told)) != list(map(_without_times, held))
+
+
+def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
+    """Whether the home seems lost. Then this copy may become the volume, and the managers need its exact time."""
+    next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or EVERY)
+    return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
 
 
 def _without_times(held: types.HeldVolume) -> types.HeldVolume:

@@ -15,6 +15,7 @@ import re
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from itertools import chain, islice
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -28,7 +29,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import exchange, remove_tree, scratch, tree_sizes
-from agent.host.layout import Directories
+from agent.host.layout import Directories, is_local
 from agent.host.mounting import mount_points, unmount
 from agent.volumes.copies import About, CopyStore, read_about
 from agent.volumes.mounting import mount
@@ -38,6 +39,7 @@ COPY_TIMEOUT = 600.0
 RELEASE_TIMEOUT = 10.0  # for tasks that are just ending
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
 MAX_REPORTED = 200  # volumes; a node's description has a limited size
+MAX_EXAMINED = 10_000  # files that are examined to find the last write
 _REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that people chose
 _USED = "volumes"  # the file in a container's directory
 
@@ -50,6 +52,7 @@ class VolumeStore:
         self._directories = directories
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._released = asyncio.Event()
+        self._provided: set[str] = set()  # the containers that got volumes from this process
         self.copies = CopyStore(self._directory)
         self.changed: Callable[[], None] = lambda: None  # called when `used` may have another answer
         self.admit: Callable[[str], Awaitable[None]] = welcome  # waits until containers may use the volume of this name
@@ -65,9 +68,13 @@ class VolumeStore:
                 await self.admit(spec.name)
                 # `Path.exists` would hang if the volume is mounted and its file server is gone.
                 if spec.name not in await asyncio.to_thread(self._names):
-                    await self._make(spec, None if spec.options else image)
+                    await self._make(spec, None if spec.options else image, by_hand=is_local(container_id))
                 await self._mount(spec.name, image)
-                self._touch(spec.name)
+                self._provided.add(container_id)
+                if is_local(container_id):
+                    self.changed()
+                else:
+                    self._touch(spec.name)
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be made: {error}") from error
 
@@ -82,12 +89,16 @@ class VolumeStore:
     def used(self) -> list[types.UsedVolume]:
         """The named volumes with data of their own, the last used first. Reads files."""
         found = []
-        for name in filter(_REPORTED.fullmatch, self._names()):
+        names = list(filter(_REPORTED.fullmatch, self._names()))
+        users = self.all_users() if names else {}
+        for name in names:
             with suppress(OSError):  # it was removed meanwhile
                 if binds(self._spec(name)):
-                    found.append((self._used_at(name), name))
-        newest = sorted(found, reverse=True)[:MAX_REPORTED]
-        return [types.UsedVolume(name=name, used_at=timestamp(at)) for at, name in newest]
+                    used = types.UsedVolume(name=name, used_at=timestamp(self._used_at(name)))
+                    used.by_hand = self._by_hand_file(name).exists()
+                    used.empty = all(map(is_local, users.get(name, ()))) and is_empty(self.path(name))
+                    found.append(used)
+        return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)[:MAX_REPORTED]
 
     def taking_up(self, name: str) -> asyncio.Lock:
         """The lock for deciding which contents become the volume."""
@@ -104,9 +115,13 @@ class VolumeStore:
         self._list(container_id).unlink(missing_ok=True)
         for name in used:
             async with self._lock(name):
-                self._touch(name)
+                if not is_local(container_id):
+                    # The task of an earlier process may have ended long ago, as in a power cut.
+                    is_recent = container_id in self._provided or self._spec(name).options
+                    self._touch(name, None if is_recent else await asyncio.to_thread(self._written_at, name))
                 if not self.users(name):
                     await self._unmount(name)
+        self._provided.discard(container_id)
         for volume in self._directory.glob("anonymous.*"):  # a pattern with the id would be compiled for each container
             if not volume.name.startswith(f"anonymous.{container_id}."):
                 continue
@@ -142,7 +157,7 @@ class VolumeStore:
         async with self._lock(spec.name):
             try:
                 if spec.name not in await asyncio.to_thread(self._names):
-                    await self._make(spec, None)
+                    await self._make(spec, None, by_hand=True)
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be made: {error}") from error
             made = containers.LocalVolume(spec=self._spec(spec.name), mountpoint=str(self.path(spec.name)))
@@ -167,6 +182,7 @@ class VolumeStore:
                 self._spec_file(name).unlink(missing_ok=True)
                 self.path(f".{name}.about").unlink(missing_ok=True)
                 self._used_file(name).unlink(missing_ok=True)
+                self._by_hand_file(name).unlink(missing_ok=True)
             self.changed()
             return size
 
@@ -242,10 +258,26 @@ class VolumeStore:
     def _used_file(self, name: str) -> Path:
         return self._directory / f".{name}.used"
 
-    def _touch(self, name: str) -> None:
+    def _by_hand_file(self, name: str) -> Path:
+        return self._directory / f".{name}.by-hand"
+
+    def _written_at(self, name: str) -> float:
+        """The last sign of use: the noted time, or a later change of a file."""
+        newest, root = 0.0, self.path(name)
+        with suppress(OSError):  # another container may remove files meanwhile
+            newest = self._used_at(name)
+            for path in chain([root], islice(root.rglob("*"), MAX_EXAMINED)):
+                newest = max(newest, path.lstat().st_ctime)
+        return newest
+
+    def _touch(self, name: str, at: float | None = None) -> None:
+        """Notes that a task or a restore used the volume, by default now. This decides where a new service goes."""
         if _REPORTED.fullmatch(name):
             with suppress(OSError):  # a full disk must not keep a container from ending
+                self._by_hand_file(name).unlink(missing_ok=True)
                 self._used_file(name).touch()
+                if at is not None:
+                    os.utime(self._used_file(name), (at, at))
             self.changed()
 
     def _used_at(self, name: str) -> float:
@@ -275,13 +307,15 @@ class VolumeStore:
         self._directory.mkdir(parents=True, exist_ok=True)
         self._spec_file(spec.name).write_bytes(spec.SerializeToString())
 
-    async def _make(self, spec: types.VolumeSpec, image: Path | None) -> None:
+    async def _make(self, spec: types.VolumeSpec, image: Path | None, *, by_hand: bool) -> None:
         async with self.scratch() as directory:
             content = directory / "new"
             content.mkdir(mode=0o755)
             if image is not None:
                 await _copy(image, content)
             self._write_spec(spec)
+            if by_hand and _REPORTED.fullmatch(spec.name):
+                self._by_hand_file(spec.name).touch()
             content.rename(self.path(spec.name))
 
     async def _mount(self, name: str, image: Path | None) -> None:
@@ -335,6 +369,12 @@ class VolumeStore:
             for name in self._used_by(path.parent.name):
                 found.setdefault(name, []).append(path.parent.name)
         return found
+
+
+def is_empty(directory: Path) -> bool:
+    """Reads at most one entry. Raises OSError."""
+    with os.scandir(directory) as entries:
+        return next(entries, None) is None
 
 
 async def welcome(_: str) -> None:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from swarm.errors import FailedPrecondition, InUse, PermissionDenied
+from swarm.errors import FailedPrecondition, InUse, InvalidArgument, PermissionDenied
 from swarm.identity.peers import Peer, Role
-from swarm.specs.backups import check_plan, credentials
+from swarm.specs.backups import WRONG_PASSWORD, check_plan, credentials
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.volume_backups import obstacle, repository, subjects
+from orchestrator.controllers.volume_backups import Subject, obstacle, repository, subjects
 from orchestrator.scheduler.volumes import is_lost
 from orchestrator.store import Change, Snapshot, Update, copy_of, kinds
 
@@ -31,10 +31,34 @@ def check_secret_removal(snapshot: Snapshot, secret: types.Secret) -> None:
     """Raises InUse if backups need the secret."""
     for subject in subjects(snapshot):
         if subject.spec.backups.secret == secret.spec.name:
-            update = f"volume update {subject.spec.name}" if isinstance(subject, types.Volume) else "swarm update"
             raise InUse(
-                f'secret "{secret.spec.name}" is used by backups; end them first: swarmctl {update} --backup-to none'
+                f'secret "{secret.spec.name}" is used by backups; end them first: {_update(subject)} --backup-to none'
             )
+
+
+def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.FileSpec) -> None:
+    """Refuses content that would lock the swarm out of its backups. Raises InvalidArgument, FailedPrecondition."""
+    for subject in subjects(snapshot):
+        plan, status = subject.spec.backups, subject.backup
+        if plan.secret != old.name or new.data == old.data:
+            continue
+        after = credentials(plan, new.data).variables["RESTIC_PASSWORD"]
+        try:
+            before = credentials(plan, old.data).variables["RESTIC_PASSWORD"]
+        except InvalidArgument:
+            continue  # the new content mends the secret
+        if after != before and status.HasField("contents_at") and WRONG_PASSWORD not in status.problem:
+            raise FailedPrecondition(
+                f'secret "{old.name}" keeps its content: another RESTIC_PASSWORD cannot open the backups in {plan.target}. '
+                "To change it, run `restic key add` on each repository, create another secret, and then: "
+                f"{_update(subject)} --backup-secret SECRET"
+            )
+
+
+def _update(subject: Subject) -> str:
+    return (
+        f"swarmctl volume update {subject.spec.name}" if isinstance(subject, types.Volume) else "swarmctl swarm update"
+    )
 
 
 def backed_up(snapshot: Snapshot, name: str) -> types.Volume:

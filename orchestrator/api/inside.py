@@ -161,7 +161,7 @@ class InsideService(InsideServicer):
 def running_task(snapshot: Snapshot, reference: str, *, ended: bool = False) -> types_pb2.Task:
     """The task with this name or id, or a running task of the service with this name.
 
-    Of a service's tasks, it prefers those that serve on a node that is up, and then the lowest slot.
+    Of a service's tasks on nodes that are up, it prefers those that serve, and then the lowest slot.
 
     If `ended` is set, the named task may have ended. Raises NotFound, InvalidArgument (ambiguous), FailedPrecondition (not
     running)."""
@@ -179,17 +179,17 @@ def running_task(snapshot: Snapshot, reference: str, *, ended: bool = False) -> 
             return task
         state = types_pb2.TaskState.Name(task.status.state).removeprefix("TASK_STATE_").lower()
         raise FailedPrecondition(f"task {name_of_task(task)} does not run: it is {state}") from None
-    running = [task for task in snapshot.tasks.of_service(service.id) if _runs(task)]
+    running = [task for task in snapshot.tasks.of_service(service.id) if _runs(task) and _is_up(snapshot, task)]
     if not running:
         raise FailedPrecondition(
             f'service "{reference}" has no task that runs; `swarmctl service ps {reference}` says why'
         )
-    return min(running, key=lambda task: (not _answers(snapshot, task), task.slot, task.node_id, task.id))
+    return min(running, key=lambda task: (not is_serving(task), task.slot, task.node_id, task.id))
 
 
-def _answers(snapshot: Snapshot, task: types_pb2.Task) -> bool:
+def _is_up(snapshot: Snapshot, task: types_pb2.Task) -> bool:
     node = snapshot.nodes.get(task.node_id)
-    return is_serving(task) and node is not None and node.status.state != types_pb2.NODE_STATE_DOWN
+    return node is not None and node.status.state != types_pb2.NODE_STATE_DOWN
 
 
 def _runs(task: types_pb2.Task) -> bool:

@@ -12,7 +12,7 @@ from swarm.ids import IdSource
 from swarm.since import level_of_node
 from swarm.specs.modes import mode_name
 from swarm.specs.templates import in_slot
-from swarm.specs.volumes import DRIVER
+from swarm.specs.volumes import DRIVER, has_home
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.lookup import find, find_node, find_service, find_task
@@ -21,7 +21,7 @@ from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volume_homes import refuge
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
-from orchestrator.scheduler.homes import local_volumes
+from orchestrator.scheduler.homes import command_to_move, local_volumes
 from orchestrator.scheduler.volumes import NEEDS, begin, copies_of, is_lost, newest_copy, way_out
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_live, is_wanted
@@ -30,6 +30,11 @@ from orchestrator.store.tables import node_name
 
 def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> list[Change]:
     """Decides that the home of a volume is lost. Raises NotFound, FailedPrecondition, InvalidArgument."""
+    if not _has_home(snapshot, request.reference):
+        for service in snapshot.services:
+            if mounts_volume(service.spec.task, request.reference):
+                way = _way_without_home(service, request.reference)
+                raise FailedPrecondition(f'volume "{request.reference}" has no copies; to go on elsewhere: {way}')
     volume = find(snapshot, kinds.VOLUME, request.reference)
     name, home = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
     if not volume.home.node_id:
@@ -89,9 +94,10 @@ def move(
             changes += _stay(changed)
             continue
         if is_lost(snapshot, changed):
+            way = way_out(snapshot, changed) if _has_home(snapshot, name) else _way_without_home(service, name)
             raise FailedPrecondition(
                 f'volume "{name}" is on node "{snapshot.nodes.name_of(changed.home.node_id)}", which is down; wait for '
-                f"the node, or: {way_out(snapshot, changed)}"
+                f"the node, or: {way}"
             )
         _check_can_receive(snapshot.nodes[changed.home.node_id])
         changed.home.next_node_id, changed.home.rate = node.id, request.rate
@@ -129,6 +135,18 @@ def follow_drain(
             changes.append(_written(snapshot, volume))
             snapshot = snapshot.with_changes(changes[-1:])
     return changes
+
+
+def _has_home(snapshot: Snapshot, name: str) -> bool:
+    return has_home(snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume())
+
+
+def _way_without_home(service: types_pb2.Service, name: str) -> str:
+    """Like `way_out`, for a volume that has no copies or backups and was never moved."""
+    return (
+        f"{command_to_move(service.spec.name, service.spec.task)} (without the data; if you have a backup, first: "
+        f"swarmctl volume restore --node NODE {name} < ARCHIVE)"
+    )
 
 
 def _names(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, str]:

@@ -52,7 +52,11 @@ class Checks:
 
 
 PLAIN: dict[Kind[Any], Checks] = {
-    kinds.SECRET: Checks(spec=check_file_spec(1, MAX_SECRET_BYTES), removal=backups.check_secret_removal),
+    kinds.SECRET: Checks(
+        spec=check_file_spec(1, MAX_SECRET_BYTES),
+        update=backups.check_secret_update,
+        removal=backups.check_secret_removal,
+    ),
     kinds.CONFIG: Checks(spec=check_file_spec(0, MAX_CONFIG_BYTES)),
     kinds.VOLUME: Checks(
         spec=check_volume_spec, creation=volumes.check_new, update=volumes.check_update, removal=volumes.check_removal

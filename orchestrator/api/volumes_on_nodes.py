@@ -166,7 +166,14 @@ class NodeVolumes:
                 summary = found.setdefault(name, control_pb2.VolumeSummary(spec=volume_there.spec))
                 summary.nodes.append(volume_there)
         services = services_using(snapshot)
+        copies = {node.id: answer.copies for node, answer in answers if not isinstance(answer, SwarmError)}
         for summary in found.values():
+            for copy in summary.copies:  # the times in the nodes' reports are older
+                if summary.id in copies.get(copy.node_id, ()):
+                    copy.contents_at.CopyFrom(copies[copy.node_id][summary.id].contents_at)
+            holders = snapshot.nodes.with_volume(summary.spec.name)
+            down = (node for node in holders if node.status.state == types_pb2.NODE_STATE_DOWN)
+            summary.down_nodes.extend(sorted(map(node_name, down)))
             summary.spec.driver = summary.spec.driver or DRIVER
             summary.services.extend(sorted(services.get(summary.spec.name, ())))
         return list(found.values()), missing

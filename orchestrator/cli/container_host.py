@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from orchestrator.cli.caller import Caller
     from orchestrator.cli.session import Session
 
+SHORT_ID = 12  # characters; so many do not match the name of a service by chance
+
 OnNode = Annotated[
     str,
     typer.Option(
@@ -98,6 +100,7 @@ class ContainerHost:
 def container_named(session: Session, node: str, reference: str) -> tuple[ContainerHost, LocalContainer] | None:
     """The container that `reference` means, for commands that also take tasks. None if it can only be a task.
 
+    The name of a service takes precedence over the beginning of a container's id.
     Raises SwarmError if `node` is given and does not have it, or if there is no manager who knows tasks."""
     from swarm.errors import NotFound, SwarmError
 
@@ -107,11 +110,27 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
     if not session.has_daemon:
         return None
     try:
-        return host, host.find(reference)
+        container = host.find(reference)
     except SwarmError as error:  # also if swarmd is older
         if isinstance(error, NotFound) and not session.has_managers:
             raise
         return None
+    is_prefix = container.name != reference.removeprefix("/") and len(reference) < SHORT_ID
+    return None if is_prefix and _is_service(session, reference) else (host, container)
+
+
+def _is_service(session: Session, name: str) -> bool:
+    """Whether a service has exactly this name. False if no manager answers."""
+    from swarm.errors import SwarmError
+    from swarm.v1.control_pb2 import GetRequest
+
+    if not session.has_managers:
+        return False
+    try:
+        found = session.control(stale=True).call(lambda stub: stub.GetService, GetRequest(reference=name))
+    except SwarmError:
+        return False
+    return found.summary.service.spec.name == name
 
 
 def check_running(container: LocalContainer) -> None:

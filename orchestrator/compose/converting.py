@@ -16,7 +16,7 @@ from swarm.specs.networks import set_options
 from swarm.specs.quantities import duration
 from swarm.specs.services import changed_spec, check_service_spec, new_spec, settings
 from swarm.specs.setting import Field, Surroundings
-from swarm.specs.volumes import DRIVER, check_volume_spec
+from swarm.specs.volumes import DRIVER, check_volume_spec, failover_warning
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.compose.finishing import dependencies, in_order
@@ -87,6 +87,8 @@ def converted(project: Project, environment: Mapping[str, str], files: Files, pr
         if keys := [key for key in ("x-backups", "x-copies") if entry.value and entry.get(key)]:
             with problems.at(entry.value[keys[0]] if len(keys) == 1 else entry):
                 stack.volumes.append(_volume(entry, project.name))
+                if warning := failover_warning(stack.volumes[-1].copies):
+                    problems.warn(entry, warning)
     stack.external += [("secret", volume.backups.secret) for volume in stack.volumes if volume.backups.secret]
     for kind, specs in (("secrets", stack.secrets), ("configs", stack.configs)):
         for entry in model.value.get(kind, Node({})).value.values():

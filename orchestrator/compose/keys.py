@@ -347,7 +347,9 @@ VOLUME_OF_STACK = syntaxes.Declaration({
     "x-copies": Record({
         "count": Number(), "every": Text(), "failover": Text(), "before": Text(), "after": Text(),
     }, "count", ("count",)),
-    "x-backups": Record({"to": Text(), "secret": Text(), "schedule": Text(), "keep": Text()}, needed=("to", "secret")),
+    "x-backups": Record({
+        "to": Text(), "secret": Text(), "schedule": Text(), "keep": syntaxes.Retention(),
+    }, needed=("to", "secret")),
 })  # fmt: skip
 _FILE = {
     "name": Text(), "external": Boolean(), "file": File(), "environment": Text(), "content": Text(), "labels": _labels(),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import difflib
 import io
 import re
 import shlex
@@ -114,7 +115,22 @@ class Declaration(Record):
         external = node.value.get("external") if isinstance(node.value, dict) else None
         if external is not None and isinstance(external.value, dict):
             node = node.holding({**node.value, **external.value, "external": external.holding("true")})
-        return super().read(node, reading)
+        found, ours = super().read(node, reading), [key for key in self.fields if key.startswith("x-")]
+        for key, child in found.value.items():
+            if key not in self.fields and (near := difflib.get_close_matches(key, ours, 1, cutoff=0.7)):
+                reading.problems.warn(child, f"ignored: do you mean {near[0]}?")
+        return found
+
+
+class Retention(Text):
+    """`daily=7,weekly=4`, or the same as a mapping."""
+
+    def read(self, node: Node, reading: Reading) -> Node:
+        if isinstance(node.value, dict) and all(isinstance(child.value, str) for child in node.value.values()):
+            return node.holding(",".join(f"{key}={child.value}" for key, child in node.value.items()))
+        if not isinstance(node.value, str):
+            raise InvalidArgument("write numbers of backups, as in {daily: 7, weekly: 4}")
+        return node
 
 
 class Ulimit(Record):

@@ -179,8 +179,9 @@ def _left_data(
             service.spec.name,
             "data-elsewhere",
             f"runs on {here}, but what it wrote to its volume {volume} before is on {there}",
-            f"stop the service, then: swarmctl volume backup --node {there} {volume} | "
-            f"swarmctl volume restore --node {here} {volume}",
+            f"to go on with those older contents (the present ones become {volume}.before-TIME): "
+            f"swarmctl volume backup --node {there} {volume} | "
+            f"swarmctl volume restore --restart --node {here} {volume}",
             since=since,
         )
 

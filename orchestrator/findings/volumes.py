@@ -83,12 +83,19 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
     contents = f"with its contents of {show_time(at, '')}" if at else "with an empty or restored volume"
+    others = [(seconds_of(used.used_at), node.id) for node, used in _elsewhere(snapshot, volume) if not used.by_hand]
+    advice = ""
+    if others:
+        lost = snapshot.nodes[max(others)[1]]
+        there = snapshot.nodes.name_of(lost.id)
+        when = " when it is back" if lost.status.state == types.NODE_STATE_DOWN else ""
+        advice = f"{there} still has its own contents. To read them{when}: swarmctl volume backup --node {there} {name} > FILE"
     return finding(
         "volume",
         name,
         "copy-in-use",
         f"went on {contents} on {snapshot.nodes.name_of(volume.home.node_id)}, because its node was lost",
-        f"when that node is back, it still has the later contents of {name}: swarmctl volume ls",
+        advice,
         since=seconds_of(volume.home.since),
         severity=NOTE,
     )
@@ -99,9 +106,7 @@ def _older(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Fin
     name, home = volume.spec.name, volume.home
     others = sorted(
         f"{snapshot.nodes.name_of(node.id)} (last used {show_time(seconds_of(used.used_at), '')})"
-        for node in snapshot.nodes.with_volume(name)
-        for used in node.description.used_volumes
-        if used.name == name and node.id != home.node_id
+        for node, used in _elsewhere(snapshot, volume)
     )
     if others and now - seconds_of(home.since) < MENTIONED_FOR:
         yield finding(
@@ -112,6 +117,13 @@ def _older(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Fin
             f"if you no longer need them: swarmctl volume rm --node NODE {name}",
             severity=NOTE,
         )
+
+
+def _elsewhere(snapshot: Snapshot, volume: types.Volume) -> Iterator[tuple[types.Node, types.UsedVolume]]:
+    """The volumes of the same name outside the home."""
+    for node in snapshot.nodes.with_volume(volume.spec.name):
+        if node.id != volume.home.node_id:
+            yield from ((node, used) for used in node.description.used_volumes if used.name == volume.spec.name)
 
 
 def _problem(snapshot: Snapshot, volume: types.Volume) -> str:

@@ -68,7 +68,9 @@ def home_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Home | None:
 
 
 def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Home | None:
-    """A node that has the volume although no service uses it there. Slot 1 gets the one that was used last."""
+    """A node that has the volume although no service uses it there. Slot 1 gets the one that a task used last.
+
+    Volumes that were made by hand come after those of tasks, and empty ones come last."""
     service = snapshot.services.get(task.service_id)
     name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
     place, holders = 0 if ".Task.Slot" in source else task.slot - 1, snapshot.nodes.with_volume(name)
@@ -76,9 +78,10 @@ def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) ->
         return None
     constraints = demand_of(spec).constraints
 
-    def rank(node: Node) -> tuple[bool, int, str]:
-        used_at = next(used.used_at for used in node.description.used_volumes if used.name == name)
-        return all(each.allows(node) for each in constraints), used_at.ToNanoseconds(), node.id
+    def rank(node: Node) -> tuple[bool, bool, bool, int, str]:
+        used = next(used for used in node.description.used_volumes if used.name == name)
+        is_allowed = all(each.allows(node) for each in constraints)
+        return is_allowed, not used.empty, not used.by_hand, used.used_at.ToNanoseconds(), node.id
 
     node, is_stopping = sorted(holders, key=rank, reverse=True)[place], False
     for other in snapshot.tasks.on_node(node.id):

@@ -184,6 +184,9 @@ def way_out(snapshot: Snapshot, volume: Volume) -> str:
         at = show_time(seconds_of(volume.backup.contents_at), "")
         return f"swarmctl volume restore --at latest --restart --node NODE {name} (continues from the backup of {at})"
     if copy is None:
-        return f"swarmctl volume promote --empty --node NODE {name} (no node that is up has a copy)"
+        return (
+            f"swarmctl volume restore --restart --node NODE {name} < ARCHIVE, or without a backup: "
+            f"swarmctl volume promote --empty --node NODE {name} (no node that is up has a copy)"
+        )
     at = show_time(seconds_of(copy.held.contents_at), "")
     return f"swarmctl volume promote {name} (continues from the copy of {at} on {node_name(copy.node)})"

@@ -12,8 +12,10 @@ from swarm.specs.backups import check_plan, credentials, set_keep
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import BackupRepository
 
+from orchestrator.api.plain import PLAIN
 from orchestrator.controllers.volume_backups import RETRY, due_at
 from orchestrator.findings.backups import LATE, backup_findings
+from orchestrator.store import Create, Snapshot, kinds
 from tests.unit.api.test_moving import node, volume, world
 
 DAY = 86400.0
@@ -86,3 +88,19 @@ async def test_retention_removes_only_old_backups_of_this_swarm(tmp_path: Path) 
     assert [each.contents_at.seconds for each in await restic("ours").backups()] == [DAY, 3 * DAY]
     with pytest.raises(FailedPrecondition, match="wrong password"):
         await restic("ours", b"RESTIC_PASSWORD=b").prepare()
+
+
+def test_the_password_of_backups_cannot_be_rotated_away_but_can_be_put_back() -> None:
+    def rotate(content: bytes, problem: str = "") -> None:
+        data = types.Volume(id="v", spec=types.VolumeSpec(name="data"))
+        data.spec.backups.target, data.spec.backups.secret = "/b", "vault"
+        data.backup.contents_at.seconds, data.backup.problem = 1, problem
+        old, new = (types.FileSpec(name="vault", data=each) for each in (b"RESTIC_PASSWORD=a", content))
+        PLAIN[kinds.SECRET].update(Snapshot().with_changes([Create(data)]), old, new)
+
+    rotate(b"RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=new")
+    rotate(b"RESTIC_PASSWORD=b", "/b: wrong password or no key found")
+    with pytest.raises(FailedPrecondition, match="restic key add"):
+        rotate(b"RESTIC_PASSWORD=b")
+    with pytest.raises(InvalidArgument, match="needs a line RESTIC_PASSWORD"):
+        rotate(b"AWS_ACCESS_KEY_ID=new")

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import grpc
 import pytest
-from swarm.clock import SystemClock
+from swarm.clock import SystemClock, timestamp
 from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
@@ -23,6 +23,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host.layout import Directories
 from agent.services.volumes import NodeVolumesService
 from agent.volumes import store
+from agent.volumes.copies import About, write_about
 from agent.volumes.freezing import Freezer
 from agent.volumes.store import VolumeStore
 from orchestrator.cli import main
@@ -308,3 +309,35 @@ def test_a_down_node_is_not_asked(swarm: Swarm) -> None:
     node.status.state = types.NODE_STATE_DOWN
     swarm.api.run(swarm.api.api.transactions.commit([Update(node)]))
     assert 'node "w1" does not answer: it is down' in swarm.run("volume", "ls").errors
+
+
+def test_a_restore_keeps_the_old_files(swarm: Swarm) -> None:
+    path = swarm.make("w1", "data")
+    archive = swarm.run("volume", "backup", "data").output
+    (path / "a").write_text("newer")
+    said = swarm.run("volume", "restore", "data", stdin=archive).errors
+    _, aside = swarm.names()
+    assert aside in said and (path.with_name(aside) / "a").read_text() == "newer"
+
+
+def test_an_undeclared_volume_gets_copies_by_its_declaration(swarm: Swarm) -> None:
+    swarm.make("w1", "data")
+    assert "volume create --copies 1 data" in swarm.run("volume", "update", "--copies", "1", "data").errors
+    assert "at least 28s" in swarm.run("volume", "create", "--copies", "1", "--failover", "1s", "data").errors
+
+
+def test_the_list_shows_a_lost_home_a_leftover_and_the_true_age_of_a_copy(swarm: Swarm) -> None:
+    swarm.make("m1", "data")
+    content = swarm.nodes["w1"].copies.content("data")
+    content.mkdir(parents=True)
+    write_about(content.with_name("about"), About(volume="data", volume_id="v", contents_at=timestamp(86400)))
+    lost = types.Node(id="w2", number=3, spec=types.NodeSpec(name="w2"))
+    lost.status.state = types.NODE_STATE_DOWN
+    lost.description.used_volumes.add(name="data")
+    holder = swarm.api.call("GetNode", control.GetRequest(reference="w1")).node
+    holder.description.volumes.add(name="data", contents_at=timestamp(1))
+    data = types.Volume(id="v", spec=types.VolumeSpec(name="data"), home=types.VolumeHome(node_id="w2"))
+    data.copies.add(node_id="w1")
+    swarm.api.run(swarm.api.api.transactions.commit([Create(lost), Update(holder), Create(data)]))
+    assert b"w2 (down), host1 (used " in swarm.run("volume", "ls").output
+    assert b"1970-01-02" in swarm.run("volume", "inspect", "data").output

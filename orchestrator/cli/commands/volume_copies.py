@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from swarm.clock import seconds_of
-from swarm.errors import DeadlineExceeded, FailedPrecondition
+from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound
 from swarm.leases import TAKEN_AFTER
 from swarm.rpc.messages import unpacked
 from swarm.specs.quantities import duration
 from swarm.specs.schedules import show_time
-from swarm.specs.volumes import MAX_COPIES
+from swarm.specs.volumes import MAX_COPIES, failover_warning
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -83,6 +83,8 @@ def set_copies(spec: types.VolumeSpec, flags: CopyFlags) -> None:
         copies.ClearField("failover")
     elif flags.failover is not None:
         copies.failover.CopyFrom(duration(flags.failover, "--failover"))
+        if warning := failover_warning(copies):
+            output.note(f"Warning: {warning}")
     copies.before = copies.before if flags.before is None else flags.before
     copies.after = copies.after if flags.after is None else flags.after
     if not copies.count:
@@ -107,6 +109,13 @@ def update(
         options.set_backups(spec)
 
     def update_one(name: str) -> None:
+        try:
+            _VOLUMES.get(managers, name)
+        except NotFound:
+            raise NotFound(
+                f'volume "{name}" is not declared; `swarmctl volume create --copies 1 {name}` (or --backup-to) '
+                "declares it and keeps its contents"
+            ) from None
         _VOLUMES.change(managers, name, apply)
         output.line(name)
 

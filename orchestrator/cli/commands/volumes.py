@@ -111,9 +111,11 @@ def _nodes(volume: control.VolumeSummary) -> Cell:
     names = [node.node_name for node in volume.nodes]
     used = [node for node in volume.nodes if node.tasks]
     marked = [node.node_name + _use(node, volume) for node in volume.nodes]
-    shown = marked if len(used) < len(names) > 1 else names
+    down = [f"{name} (down)" for name in volume.down_nodes if name not in names]
+    lacks_home = volume.home.node_id not in ("", *(node.node_id for node in volume.nodes))
+    shown = marked if down or lacks_home or len(used) < len(names) > 1 else names
     copies = [f"{copy.node_name} (copy, {words.ago(output.since(copy.contents_at))})" for copy in volume.copies]
-    return Cell(", ".join([*shown, *copies]), value=", ".join(names))
+    return Cell(", ".join([*down, *shown, *copies]), value=", ".join(names))
 
 
 def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:

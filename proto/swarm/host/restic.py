@@ -17,7 +17,7 @@ from pathlib import Path
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition
 from swarm.host.process import Completed, run
-from swarm.specs.backups import SFTP, credentials, kept
+from swarm.specs.backups import SFTP, WRONG_PASSWORD, credentials, kept
 from swarm.v1.control_pb2 import Backup, BackupRepository
 
 LOOK_TIMEOUT = 120.0  # seconds for commands that move no data
@@ -99,6 +99,8 @@ class Restic:
             reason = reason.removeprefix("Fatal: ").removeprefix("subprocess sh: ")
             if "unable to start the sftp session" in reason:  # restic does not always pass on what ssh said
                 reason = "ssh cannot log in; check the address, the user and both keys"
+            elif WRONG_PASSWORD in reason:
+                reason += f"; put the earlier RESTIC_PASSWORD back: swarmctl secret rotate {self._plan.secret} FILE"
             raise FailedPrecondition(f"{self._plan.target}: {reason[:MAX_COMPLAINT]}")
 
 

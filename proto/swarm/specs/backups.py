@@ -14,6 +14,7 @@ from swarm.v1.types_pb2 import BackupPlan
 
 SCHEDULE = "@daily"
 KEEP = {"last": 3, "daily": 7, "weekly": 4, "monthly": 6}
+WRONG_PASSWORD = "wrong password"  # in restic's complaint
 MAX_KEPT = 100_000
 SFTP = re.compile(r"sftp://(?P<user>\w[\w.-]*)@(?P<host>\w[\w.-]*)(:(?P<port>[0-9]{1,5}))?(?P<path>/.*)", re.ASCII)
 _S3 = re.compile(r"s3:(https?://)?\w[\w.-]*(:[0-9]{1,5})?/\w[\w./-]*", re.ASCII)

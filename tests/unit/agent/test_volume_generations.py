@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 from agent.host.layout import Directories
 from agent.volumes.copies import About, write_about
 from agent.volumes.generations import take_up
-from agent.volumes.homes import NEVER, Progress, differs
+from agent.volumes.homes import NEVER, Progress, differs, is_last_copy
 from agent.volumes.store import VolumeStore
 
 CLOCK = ManualClock()
@@ -112,3 +112,11 @@ def test_a_newer_copy_alone_is_told_rarely() -> None:
     assert differs([before], [after], 120.0)
     assert not differs([after], [after], 120.0)
     assert differs([before], [types.HeldVolume(name="data", problem="disk full")], 0.0)
+
+
+def test_the_last_copy_of_a_lost_home_is_told_at_once() -> None:
+    held, data = types.HeldVolume(contents_at=timestamp(100.0)), types.Volume()
+    data.spec.copies.every.seconds = 10
+    assert not is_last_copy(held, data, 111.0) and is_last_copy(held, data, 120.0)
+    data.home.leaving_since.seconds = 101
+    assert is_last_copy(held, data, 102.0)

@@ -306,3 +306,28 @@ async def test_a_bind_mount_with_a_name_that_nothing_can_have_is_told_in_a_sente
     tasks.apply(mirror_of(make_revision(bound("/" + "x" * 300)), make_task("t1")))
     status = await host.sink.until("t1", types.TASK_STATE_REJECTED)
     assert status.error.endswith("cannot be used on this node: File name too long") and "Traceback" not in caplog.text
+
+
+async def test_use_by_hand_does_not_count_as_use_by_a_task(host: FakeHost) -> None:
+    async def use(container_id: str) -> types.UsedVolume:
+        await host.volumes.provide(container_id, types.VolumeSpec(name="data"), None)
+        await host.volumes.release(container_id)
+        return host.volumes.used()[0]
+
+    made = await use("a" * 64)
+    assert made.by_hand and made.empty
+    (host.volumes.path("data") / "rows").touch()
+    left = await use("t1")
+    assert not left.by_hand and not left.empty
+    await asyncio.sleep(0.02)  # the clock of files is coarse
+    assert await use("a" * 64) == left
+
+
+async def test_after_a_power_cut_a_volume_was_last_used_when_it_was_written(tmp_path: Path) -> None:
+    before, after = (VolumeStore(Directories(tmp_path, tmp_path / "run")) for _ in range(2))
+    await before.provide("t1", types.VolumeSpec(name="data"), None)
+    rows = before.path("data") / "rows"
+    rows.write_text("1")
+    await asyncio.sleep(0.05)
+    await after.release("t1")
+    assert after.used()[0].used_at.ToNanoseconds() == pytest.approx(rows.stat().st_ctime_ns, abs=1e7)

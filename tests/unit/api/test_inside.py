@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument, Unavailable
+from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarm.identity.peers import Peer, Role
 from swarm.rpc import servers
 from swarm.rpc.channels import open_local
@@ -37,8 +37,11 @@ def test_a_service_means_a_task_that_serves_on_a_node_that_is_up() -> None:
         )
 
     lost, leaving = task("a", 1, "lost"), task("b", 1, "up", types.TASK_STATE_SHUTDOWN)
-    snapshot = Snapshot().with_changes([Create(service), *map(Create, nodes), lost, leaving])
-    assert running_task(snapshot, "web").id in ("a", "b"), "better than none"
+    snapshot = Snapshot().with_changes([Create(service), *map(Create, nodes), lost])
+    with pytest.raises(FailedPrecondition, match="has no task that runs"):
+        running_task(snapshot, "web")
+    snapshot = snapshot.with_changes([leaving])
+    assert running_task(snapshot, "web").id == "b", "better than none"
     snapshot = snapshot.with_changes([task("c", 2, "up"), task("d", 3, "up")])
     assert running_task(snapshot, "web").id == "c"
 

@@ -200,3 +200,21 @@ def test_a_volume_that_is_too_busy_for_a_frozen_copy_can_move(ahead: str) -> Non
     data.home.next_node_id = "n2"
     decide_home(world(home, node(2), service()), data, 2000, 0)
     assert data.home.HasField("leaving_since") == (ahead == "n2")
+
+
+@pytest.mark.parametrize("by_hand", [True, False])
+def test_what_a_service_left_outranks_empty_and_handmade_volumes(by_hand: bool) -> None:
+    left, later, db = node(1), node(2), service()
+    left.description.used_volumes.add(name="data", used_at=timestamp(1))
+    later.description.used_volumes.add(name="data", used_at=timestamp(2), by_hand=by_hand, empty=not by_hand)
+    home = home_of(world(left, later, db), task(1, ""), db.spec.task)
+    assert home and home.node_id == "n1"
+
+
+def test_the_way_out_depends_on_whether_the_volume_has_a_home() -> None:
+    snapshot = world(node(1, down=True), node(2), service(), task(1, "n1"))
+    for attempt in (move, promote):
+        with pytest.raises(FailedPrecondition, match=r"--constraint-add .* restore --node NODE data"):
+            attempt(snapshot)
+        with pytest.raises(FailedPrecondition, match=r"restore --restart --node NODE data .* promote --empty"):
+            attempt(snapshot.with_changes([Create(volume())]))

@@ -455,3 +455,18 @@ def test_a_volume_may_have_scheduled_backups() -> None:
     assert ("secret", "vault") in found.external
     with pytest.raises(InvalidArgument, match="is not a schedule"):
         stack(text % "to: /backups, schedule: often")
+    assert stack(text % "to: /backups, keep: {daily: 3}").volumes[0].backups.keep_daily == 3
+
+
+@pytest.mark.parametrize(
+    ("key", "warning"),
+    [
+        ("x-copy: 1", "mean x-copies?"),
+        ("x-backup: {to: /b}", "mean x-backups?"),
+        ("x-copies: {count: 1, failover: 1s}", "28s"),
+    ],
+)
+def test_keys_of_volumes_that_will_not_work_as_meant_are_named(key: str, warning: str) -> None:
+    problems = Problems()
+    stack("services: {db: {image: x, volumes: ['rows:/rows']}}\nvolumes:\n rows:\n  x-owner: ann\n  " + key, problems)
+    assert warning in str(problems.warnings) and "x-owner" not in str(problems.warnings)

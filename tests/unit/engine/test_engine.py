@@ -56,6 +56,8 @@ async def test_names_are_unique_and_found(host: Host) -> None:
         await engine.create(request("web"))
     with pytest.raises(InvalidArgument, match="Invalid container name"):
         await engine.create(request("a b"))
+    with pytest.raises(InvalidArgument, match="at least two characters"):
+        await engine.create(request("h"))
     with pytest.raises(NotFound, match="No such container: db"):
         engine.find("db")
     await engine.rename("web", "/front")

@@ -77,3 +77,13 @@ def test_it_is_said_for_a_day_that_a_copy_is_in_use() -> None:
     used.home.contents_at.CopyFrom(timestamp(NOW - 3700))
     (copy,) = found(node("w1"), node("w2", copied=90), used)
     assert copy.problem.startswith("went on with its contents of 2023-11-14 21:11 UTC on w1") and copy.note
+
+
+def test_the_advice_knows_whether_the_lost_node_is_back() -> None:
+    used = volume()
+    used.home.contents_at.CopyFrom(timestamp(NOW - 3700))
+    for down in (True, False):
+        lost = node("w3", down=down)
+        lost.description.used_volumes.add(name="rows")
+        copy, _ = found(node("w1"), node("w2", copied=90), lost, used)
+        assert "backup --node w3 rows" in copy.advice and ("when it is back" in copy.advice) == down
