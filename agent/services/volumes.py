@@ -82,9 +82,7 @@ class NodeVolumesService(NodeVolumesServicer):
         async with volumes.at_rest(_checked(start.name)), volumes.scratch() as directory:
             size = await _fetch(start, requests, directory)
             aside = self._replace(start.name, directory / CONTENT)
-        if aside:
-            yield control.VolumeTransfer(aside=aside)
-        yield control.VolumeTransfer(end=size)
+        yield control.VolumeTransfer(end=size, aside=aside)
 
     async def _restore_staged(
         self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
@@ -103,8 +101,7 @@ class NodeVolumesService(NodeVolumesServicer):
                 await take_up(volumes, volume, volume.home.node_id, self._clock)
             async with volumes.at_rest(name):
                 aside = self._replace(name, content)
-        yield control.VolumeTransfer(aside=aside)
-        yield control.VolumeTransfer(end=size)
+        yield control.VolumeTransfer(end=size, aside=aside)
 
     def _replace(self, name: str, content: Path) -> str:
         """Makes `content` the volume. Returns the name of the volume that keeps the old files, if there were any."""
