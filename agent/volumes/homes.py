@@ -235,8 +235,15 @@ class Homes:
                     return self._prepared(self._store.users(name), commands)
                 return self._freezer.frozen(lambda: self._store.users(name))
 
+            scratch = None if home.next_node_id else self._store.scratch  # a move does not wait for a capture
             made = await copy_round(
-                start, self._store.path(name), targets, still, self._clock, changing=bool(commands.before)
+                start,
+                self._store.path(name),
+                targets,
+                still,
+                self._clock,
+                changing=bool(commands.before),
+                scratch=scratch,
             )
         progress.reached = frozenset(targets) - frozenset(made.problems)
         progress.problem = "; ".join(str(problem) for problem in made.problems.values())

@@ -1,30 +1,30 @@
 """Makes one copy of a volume on other nodes, as the volume is at one moment.
 
-A round first copies the differences while containers go on. That is repeated until little is left. Then nothing may change
-the files until rsync has read the rest, which takes a fraction of a second.
+A round first copies the differences while containers go on. That is repeated until little is left. Then it captures the
+volume on this node, and sends the rest from there after the thaw. Without reflinks a capture writes the whole volume once
+more, so only a round with slow passes makes one. Without a capture, containers stay frozen until rsync has read the rest.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm.clock import Clock, seconds_of, timestamp
-from swarm.errors import DeadlineExceeded, SwarmError
-from swarm.host.process import run
+from swarm.clock import Clock, timestamp
+from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.copies_pb2 import CopyTransfer
 
+from agent.volumes.capture import MAX_FROZEN, MAX_PASSES, SHORT, SYNC_TIMEOUT, Still, capture, has_reflinks, settle
 from agent.volumes.transfer import Steps, Target, send
 
-MAX_FROZEN = 10.0  # seconds; a copy that needs longer fails, and the containers go on
-SHORT = 1.0  # seconds; after a pass that took no longer, little is left
-MAX_PASSES = 4
-SYNC_TIMEOUT = 600.0
-CLOCK_TICK = 1.0  # seconds; times of files come from a coarser clock, and some file systems keep whole seconds
+log = logging.getLogger(__name__)
+
+SLOW = MAX_FROZEN / 2  # seconds; after a pass that took longer, a frozen one might not end in time
 
 
 @dataclass(frozen=True)
@@ -42,35 +42,42 @@ async def copy_round(
     start: CopyTransfer.Start,
     source: Path,
     targets: Mapping[str, Target],
-    still: Callable[[], AbstractAsyncContextManager[None]],
+    still: Still,
     clock: Clock,
     *,
     changing: bool = False,
+    scratch: Callable[[], AbstractAsyncContextManager[Path]] | None = None,
 ) -> Round:
     """Copies `source` to all targets, which are keyed by node id. In the context `still()` no container changes the files.
 
     `start` names the volume. `changing`: files change even then, because a command prepared the containers instead.
-    Raises SwarmError if the files cannot be kept still."""
-    passes = _Passes(targets, source)
+    `scratch` makes a directory for a capture. Raises SwarmError if the files cannot be kept still or captured."""
+    passes = _Passes(targets)
     took = float("inf")
     try:
         for _ in range(MAX_PASSES):
             began = clock.monotonic()
-            about = CopyTransfer.Start(volume=start.volume, generation=start.generation)
-            about.settled_at.CopyFrom(timestamp(clock.wall() - CLOCK_TICK))
-            await run(["sync", "--file-system", source], timeout=SYNC_TIMEOUT)
-            passes.begin(about, changing=True)
-            passes.go()
-            passes.confirm()
-            await passes.finish()
+            start.settled_at.CopyFrom(timestamp(await settle(source, clock)))
+            about = CopyTransfer.Start(volume=start.volume, generation=start.generation, settled_at=start.settled_at)
+            await passes.send(about, source, changing=True)
             took, before = clock.monotonic() - began, took
             if took <= SHORT or took > before / 2:
                 break
-        start.settled_at.CopyFrom(about.settled_at)
-        start.contents_at.CopyFrom(timestamp(clock.wall()))
-        passes.begin(start, changing=changing)
-        await passes.ready()
         ahead = frozenset(targets) - frozenset(passes.problems)
+        if scratch is not None and ahead and not changing:
+            try:
+                async with scratch() as directory:
+                    if took > SLOW or await asyncio.to_thread(has_reflinks, source, directory):
+                        moment = await capture(source, directory / "content", still, clock)
+                        start.contents_at.CopyFrom(timestamp(moment.at))
+                        await passes.send(start, directory / "content", changing=False)
+                        return Round(moment.at, moment.froze, passes.sent, passes.problems, ahead)
+            except ResourceExhausted as error:
+                log.info("the rest of the volume %s is sent while its containers are frozen: %s", start.volume, error)
+        at = clock.wall()
+        start.contents_at.CopyFrom(timestamp(at))
+        passes.begin(start, source, changing=changing)
+        await passes.ready()
         began = clock.monotonic()
         async with still():
             passes.go()
@@ -80,24 +87,30 @@ async def copy_round(
         await passes.finish()
     finally:
         await passes.cancel()
-    return Round(seconds_of(start.contents_at), 0.0 if changing else froze, passes.sent, passes.problems, ahead)
+    return Round(at, 0.0 if changing else froze, passes.sent, passes.problems, ahead)
 
 
 class _Passes:
     """Passes to several targets at once. A target that fails gets no further ones."""
 
-    def __init__(self, targets: Mapping[str, Target], source: Path) -> None:
+    def __init__(self, targets: Mapping[str, Target]) -> None:
         self.sent = 0
         self.problems: dict[str, SwarmError] = {}
         self._targets = targets
-        self._source = source
         self._running: dict[str, tuple[asyncio.Task[int], Steps]] = {}
 
-    def begin(self, start: CopyTransfer.Start, *, changing: bool) -> None:
+    async def send(self, start: CopyTransfer.Start, source: Path, *, changing: bool) -> None:
+        """A whole pass that no container waits for."""
+        self.begin(start, source, changing=changing)
+        self.go()
+        self.confirm()
+        await self.finish()
+
+    def begin(self, start: CopyTransfer.Start, source: Path, *, changing: bool) -> None:
         for id_, target in self._targets.items():
             if id_ not in self.problems:
                 steps = Steps()
-                work = send(target, start, self._source, steps, changing=changing)
+                work = send(target, start, source, steps, changing=changing)
                 self._running[id_] = asyncio.create_task(work), steps
 
     async def ready(self) -> None:

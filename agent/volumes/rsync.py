@@ -24,8 +24,9 @@ from agent.volumes.archive import DISK_FULL
 PIECE_BYTES = 256 << 10
 CHANGED_MEANWHILE = (23, 24)  # exit codes if files changed or vanished while rsync read them
 _MAX_COMPLAINT = 4096  # bytes
-_SENDER = ("-aHAXS", "--blocking-io", "--numeric-ids", "--delete", "--modify-window=-1")
-_RECEIVER = ("--server", "-lHogDtpAXrSe.iLsfxCIvu", "--delete", "-@-1", "--numeric-ids")  # what rsync makes of _SENDER
+# With incremental recursion, both ends can wait for ever if a file with hard links vanishes during a pass.
+_SENDER = ("-aHAXS", "--no-inc-recursive", "--blocking-io", "--numeric-ids", "--delete", "--modify-window=-1")
+_RECEIVER = ("--server", "-lHogDtpAXrSe.LsfxCIvu", "--delete", "-@-1", "--numeric-ids")  # what rsync makes of _SENDER
 # rsync starts a program that connects it to the other host, usually ssh. Here the connection is descriptor 3.
 # Like ssh, the program ends when the other end has no more to say.
 _CONNECT = '--rsh=/bin/sh -c "exec 4<&0; cat <&4 >&3 & exec cat <&3"'
@@ -71,11 +72,6 @@ class End:
         """Tells rsync that the other end has no more to say."""
         with contextlib.suppress(OSError):  # it has ended
             self._writer.write_eof()
-
-
-def local_copy(source: Path, target: Path) -> list[str]:
-    """The command that makes `target` equal to `source` on the same host."""
-    return ["rsync", *_SENDER, f"{source}/", f"{target}/"]
 
 
 def sender(source: Path) -> contextlib.AbstractAsyncContextManager[End]:

@@ -57,7 +57,9 @@ async def measure(copying: Copying, title: str, busy: Sequence[Path] = ()) -> No
 
     writer, began = asyncio.create_task(write()), time.monotonic()
     start = CopyTransfer.Start(volume="data", generation=1)
-    made = await copy_round(start, copying.source, {"n2": copying.target()}, lambda: still, SystemClock())
+    made = await copy_round(
+        start, copying.source, {"n2": copying.target()}, lambda: still, SystemClock(), scratch=copying.scratch
+    )
     await cancelled(writer)
     figures = f"{made.sent / MB:7.0f} MB sent {time.monotonic() - began:5.0f} s, frozen {made.froze:.2f} s"
     print(f"{title:<40}{figures}", *made.problems.values(), flush=True)
@@ -87,8 +89,8 @@ def main() -> None:
     parser.add_argument("--gigabytes", type=int, default=10)
     parser.add_argument("--directory", default="/var/tmp")
     options = parser.parse_args()
-    if not 2 <= options.gigabytes <= shutil.disk_usage(options.directory).free / (3000 * MB):
-        parser.error(f"--gigabytes must be at least 2, and {options.directory} needs three times as much room")
+    if not 2 <= options.gigabytes <= shutil.disk_usage(options.directory).free / (4000 * MB):
+        parser.error(f"--gigabytes must be at least 2, and {options.directory} needs four times as much room")
     with tempfile.TemporaryDirectory(dir=options.directory) as directory:
         asyncio.run(run(Path(directory), options.gigabytes))
 

@@ -17,6 +17,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
+from agent.host.disk import scratch
 from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.services.copies import NodeCopiesService
 from agent.volumes.copies import CopyStore
@@ -35,6 +36,7 @@ class Copying:
     def __init__(self, directory: Path) -> None:
         self.source = directory / "source"
         self.source.mkdir()
+        self.scratch = lambda: scratch(self.source.with_name("scratch"))
         self.copies = CopyStore(directory)
         self.volume = types.Volume(
             spec=types.VolumeSpec(name="data"),

@@ -1,0 +1,179 @@
+"""A copy shows the moment of the freeze, whatever a writer does before and after it."""
+
+from __future__ import annotations
+
+import asyncio
+import mmap
+import os
+import random
+import shutil
+import stat
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext, suppress
+from pathlib import Path
+
+import pytest
+from swarm.clock import SystemClock
+from swarm.errors import DeadlineExceeded
+from swarm.host.process import run
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.copies_pb2 import CopyTransfer
+
+from agent.volumes import capture, rounds
+from tests.unit.agent.test_volume_copies import Copying, copying
+
+__all__ = ["copying"]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")
+TICK = 0.02  # seconds; longer than a tick of the kernel
+
+
+@pytest.fixture
+async def disk(
+    request: pytest.FixtureRequest, tmp_path: Path, copying: Copying, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Path]:
+    """Puts the volume on its own file system, where each round makes a capture."""
+    kind, image, place = getattr(request, "param", "ext4"), tmp_path / "image", tmp_path / "disk"
+    await run(["truncate", "--size", "300M" if kind == "xfs" else "16M", image])
+    await run([f"mkfs.{kind}", "-q", image])
+    mounted = await run(["mount", "--mkdir", "-o", "loop", image, place], check=False)
+    image.unlink()
+    if mounted.exit_code:
+        pytest.skip(mounted.complaint)
+    monkeypatch.setattr(capture, "CLOCK_TICK", TICK)
+    monkeypatch.setattr(rounds, "SLOW", float("inf") if kind == "xfs" else 0)
+    monkeypatch.setattr(rounds, "MAX_PASSES", 1)
+    copying.source = place / "source"
+    copying.source.mkdir()
+    yield place
+    await run(["umount", "--lazy", place])
+
+
+def described(root: Path) -> dict[Path, object]:
+    found: dict[Path, object] = {}
+    first_names: dict[int, Path] = {}
+    for path in [root, *sorted(root.rglob("*"))]:
+        status, name = path.lstat(), path.relative_to(root)
+        content = path.readlink() if path.is_symlink() else stat.S_ISREG(status.st_mode) and hash(path.read_bytes())
+        found[name] = status.st_mode, status.st_uid, first_names.setdefault(status.st_ino, name), content
+    return found
+
+
+class Writer:
+    """Changes a tree at random, except in `still`."""
+
+    def __init__(self, root: Path, seed: int) -> None:
+        self.frozen: dict[Path, object] = {}
+        self._root, self._random, self._lock = root, random.Random(seed), asyncio.Lock()
+        with (root / "mapped").open("w+b") as file:
+            file.truncate(4096)
+            self._mapped = mmap.mmap(file.fileno(), 0)
+        self.change(200)
+
+    def change(self, times: int) -> None:
+        draw = self._random
+        for _ in range(times):
+            self._mapped[:8] = draw.randbytes(8)
+            one, other = (self._root / draw.choice("abcdef") / draw.choice("uvwxyz") for _ in range(2))
+            one.parent.mkdir(exist_ok=True)
+            with suppress(FileNotFoundError, FileExistsError):
+                match draw.randrange(12):
+                    case 0:
+                        one.unlink()
+                    case 1:
+                        one.rename(other)
+                    case 2:
+                        other.hardlink_to(one)
+                    case 3 if draw.random() < 0.3:
+                        shutil.rmtree(one.parent)
+                        other.parent.rename(one.parent)
+                    case 4 | 5:
+                        with one.open("r+b") as file:
+                            file.write(draw.randbytes(8))
+                    case _:
+                        one.write_bytes(draw.randbytes(draw.randrange(50_000)))
+
+    async def run(self) -> None:
+        with self._mapped:
+            while True:
+                async with self._lock:
+                    self.change(1)
+                await asyncio.sleep(0.005)
+
+    @asynccontextmanager
+    async def still(self) -> AsyncIterator[None]:
+        async with self._lock:
+            self.change(5)
+            self.frozen = described(self._root)
+            yield
+            self.change(20)
+
+
+async def copy(copying: Copying, still: capture.Still) -> None:
+    start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": copying.target()}
+    made = await rounds.copy_round(start, copying.source, targets, still, SystemClock(), scratch=copying.scratch)
+    assert not made.problems
+
+
+@pytest.mark.parametrize(("disk", "seed"), [("ext4", 1), ("xfs", 2)], indirect=["disk"])
+async def test_a_copy_shows_the_moment_of_the_freeze(copying: Copying, disk: Path, seed: int) -> None:
+    writer = Writer(copying.source, seed)
+
+    @asynccontextmanager
+    async def still_and_the_receiver_loses_its_files() -> AsyncIterator[None]:
+        async with writer.still():
+            yield
+        await copying.copies.remove("data")
+
+    writing = asyncio.create_task(writer.run())
+    try:
+        for still in (still_and_the_receiver_loses_its_files, writer.still, writer.still):
+            await copy(copying, still)
+            assert described(copying.copied) == writer.frozen
+            assert not list((disk / "scratch").iterdir())
+        assert not writing.done()
+    finally:
+        await cancelled(writing)
+
+
+async def test_a_capture_keeps_attributes_holes_and_special_files(copying: Copying, disk: Path) -> None:
+    file, captured = copying.write("dir/file", "begin"), disk / "captured"
+    with file.open("r+b") as stream:
+        stream.seek(1_000_000)
+        stream.write(b"middle")
+        stream.truncate(2_000_000)
+    for path in (file, file.parent):
+        os.chown(path, 7, 8)
+        path.chmod(0o4750)
+        os.setxattr(path, "user.note", b"kept")
+    os.mkfifo(copying.source / "pipe")
+    (copying.source / "link").symlink_to("nowhere")
+    await capture.capture(copying.source, captured, nullcontext, SystemClock())
+    assert described(captured) == described(copying.source)
+    for name in ("dir", "dir/file"):
+        assert os.getxattr(captured / name, "user.note") == b"kept"
+        assert (captured / name).stat().st_mtime_ns == (copying.source / name).stat().st_mtime_ns
+    assert (captured / "dir/file").stat().st_blocks < 1000
+
+
+@pytest.mark.parametrize("size_before", [0, 8_000_000])
+async def test_without_room_the_rest_is_sent_while_frozen(copying: Copying, disk: Path, size_before: int) -> None:
+    copying.write("table", b"x" * size_before)
+
+    def still() -> nullcontext[None]:
+        copying.write("table", b"x" * 8_000_001)
+        return nullcontext()
+
+    await copy(copying, still)
+    assert described(copying.copied) == described(copying.source)
+    assert not list((disk / "scratch").iterdir())
+
+
+async def test_a_capture_that_takes_too_long_leaves_nothing(
+    copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(capture, "MAX_FROZEN", 0)
+    copying.write("table", "rows")
+    with pytest.raises(DeadlineExceeded, match="changes too fast"):
+        await copy(copying, nullcontext)
+    assert not copying.copies.held()
+    assert not list((disk / "scratch").iterdir())
