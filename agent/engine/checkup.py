@@ -57,6 +57,8 @@ class Checkup:
             return result.exit_code, result.output
 
         result = await health.probe_container(execute, self._check)
+        if result.skipped:
+            return result
         probe.output = probe.output or result.output
         probe.ended_at.CopyFrom(timestamp(self._parts.clock.wall()))
         known = self._life.record.health

@@ -17,6 +17,7 @@ from swarm.clock import Clock
 from swarm.errors import DeadlineExceeded, SwarmError
 
 from agent.engine.settings import HealthCheck
+from agent.runtime.interface import Paused
 
 EARLY_PROBES = (0.1, 0.2, 0.4, 0.8, 1.6, 3.2)  # seconds between the first probes; then the start interval applies
 MAX_OUTPUT = 300  # characters of a failed check's output that users see
@@ -26,6 +27,7 @@ MAX_OUTPUT = 300  # characters of a failed check's output that users see
 class ProbeResult:
     healthy: bool
     output: str = ""
+    skipped: bool = False  # the container was frozen, which says nothing about its health
 
 
 @dataclass(frozen=True)
@@ -81,6 +83,8 @@ async def watch(
         await sleep(tracker.wait(clock.monotonic()))
         began = clock.monotonic()
         result = await probe()
+        if result.skipped:
+            continue
         before, tracker = tracker.healthy, tracker.after(result, began)
         if tracker.failures:
             failed()
@@ -100,6 +104,8 @@ async def probe_container(
             exit_code, output = await execute(check.arguments, check.timeout)
     except (TimeoutError, DeadlineExceeded):
         return ProbeResult(False, f"the check did not end within {check.timeout:g} s")
+    except Paused as error:
+        return ProbeResult(False, str(error), skipped=True)
     except SwarmError as error:
         return ProbeResult(False, str(error)[:MAX_OUTPUT])
     except OSError as error:  # the host is short of memory, processes or descriptors

@@ -127,7 +127,7 @@ class Daemon:
         self._logs = NodeAgentService(self._worker, directories.log, clock, self._engine.lives.get)
         self._volumes = NodeVolumesService(volumes, freezer, clock)
         sessions = Sessions(options.run, runtime.place_apart)
-        self._inside = InsideService(runtime, sessions, options.state, self._engine)
+        self._inside = InsideService(runtime, sessions, options.state, self._engine, freezer)
         self._system = SystemService(parts.images, directories, self._member)
         self._local = LocalNodeService(self.membership, parts.images)
         self._stopped = asyncio.Event()

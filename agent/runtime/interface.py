@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
+from swarm.errors import FailedPrecondition
 from swarm.specs.log_drivers import DEFAULT_SIZE
 from swarm.v1.containers_pb2 import HostAccess
 
@@ -82,6 +83,10 @@ class ContainerSettings:
     # What only containers that people run by hand may ask for. `container:ID` has the whole id of a running container of
     # the same runtime.
     access: HostAccess | None = None
+
+
+class Paused(FailedPrecondition):
+    """The container is frozen: somebody paused it, or its volume is being copied."""
 
 
 class ContainerPhase(enum.Enum):

@@ -50,6 +50,7 @@ from agent.runtime.interface import (
     ContainerStats,
     ExecResult,
     ExecSettings,
+    Paused,
     Program,
     Streams,
     own_program,
@@ -421,7 +422,7 @@ class OciRuntime:
                 f"container {container_id} is {state.phase.value}, not running; nothing can be executed"
             )
         if state.paused:
-            raise FailedPrecondition(f"container {container_id} is paused; unpause it first")
+            raise Paused(f"container {container_id} is paused; unpause it first")
 
     async def delete(self, container_id: str) -> None:
         """See `Runtime`. An interrupted call can be repeated, because the bundle is removed last."""

@@ -26,6 +26,7 @@ from agent.node.host_usage import host_usage
 from agent.runtime.debugger import debugger
 from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Runtime, Terminal, own_program
 from agent.runtime.sessions import Sessions, no_session
+from agent.volumes.freezing import Freezer
 
 CHUNK_BYTES = 256 << 10
 
@@ -39,7 +40,9 @@ class InsideService(NodeInsideServicer):
         sessions: Sessions,
         state: Path,
         engine: Engine | None = None,
+        freezer: Freezer | None = None,
     ) -> None:
+        self._freezer = freezer
         self._state = state
         self._runtime = runtime
         self._sessions = sessions
@@ -73,6 +76,8 @@ class InsideService(NodeInsideServicer):
             return connection
         if opening.resume:
             raise no_session(opening.session_id)
+        if self._freezer is not None:
+            await self._freezer.admit()
         size = opening.terminal
         terminal = Terminal(size.rows or 24, size.columns or 80) if opening.HasField("terminal") else None
         life = self._life(opening.reference)

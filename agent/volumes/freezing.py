@@ -15,6 +15,8 @@ from agent.runtime.interface import ContainerPhase, Runtime
 
 log = logging.getLogger(__name__)
 
+STARTING = 1.5  # seconds in which a command gets into its container
+
 
 class Freezer:
     """`place` lists the frozen containers, so that a new agent thaws what a killed one left."""
@@ -23,6 +25,12 @@ class Freezer:
         self.runtime_of = runtime_of
         self._place = place
         self._alone = asyncio.Lock()  # a container may use several volumes, and one copy must not thaw it for another
+        self._admitted_until = 0.0
+
+    async def admit(self) -> None:
+        """Call this before a command starts in a container. Waits for the thaw, and holds the next freeze off for a moment."""
+        async with self._alone:
+            self._admitted_until = asyncio.get_running_loop().time() + STARTING
 
     @asynccontextmanager
     async def frozen(self, users: Callable[[], Iterable[str]]) -> AsyncIterator[None]:
@@ -30,6 +38,7 @@ class Freezer:
 
         Raises SwarmError, also at the end if a container began meanwhile."""
         async with self._alone, AsyncExitStack() as stack:
+            await asyncio.sleep(self._admitted_until - asyncio.get_running_loop().time())
             for container_id in await asyncio.to_thread(users):
                 if await self._runs(container_id):
                     self._place.mkdir(parents=True, exist_ok=True)
@@ -47,7 +56,7 @@ class Freezer:
 
     async def thaw_all(self) -> None:
         """Call this when the agent starts."""
-        for path in self._place.glob("*"):
+        for path in list(self._place.glob("*")):
             log.warning("container %s was left frozen by an earlier process and goes on now", path.name)
             with suppress(SwarmError):  # it has ended
                 await self._thaw(path.name)
@@ -55,3 +64,5 @@ class Freezer:
     async def _thaw(self, container_id: str) -> None:
         await self.runtime_of(container_id).resume(container_id)
         (self._place / container_id).unlink(missing_ok=True)
+        with suppress(OSError):  # others are still frozen
+            self._place.rmdir()

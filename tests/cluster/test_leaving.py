@@ -2,8 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+from pathlib import Path
+
 from orchestrator.lab import hosts, wiring
 from tests.support.lab import TestLab, eventually
+
+
+def runs_only(host, count: int) -> bool:
+    commands = []
+    for pid in hosts.processes(host).all:
+        with contextlib.suppress(OSError):  # it has just ended
+            commands.append(Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " "))
+    assert len(commands) == count, "\n".join(commands)
+    return True
 
 
 def test_a_worker_that_leaves_under_load_leaves_nothing_behind(lab: TestLab) -> None:
@@ -23,7 +35,7 @@ def test_a_worker_that_leaves_under_load_leaves_nothing_behind(lab: TestLab) -> 
         links = lab.swarmctl("lab", "exec", "w2", "--", "ip", "-o", "link").splitlines()
         assert sorted(line.split(":")[1].split("@")[0].strip() for line in links) == ["eth0", "lo"]
         # Only swarmd, which waits for the next swarm, and the process that keeps the socket for Docker's clients open.
-        eventually(lambda: len(hosts.processes(host).all) == 2)
+        eventually(lambda: runs_only(host, 2))
         left = {path.name for path in host.run_directory.iterdir()}
         assert left <= {
             "files",
