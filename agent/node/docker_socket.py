@@ -38,6 +38,7 @@ GROUP = "docker"  # may use the socket, which means to be root on this host
 BACKLOG = 1024  # clients that may wait for the process
 START_TIMEOUT = 120.0  # seconds, on a slow host
 KEEPER, SERVER = "docker-socket.pid", "docker-api.pid"  # in the run directory
+KEEPER_PAUSE = 2.0  # seconds
 _KEEP = ("sleep", "infinity")
 _PIDFD_GETFD = 438  # number of the system call on all architectures
 _BACKOFF = Backoff(first=0.2, maximum=15.0)
@@ -64,7 +65,11 @@ class DockerSocket:
         log.info("Docker's clients find this host at %s", path)
         over_tls = self._opened_address()
         with listening, over_tls or nullcontext():
-            await self._serve(listening, over_tls)
+            keeping = asyncio.create_task(self._replace_keepers(listening))
+            try:
+                await self._serve(listening, over_tls)
+            finally:
+                await cancelled(keeping)
 
     async def _serve(self, listening: socket.socket, over_tls: socket.socket | None) -> None:
         delays = _BACKOFF.delays(random.Random())
@@ -163,13 +168,31 @@ class DockerSocket:
         keeper.returncode = 0  # it outlives us; without this, Popen warns
         (self._options.run / KEEPER).write_text(f"{keeper.pid} {descriptor}")
 
-    def _kept(self, path: Path) -> socket.socket | None:
-        """The socket that an earlier `swarmd` opened at this path. If it opened another one, nobody needs that any more."""
+    async def _replace_keepers(self, listening: socket.socket) -> None:
+        """Starts another keeper if somebody has killed the last one."""
+        while True:
+            await asyncio.sleep(KEEPER_PAUSE)
+            try:
+                keeper, _ = self._keeper()
+                if keeper is not None:
+                    with keeper:
+                        await keeper.ended()
+                else:
+                    self._keep(listening)
+            except OSError as error:
+                log.warning("nothing keeps Docker's socket for the next swarmd: %s", error)
+
+    def _keeper(self) -> tuple[processes.Handle | None, int]:
+        """The process that keeps the socket, and its descriptor there."""
         try:
             pid, descriptor = map(int, (self._options.run / KEEPER).read_text().split())
         except (FileNotFoundError, ValueError):
-            return None
-        keeper = processes.find(pid, lambda each: processes.command_line(each)[:2] == list(_KEEP))
+            return None, 0
+        return processes.find(pid, lambda each: processes.command_line(each)[:2] == list(_KEEP)), descriptor
+
+    def _kept(self, path: Path) -> socket.socket | None:
+        """The socket that an earlier `swarmd` opened at this path. If it opened another one, nobody needs that any more."""
+        keeper, descriptor = self._keeper()
         if keeper is None:
             return None
         with keeper:

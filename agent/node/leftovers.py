@@ -12,6 +12,7 @@ from swarm.errors import SwarmError
 from agent.host.layout import Directories
 from agent.node.parts import NodeParts
 from agent.runtime import sessions
+from agent.volumes import guard
 
 log = logging.getLogger(__name__)
 
@@ -41,6 +42,9 @@ async def wipe(parts: NodeParts) -> None:
             await remove()
         except SwarmError as error:
             log.warning("not everything of the swarm could be removed: %s", error)
+    if not guard.read(parts.options.run):
+        for name in (guard.FILE, guard.LOCK):
+            (parts.options.run / name).unlink(missing_ok=True)
     parts.use_registry("")
     parts.images.logins.use(())
     secrets = Directories(parts.options.state, parts.options.run).files

@@ -20,6 +20,11 @@ def runs_only(host, count: int) -> bool:
 
 def test_a_worker_that_leaves_under_load_leaves_nothing_behind(lab: TestLab) -> None:
     host = lab.host("w2")
+    lab.kill("w2")  # what earlier tests did with Docker's clients belongs to no membership, and would stay
+    lab.start("w2")
+    lab.wait_ready()
+    keeper = int((host.run_directory / "docker-socket.pid").read_text().split()[0])
+    hosts.kill([keeper])  # swarmd starts another
     lab.swarmctl("service", "create", "--name", "web", "--publish", "8097:80", "--replicas", "10", "web")
     assert any(task.node == "w2" for task in lab.running("web"))
     assert wiring.cgroups_of(host.cgroup) and len(wiring.mounts_below(host.run_directory, host.state_directory)) > 1
