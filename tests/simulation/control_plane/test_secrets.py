@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable
 
 import pytest
-from swarm.v1 import types_pb2 as types
 
 from orchestrator.controllers import core
 from orchestrator.controllers.reaper import KEPT_REVISIONS
-from orchestrator.dispatcher import assignments
+from orchestrator.dispatcher.needs import Needs
 from orchestrator.store import Key, kinds
 from tests.simulation.control_plane.world import World, service_spec
 
@@ -41,14 +40,12 @@ def test_old_content_goes_with_the_last_revision_that_names_it() -> None:
 
 
 def test_a_secret_that_stays_after_its_task_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    right = assignments._needs
+    right = Needs.remove
 
-    def needs(task: types.Task, revision: types.ServiceRevision | None) -> Iterator[Key]:
-        yield from right(task, revision)
-        if revision is not None:
-            yield from kinds.named_by(revision.spec.task)
+    def remove(self: Needs, node_id: str, keys: Iterable[Key]) -> None:
+        right(self, node_id, [key for key in keys if key[0] is not kinds.SECRET])
 
-    monkeypatch.setattr(assignments, "_needs", needs)
+    monkeypatch.setattr(Needs, "remove", remove)
     with pytest.raises(AssertionError, match="has other secrets than its tasks need"):
         rotate()
 
