@@ -45,7 +45,7 @@ class Moment:
     """When the files were still."""
 
     at: float  # seconds since the epoch
-    froze: float  # seconds
+    thawed: float  # monotonic
 
 
 async def settle(source: Path, clock: Clock) -> float:
@@ -80,10 +80,10 @@ async def capture(source: Path, target: Path, still: Still, clock: Clock) -> Mom
             await in_thread(thread, pool.add_settled, await settle(source, clock))
             if clock.monotonic() - began <= SHORT:
                 break
-        at, began = clock.wall(), clock.monotonic()
+        at = clock.wall()
         async with still(), asyncio.timeout(MAX_FROZEN):
             await in_thread(thread, pool.add_rest)
-        moment = Moment(at, clock.monotonic() - began)
+        moment = Moment(at, clock.monotonic())
         await in_thread(thread, pool.build, target)
     except TimeoutError as error:
         raise DeadlineExceeded(

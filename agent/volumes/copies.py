@@ -4,18 +4,12 @@ STATE/volumes/.copies/NAME has at most two directories, each with the files in `
 `complete` is the newest complete copy, and `incoming` is the next one. Files that did not change are hard links to those
 in `complete`. When `incoming` is complete, the two exchange their names in one step, and the older one is removed. So an
 interruption at any point leaves one complete copy, and the next pass goes on with what has arrived.
-
-A program can write to a mapped file, or twice within one tick of the clock, without a new time. Then rsync would skip the
-file. So after each pass, files that changed after `settled_at` get a time that is wrong by one nanosecond, and the next pass
-compares their contents. Before `settled_at`, the sender's kernel wrote all changes to the disk. Since then, each first
-write to a mapped page changes the file's time.
+Beside them, `versions` is the list of files that came with the last pass.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-import stat
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -28,6 +22,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.host.disk import disk_error, exchange, remove_tree
+from agent.volumes import versions
 
 LOCK_TIMEOUT = 10.0  # for an earlier pass whose connection has just broken
 SYNC_TIMEOUT = 600.0
@@ -67,33 +62,43 @@ class CopyStore:
         finally:
             lock.release()
 
-    async def begin(self, start: About) -> tuple[Path, Path | None]:
-        """Prepares for a pass. Returns where its files go, and the files of the complete copy. The caller holds the
-        volume. Raises ResourceExhausted."""
-        place = self._directory / start.volume
-        incoming, complete = place / "incoming", place / "complete"
+    async def begin(self, start: About) -> Path:
+        """Prepares for a pass. Returns where its files go. The caller holds the volume. Raises ResourceExhausted."""
+        incoming = self._directory / start.volume / "incoming"
         before = read_about(incoming / _ABOUT)
-        if before is not None and before.HasField("contents_at"):
-            await remove_tree(incoming)  # an older copy whose removal was interrupted
-        elif before is not None and before.HasField("settled_at"):  # the last pass was interrupted
-            await _settle(incoming, before)
+        if before is None or before.HasField("contents_at"):
+            await remove_tree(incoming)  # its filling was interrupted, or the removal of an older copy
         try:
             (incoming / _CONTENT).mkdir(parents=True, exist_ok=True, mode=0o700)
-            write_about(incoming / _ABOUT, About(volume=start.volume, settled_at=start.settled_at))
+        except OSError as error:
+            raise disk_error(error, incoming.parent) from error
+        return incoming / _CONTENT
+
+    async def compare(self, volume: str, pieces: AsyncIterator[bytes]) -> None:
+        """Call this with the sender's list of versions, before rsync looks at files. The caller holds the volume. Raises
+        SwarmError."""
+        place = self._directory / volume
+        new, incoming, complete = place / "versions.new", place / "incoming", self.content(volume)
+        try:
+            if not (incoming / _ABOUT).exists():
+                if complete.exists():  # not rsync's --link-dest, which follows symbolic links out of the volume
+                    await run(["cp", "-alT", complete, incoming / _CONTENT], timeout=SYNC_TIMEOUT)
+                write_about(incoming / _ABOUT, About(volume=volume))
+            with new.open("wb") as listing:
+                async for piece in pieces:
+                    listing.write(versions.unpacked(piece))
+            await versions.take_list(new, place / "versions", [incoming / _CONTENT, complete])
         except OSError as error:
             raise disk_error(error, place) from error
-        return incoming / _CONTENT, complete / _CONTENT if complete.exists() else None
 
     async def finish(self, start: About) -> None:
         """Call this after a successful pass. The last one makes `incoming` the complete copy. The caller holds the
         volume. Raises SwarmError."""
+        if not start.HasField("contents_at"):
+            return
         place = self._directory / start.volume
         incoming, complete = place / "incoming", place / "complete"
-        await _settle(incoming, start)
         try:
-            if not start.HasField("contents_at"):
-                write_about(incoming / _ABOUT, About(volume=start.volume))
-                return
             write_about(incoming / _ABOUT, start)
             await run(["sync", "--file-system", incoming], timeout=SYNC_TIMEOUT)
             if complete.exists():
@@ -118,20 +123,6 @@ def copied_to(volume: types.Volume) -> tuple[str, ...]:
     """The ids of the nodes that get copies: those that hold one, and the one that the volume moves to."""
     ids = [copy.node_id for copy in volume.copies] + [volume.home.next_node_id]
     return tuple(id_ for id_ in dict.fromkeys(ids) if id_ and id_ != volume.home.node_id)
-
-
-async def _settle(incoming: Path, about: About) -> None:
-    """Makes the next pass compare the files that changed after `about.settled_at`."""
-    await asyncio.to_thread(mark_unsettled, incoming / _CONTENT, about.settled_at.ToNanoseconds())
-
-
-def mark_unsettled(directory: Path, since: int) -> None:
-    """Makes the next pass compare the files with times from `since` on (nanoseconds since the epoch)."""
-    for parent, _, names in os.walk(directory):
-        for path in map(Path(parent).joinpath, names):
-            status = path.lstat()
-            if stat.S_ISREG(status.st_mode) and status.st_mtime_ns >= since:
-                os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns - 1))
 
 
 def read_about(path: Path) -> About | None:

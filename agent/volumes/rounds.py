@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
-from contextlib import AbstractAsyncContextManager
+import tempfile
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.volumes.capture import MAX_FROZEN, MAX_PASSES, SHORT, SYNC_TIMEOUT, Still, capture, has_reflinks, settle
 from agent.volumes.transfer import Steps, Target, send
+from agent.volumes.versions import write_list
 
 log = logging.getLogger(__name__)
 
@@ -52,13 +54,29 @@ async def copy_round(
 
     `start` names the volume. `changing`: files change even then, because a command prepared the containers instead.
     `scratch` makes a directory for a capture. Raises SwarmError if the files cannot be kept still or captured."""
+    took, began, settled_at = float("inf"), 0.0, 0.0
+
+    @asynccontextmanager
+    async def still_and_listed() -> AsyncIterator[None]:
+        nonlocal began
+        async with still():
+            began = clock.monotonic()
+            try:
+                async with asyncio.timeout(None if changing else MAX_FROZEN):
+                    await write_list(source, settled_at, passes.listing, changing=changing)
+            except TimeoutError as error:
+                raise DeadlineExceeded(
+                    f"the files of the volume {start.volume} cannot be listed within {MAX_FROZEN:g} s"
+                ) from error
+            yield
+
     passes = _Passes(targets)
-    took = float("inf")
     try:
         for _ in range(MAX_PASSES):
             began = clock.monotonic()
-            start.settled_at.CopyFrom(timestamp(await settle(source, clock)))
-            about = CopyTransfer.Start(volume=start.volume, generation=start.generation, settled_at=start.settled_at)
+            settled_at = await settle(source, clock)
+            await write_list(source, settled_at, passes.listing, changing=True)
+            about = CopyTransfer.Start(volume=start.volume, generation=start.generation)
             await passes.send(about, source, changing=True)
             took, before = clock.monotonic() - began, took
             if took <= SHORT or took > before / 2:
@@ -68,20 +86,19 @@ async def copy_round(
             try:
                 async with scratch() as directory:
                     if took > SLOW or await asyncio.to_thread(has_reflinks, source, directory):
-                        moment = await capture(source, directory / "content", still, clock)
+                        moment = await capture(source, directory / "content", still_and_listed, clock)
                         start.contents_at.CopyFrom(timestamp(moment.at))
                         await passes.send(start, directory / "content", changing=False)
-                        return Round(moment.at, moment.froze, passes.sent, passes.problems, ahead)
+                        return Round(moment.at, moment.thawed - began, passes.sent, passes.problems, ahead)
             except ResourceExhausted as error:
                 log.info("the rest of the volume %s is sent while its containers are frozen: %s", start.volume, error)
         at = clock.wall()
         start.contents_at.CopyFrom(timestamp(at))
         passes.begin(start, source, changing=changing)
         await passes.ready()
-        began = clock.monotonic()
-        async with still():
+        async with still_and_listed():
             passes.go()
-            await passes.read(SYNC_TIMEOUT if changing else MAX_FROZEN)
+            await passes.read(SYNC_TIMEOUT if changing else MAX_FROZEN, spent=clock.monotonic() - began)
         froze = clock.monotonic() - began
         passes.confirm()
         await passes.finish()
@@ -94,6 +111,7 @@ class _Passes:
     """Passes to several targets at once. A target that fails gets no further ones."""
 
     def __init__(self, targets: Mapping[str, Target]) -> None:
+        self.listing = tempfile.TemporaryFile()  # noqa: SIM115  `cancel` closes it
         self.sent = 0
         self.problems: dict[str, SwarmError] = {}
         self._targets = targets
@@ -109,7 +127,7 @@ class _Passes:
     def begin(self, start: CopyTransfer.Start, source: Path, *, changing: bool) -> None:
         for id_, target in self._targets.items():
             if id_ not in self.problems:
-                steps = Steps()
+                steps = Steps(self.listing)
                 work = send(target, start, source, steps, changing=changing)
                 self._running[id_] = asyncio.create_task(work), steps
 
@@ -127,10 +145,10 @@ class _Passes:
         for _, steps in self._running.values():
             steps.valid.set()
 
-    async def read(self, timeout: float) -> None:
+    async def read(self, timeout: float, spent: float) -> None:
         """Waits until nobody reads the files any more. Ends passes that need longer than `timeout` seconds."""
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(timeout - spent):
                 for _, steps in self._running.values():
                     await steps.read.wait()
         except TimeoutError:
@@ -152,4 +170,5 @@ class _Passes:
         self._running = {}
 
     async def cancel(self) -> None:
-        await cancelled(*(task for task, _ in self._running.values()))
+        with self.listing:
+            await cancelled(*(task for task, _ in self._running.values()))

@@ -17,12 +17,15 @@ from pathlib import Path
 from typing import IO
 
 from swarm.errors import InternalError, ResourceExhausted
-from swarm.host.process import kill_group, missing_program
+from swarm.host.process import kill_group, missing_program, run
 
 from agent.volumes.archive import DISK_FULL
 
 PIECE_BYTES = 256 << 10
 CHANGED_MEANWHILE = (23, 24)  # exit codes if files changed or vanished while rsync read them
+# Databases change single pages. rsync's own blocks grow with the file, so it would send several times as much.
+_PAGE_BYTES = 8192
+_HUGE = "+32G"  # the checksums of all pages of such a file would take too much memory
 _MAX_COMPLAINT = 4096  # bytes
 # With incremental recursion, both ends can wait for ever if a file with hard links vanishes during a pass.
 _SENDER = ("-aHAXS", "--no-inc-recursive", "--blocking-io", "--numeric-ids", "--delete", "--modify-window=-1")
@@ -79,10 +82,13 @@ def sender(source: Path) -> contextlib.AbstractAsyncContextManager[End]:
     return _started(*_WITH_CONNECTION, *_SENDER, f"{source}/", "other:.")
 
 
-def receiver(target: Path, basis: Path | None) -> contextlib.AbstractAsyncContextManager[End]:
-    """Makes the directory `target` equal to the sender's. Files that are equal in `basis` become hard links to it."""
-    links = () if basis is None else (f"--link-dest={basis}",)
-    return _started("rsync", *_RECEIVER, *links, ".", ".", directory=target, answers=True)
+@contextlib.asynccontextmanager
+async def receiver(target: Path) -> AsyncIterator[End]:
+    """Makes the directory `target` equal to the sender's. It replaces files and never writes into them."""
+    huge = await run(["find", target, "-size", _HUGE, "-print", "-quit"], timeout=600, check=False)
+    blocks = () if huge.stdout else (f"--block-size={_PAGE_BYTES}",)
+    async with _started("rsync", *_RECEIVER, *blocks, ".", ".", directory=target, answers=True) as end:
+        yield end
 
 
 @contextlib.asynccontextmanager

@@ -6,19 +6,21 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import grpc
-from swarm.errors import InternalError, Unavailable, from_rpc
+from swarm.errors import DeadlineExceeded, InternalError, Unavailable, from_rpc
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
-from agent.volumes import rsync
+from agent.volumes import rsync, versions
 from agent.volumes.copies import CopyStore
 
 START_TIMEOUT = 60.0  # the peer may have to remove an older copy first
+STALLED = 900.0  # seconds without a byte in either direction, after which a pass fails
 _CALL_ENDED = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError)
 
 
@@ -35,6 +37,7 @@ class Target:
 class Steps:
     """Synchronizes a pass with the containers that write the files. `ready` and `read` are also set if it fails."""
 
+    listing: IO[bytes]  # the versions of the files; the caller writes them before `go`
     ready: asyncio.Event = field(default_factory=asyncio.Event)  # the other node is ready
     go: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: now read the files
     read: asyncio.Event = field(default_factory=asyncio.Event)  # nobody reads the files any more
@@ -52,12 +55,38 @@ async def send(target: Target, start: CopyTransfer.Start, source: Path, steps: S
                 await _begin(call, start, target.name)
                 steps.ready.set()
                 await steps.go.wait()
-                return await _send(call, source, target, steps, changing)
+                async with asyncio.timeout(STALLED) as deadline:
+                    return await _send(_Watched(call, deadline), source, target, steps, changing)
+            except TimeoutError as error:
+                raise DeadlineExceeded(
+                    f"the copy to {target.name} made no progress for {STALLED:g} s; check the disks of both nodes"
+                ) from error
             finally:
                 call.cancel()
     finally:
         steps.ready.set()
         steps.read.set()
+
+
+class _Watched:
+    """A call whose messages put off a deadline."""
+
+    def __init__(self, call: Any, deadline: asyncio.Timeout) -> None:
+        self.done, self.done_writing = call.done, call.done_writing
+        self._call, self._deadline = call, deadline
+
+    async def read(self) -> Any:
+        answer = await self._call.read()
+        self._put_off()
+        return answer
+
+    async def write(self, message: CopyTransfer) -> None:
+        await self._call.write(message)
+        self._put_off()
+
+    def _put_off(self) -> None:
+        if not self._deadline.expired():
+            self._deadline.reschedule(asyncio.get_running_loop().time() + STALLED)
 
 
 async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> None:
@@ -71,12 +100,15 @@ async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> None:
         raise from_rpc(error, peer) from error
 
 
-async def _send(call: Any, source: Path, target: Target, steps: Steps, changing: bool) -> int:
+async def _send(call: _Watched, source: Path, target: Target, steps: Steps, changing: bool) -> int:
     async with rsync.sender(source) as end:
         answers = asyncio.create_task(_answers(call, end, target.name))
         try:
             size = 0
             with contextlib.suppress(*_CALL_ENDED):  # `answers` says why
+                for piece in chain(versions.packed(steps.listing), [b""]):
+                    await call.write(CopyTransfer(versions=piece))
+                    size += len(piece)
                 while data := await end.read():
                     await call.write(CopyTransfer(data=data))
                     size += len(data)
@@ -100,7 +132,7 @@ async def _send(call: Any, source: Path, target: Target, steps: Steps, changing:
             await cancelled(answers)
 
 
-async def _answers(call: Any, end: rsync.End, peer: str) -> None:
+async def _answers(call: _Watched, end: rsync.End, peer: str) -> None:
     """Passes the peer's bytes on to rsync until the call ends. Raises the peer's error."""
     try:
         while (answer := await call.read()) is not grpc.aio.EOF:
@@ -120,9 +152,10 @@ async def receive(
     """The other side of `send`. Yields the answers. If the last pass succeeds, this node's copy is replaced. Raises
     SwarmError."""
     async with copies.hold(start.volume):
-        target, basis = await copies.begin(start)
-        async with rsync.receiver(target, basis) as end:
-            yield CopyTransfer(start=start)
+        target = await copies.begin(start)
+        yield CopyTransfer(start=start)
+        await copies.compare(start.volume, _versions(requests))
+        async with rsync.receiver(target) as end:
             feeding = asyncio.create_task(_feed(requests, end))
             try:
                 while data := await end.read():
@@ -134,6 +167,14 @@ async def receive(
             finally:
                 await cancelled(feeding)
         await copies.finish(start)
+
+
+async def _versions(requests: AsyncIterator[CopyTransfer]) -> AsyncIterator[bytes]:
+    async for request in requests:
+        if not request.versions:
+            return
+        yield request.versions
+    raise Unavailable("the sender stopped; the copy is as it was")
 
 
 async def _feed(requests: AsyncIterator[CopyTransfer], end: rsync.End) -> bool:

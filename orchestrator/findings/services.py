@@ -14,6 +14,7 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.controllers.headway import obstacle
 from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.restarts import STABLE_AFTER, ended_by_itself, failures_up_to, running_seconds
+from orchestrator.findings.volumes import other_contents
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.scheduler import volumes
 from orchestrator.scheduler.homes import OTHERWISE, command_to_move, local_volumes
@@ -184,6 +185,9 @@ def _left_data(
             f"swarmctl volume restore --restart --node {here} {volume}",
             since=since,
         )
+    elif is_live(current) and now - since < MOVED_FOR:
+        for volume in named:
+            yield from other_contents(snapshot, volume, current.node_id)
 
 
 def _running(counts: Counts) -> str:

@@ -31,7 +31,8 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield found
         if volume.home.HasField("contents_at") and now - seconds_of(volume.home.since) < MENTIONED_FOR:
             yield _replaced(snapshot, volume)
-        yield from _older(snapshot, volume, now)
+        if now - seconds_of(volume.home.since) < MENTIONED_FOR:
+            yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
 
 
 def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
@@ -83,7 +84,7 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
     contents = f"with its contents of {show_time(at, '')}" if at else "with an empty or restored volume"
-    others = [(seconds_of(used.used_at), node.id) for node, used in _elsewhere(snapshot, volume) if not used.by_hand]
+    others = [(seconds_of(used.used_at), node.id) for node, used in _elsewhere(snapshot, name, volume.home.node_id) if not used.by_hand]
     advice = ""
     if others:
         lost = snapshot.nodes[max(others)[1]]
@@ -101,29 +102,28 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
     )
 
 
-def _older(snapshot: Snapshot, volume: types.Volume, now: float) -> Iterator[Finding]:
-    """Names the contents that earlier homes still have."""
-    name, home = volume.spec.name, volume.home
+def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
+    """Names the contents that other nodes have of a volume that is in use on this node."""
     others = sorted(
         f"{snapshot.nodes.name_of(node.id)} (last used {show_time(seconds_of(used.used_at), '')})"
-        for node, used in _elsewhere(snapshot, volume)
+        for node, used in _elsewhere(snapshot, name, node_id) if not used.empty
     )
-    if others and now - seconds_of(home.since) < MENTIONED_FOR:
+    if others:
         yield finding(
             "volume",
             name,
             "other-contents",
-            f"is in use on {snapshot.nodes.name_of(home.node_id)}; other contents are on {', '.join(others)}",
+            f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(others)}",
             f"if you no longer need them: swarmctl volume rm --node NODE {name}",
             severity=NOTE,
         )
 
 
-def _elsewhere(snapshot: Snapshot, volume: types.Volume) -> Iterator[tuple[types.Node, types.UsedVolume]]:
-    """The volumes of the same name outside the home."""
-    for node in snapshot.nodes.with_volume(volume.spec.name):
-        if node.id != volume.home.node_id:
-            yield from ((node, used) for used in node.description.used_volumes if used.name == volume.spec.name)
+def _elsewhere(snapshot: Snapshot, name: str, node_id: str) -> Iterator[tuple[types.Node, types.UsedVolume]]:
+    """The volumes of this name on other nodes."""
+    for node in snapshot.nodes.with_volume(name):
+        if node.id != node_id:
+            yield from ((node, used) for used in node.description.used_volumes if used.name == name)
 
 
 def _problem(snapshot: Snapshot, volume: types.Volume) -> str:

@@ -14,8 +14,9 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from itertools import product
+from pathlib import Path
 
-from tests.bench import dashboard, engine, failover, raft, stack
+from tests.bench import dashboard, engine, failover, raft, stack, volumes
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, usable
 from tests.bench.scale import table as scale
@@ -49,7 +50,12 @@ def main() -> None:
     parser.add_argument(
         "--dashboard", type=int, metavar="SERVICES", help="only how smooth the web page is with so many"
     )
+    parser.add_argument("--volumes", type=Path, metavar="DIRECTORY", help="only copies of a volume on this disk")
+    parser.add_argument("--gigabytes", type=int, default=10, help="with --volumes")
     options = parser.parse_args()
+    if options.volumes:
+        volumes.main(options.volumes, options.gigabytes)
+        return
     if options.dashboard:
         dashboard.main(options.dashboard)
         return

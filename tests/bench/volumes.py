@@ -1,6 +1,6 @@
 """Measures what a round of a volume's copy sends, and for how long it keeps the files still.
 
-    python -m tests.bench.volumes [--gigabytes 10] [--directory /var/tmp]
+    ./dev bench --volumes DIRECTORY [--gigabytes 10]
 
 Half of the volume is in files of 1 MB, and half in files of 1 GB. The agents' code copies it with rsync over TLS on loopback.
 So both ends share one disk and the cores. The time to freeze and thaw a container is not included.
@@ -8,7 +8,6 @@ So both ends share one disk and the cores. The time to freeze and thaw a contain
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import os
 import random
@@ -84,16 +83,10 @@ async def run(directory: Path, gigabytes: int) -> None:
         await server.stop()
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--gigabytes", type=int, default=10)
-    parser.add_argument("--directory", default="/var/tmp")
-    options = parser.parse_args()
-    if not 2 <= options.gigabytes <= shutil.disk_usage(options.directory).free / (4000 * MB):
-        parser.error(f"--gigabytes must be at least 2, and {options.directory} needs four times as much room")
-    with tempfile.TemporaryDirectory(dir=options.directory) as directory:
-        asyncio.run(run(Path(directory), options.gigabytes))
-
-
-if __name__ == "__main__":
-    main()
+def main(place: Path, gigabytes: int) -> None:
+    if not place.is_dir() or not 2 <= gigabytes <= shutil.disk_usage(place).free / (4000 * MB):
+        raise SystemExit(
+            f"--gigabytes must be at least 2, and {place} must be a directory with four times as much room"
+        )
+    with tempfile.TemporaryDirectory(dir=place) as directory:
+        asyncio.run(run(Path(directory), gigabytes))

@@ -63,12 +63,17 @@ def test_prometheus_finds_everything_and_alerts_fire_and_clear(lab: TestLab, tmp
         # Only the leader counts it. A result may be missing for a moment: a reading may take at most a second here.
         eventually(lambda: len(ask(lab, 'swarm_service_tasks_desired{service="web"}')) == 1)
 
-        expected = {("w2", "down"), ("web", "update-paused")}
+        expected = {("w2", "down"), ("web", "update-paused"), ("monitoring_data", "backup-failed")}
         assert not expected & firing(lab)
+        (tmp_path / "vault").write_text("RESTIC_PASSWORD=open sesame\n")
+        lab.swarmctl("secret", "create", "vault", str(tmp_path / "vault"))
+        lab.swarmctl("volume", "update", "--backup-to", "/not/there", "--backup-secret", "vault", "monitoring_data")
         lab.cut("w2")
         lab.swarmctl("service", "update", "--detach", "--args", "false", "web")
         eventually(lambda: expected <= firing(lab), timeout=60)
         lab.heal("w2")
+        lab.swarmctl("volume", "update", "--backup-to", "none", "monitoring_data")
+        lab.swarmctl("secret", "rm", "vault")
         lab.swarmctl("service", "rollback", "--detach", "web")
         eventually(lambda: not expected & firing(lab), timeout=60)
     finally:

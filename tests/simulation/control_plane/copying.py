@@ -1,7 +1,8 @@
-"""A world whose agents copy volumes and need leases, with late messages and clocks that run too fast or too slowly.
+"""A world whose agents copy volumes and need leases, with late messages, pauses, and clocks that run too fast or too slowly.
 
 Each container that uses the volume writes one record a second. Two rules hold at any time: containers of two nodes never use
-the volume at once, and a home begins with exactly what the managers say.
+the volume at once, and a home begins with exactly what the managers say. One exception: a host that slept as a whole
+needs `STOPPING` seconds after it wakes.
 """
 
 from __future__ import annotations
@@ -51,10 +52,12 @@ class Host:
     rate: float = 1.0  # how fast its clock runs
     lease_until: float = 0.0  # by its own clock
     disk: Disk | None = None
+    paused_until: float = 0.0  # its agent does nothing
+    asleep_until: float = -STOPPING  # nor do its guard and its containers
 
 
 class CopyingWorld(World):
-    """One volume, which a service `db` uses. `counts_from_answer` plants a defect in all agents."""
+    """One volume, which a service `db` uses. `counts_from_answer` and `clock_sleeps` plant defects in all agents."""
 
     def __init__(
         self,
@@ -64,12 +67,14 @@ class CopyingWorld(World):
         copies: int = 1,
         failover: float | None = None,
         counts_from_answer: bool = False,
+        clock_sleeps: bool = False,
         clock_error: float = 0.0,
     ) -> None:
         self.hosts: dict[str, Host] = {}
         self.leader_rate = 1.0
         self.clock_error = clock_error
         self.counts_from_answer = counts_from_answer
+        self.clock_sleeps = clock_sleeps
         self.truth: list[str] = []  # the records of the present home
         self.slow_answers = 0.0  # the longest time that answers of managers may take
         super().__init__(seed, nodes=nodes)
@@ -101,6 +106,21 @@ class CopyingWorld(World):
         self.leader_rate = self._rate()
         self.new_leader()
 
+    def pause(self, node_id: str, seconds: float, *, whole_host: bool) -> None:
+        """The agent stands still, or its whole host. Afterwards it finds the answers that arrived, but no manager yet."""
+        host = self.hosts[node_id]
+        self.cut(node_id)
+        host.paused_until = self.now + seconds
+        if whole_host:
+            host.asleep_until = host.paused_until
+            host.lease_until += seconds * host.rate * self.clock_sleeps
+
+    def heal(self, node_id: str) -> None:
+        if self.now < self.hosts[node_id].paused_until:
+            self.after(1.0, lambda: self.heal(node_id))
+        elif not self.agents[node_id].reachable:
+            super().heal(node_id)
+
     # --------------------------------------------------------------------------------------------------------- views
 
     @property
@@ -110,6 +130,10 @@ class CopyingWorld(World):
     def users(self) -> Sequence[str]:
         """The nodes whose containers use the volume."""
         return sorted(agent.node_id for agent in self.agents.values() if agent.running)
+
+    def _check_alone(self, *starting: str) -> None:
+        users = {*starting, *(id_ for id_ in self.users() if self.now > self.hosts[id_].asleep_until + STOPPING)}
+        assert len(users) < 2 or not self._is_leased(), f"{sorted(users)} use the volume at once"
 
     def records(self, node_id: str) -> Sequence[str]:
         disk = self.hosts[node_id].disk
@@ -123,13 +147,12 @@ class CopyingWorld(World):
     def _advance(self, agent: Agent, task: Task, following: TaskState.ValueType) -> None:
         host = self.hosts[agent.node_id]
         if following == TASK_STATE_STARTING:
-            if self._is_leased() and host.lease_until <= self.now * host.rate:
+            if self.now < host.paused_until or (self._is_leased() and host.lease_until <= self.now * host.rate):
                 self._schedule_step(agent, task.id)
                 return
             self._adopt(agent.node_id)
             assert self.volume.home.node_id == agent.node_id, f"{agent.node_id} does not have the volume"
-            others = [node_id for node_id in self.users() if node_id != agent.node_id]
-            assert not others or not self._is_leased(), f"{agent.node_id} and {others} use the volume at once"
+            self._check_alone(agent.node_id)
         super()._advance(agent, task, following)
 
     def _adopt(self, node_id: str) -> None:
@@ -152,7 +175,10 @@ class CopyingWorld(World):
 
     def write(self) -> None:
         self.after(1.0, self.write)
+        self._check_alone()
         for node_id in self.users():
+            if self.now < self.hosts[node_id].asleep_until:
+                continue
             disk = self.hosts[node_id].disk
             assert disk is not None
             disk.records.append(f"{node_id} {self.now:.0f}")
@@ -221,12 +247,15 @@ class CopyingWorld(World):
 
     def _granted(self, node_id: str, sent: float) -> None:
         host = self.hosts[node_id]
+        if self.now < host.paused_until:
+            self.after(1.0, lambda: self._granted(node_id, sent))
+            return
         since = self.now * host.rate if self.counts_from_answer else sent
         host.lease_until = max(host.lease_until, since + LEASE)
 
     def _stop_all(self, agent: Agent) -> None:
         host = self.hosts[agent.node_id]
-        if host.lease_until <= self.now * host.rate:
+        if self.now >= host.asleep_until and host.lease_until <= self.now * host.rate:
             for task_id in sorted(agent.running):
                 self._end(agent, task_id, TASK_STATE_FAILED, "the lease of its volume ended")
 

@@ -114,14 +114,14 @@ def test_a_move_whose_target_is_lost_leaves_the_service_where_it_is() -> None:
     assert home_of(world) == home and not world.volume.home.next_node_id
 
 
-def live(seed: int, *, counts_from_answer: bool = False) -> None:
-    """Partitions, drains, moves, new leaders and late answers. The world checks each start of a container."""
+def live(seed: int, **defects: bool) -> None:
+    """Partitions, pauses, drains, moves, new leaders and late answers. The world checks each start of a container."""
     rng = random.Random(seed)
     world = CopyingWorld(
         seed,
         failover=rng.choice((0.0, 5.0, 60.0)),
-        counts_from_answer=counts_from_answer,
         clock_error=CLOCK_ERROR,
+        **defects,
     )
     world.run(rng.uniform(60, 130))
     for _ in range(30):
@@ -129,7 +129,7 @@ def live(seed: int, *, counts_from_answer: bool = False) -> None:
         if rng.random() < 0.5:
             node_id = world.volume.home.node_id
         world.slow_answers = rng.choice((0.0, 0.0, 15.0))
-        match rng.randrange(6):
+        match rng.randrange(7):
             case 0 | 1 if world.agents[node_id].reachable:
                 world.cut(node_id)
             case 2:
@@ -138,6 +138,8 @@ def live(seed: int, *, counts_from_answer: bool = False) -> None:
                 world.set_availability(node_id, rng.choice((AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN)))
             case 4 if world.is_up(world.volume.home.node_id):
                 decide(world, next_node_id=node_id if node_id != world.volume.home.node_id else "")
+            case 5 if world.agents[node_id].reachable:
+                world.pause(node_id, rng.choice((3.0, 25.0, 100.0)), whole_host=rng.random() < 0.5)
             case _:
                 for other in sorted(world.agents):
                     if not world.agents[other].reachable:
@@ -156,10 +158,11 @@ def test_two_nodes_never_use_a_volume_at_once(seed: int) -> None:
     live(seed)
 
 
-def test_a_lease_that_counts_from_the_answer_is_noticed() -> None:
+@pytest.mark.parametrize("defect", ["counts_from_answer", "clock_sleeps"])
+def test_a_lease_that_is_counted_wrongly_is_noticed(defect: str) -> None:
     with pytest.raises(AssertionError, match="use the volume at once"):
         for seed in range(60):
-            live(seed, counts_from_answer=True)
+            live(seed, **{defect: True})
 
 
 def test_a_leader_that_does_not_wait_anew_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import mmap
 import os
+import tempfile
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -11,7 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 from swarm.clock import SystemClock, timestamp
-from swarm.errors import InternalError, PermissionDenied, SwarmError, Unavailable
+from swarm.errors import DeadlineExceeded, InternalError, PermissionDenied, SwarmError, Unavailable
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import types_pb2 as types
@@ -22,10 +25,12 @@ from agent.engine import health
 from agent.host.disk import scratch
 from agent.runtime.interface import ContainerPhase, ContainerState, Paused
 from agent.services.copies import NodeCopiesService
+from agent.volumes import transfer
 from agent.volumes.copies import CopyStore
 from agent.volumes.freezing import Freezer
 from agent.volumes.rounds import copy_round
 from agent.volumes.transfer import Steps, Target, send
+from agent.volumes.versions import write_list
 from tests.unit.identity.certificates import WORKER, TestAuthority
 
 AUTHORITY = TestAuthority()
@@ -58,15 +63,17 @@ class Copying:
         os.utime(path, (at, at))
         return path
 
-    async def send(self, *, sender: str = "n1", complete: bool = True, settled_at: float = NOW) -> int:
-        start = CopyTransfer.Start(volume="data", generation=1, settled_at=timestamp(settled_at))
+    async def send(self, *, sender: str = "n1", complete: bool = True, settled: bool = True) -> int:
+        start = CopyTransfer.Start(volume="data", generation=1)
         if complete:
             start.contents_at.CopyFrom(timestamp(NOW))
-        async with asyncio.timeout(20):
-            steps = Steps()
+        with tempfile.TemporaryFile() as listing:
+            await write_list(self.source, time.time() + (60 if settled else -60), listing, changing=True)
+            steps = Steps(listing)
             steps.go.set()
             steps.valid.set()
-            return await send(self.target(sender), start, self.source, steps, changing=not complete)
+            async with asyncio.timeout(20):
+                return await send(self.target(sender), start, self.source, steps, changing=not complete)
 
     def target(self, sender: str = "n1") -> Target:
         material = AUTHORITY.node(sender, WORKER)
@@ -106,19 +113,52 @@ async def test_a_copy_has_everything_and_the_next_one_takes_only_the_difference(
 
 async def test_a_file_that_changed_without_a_new_time_is_copied(copying: Copying) -> None:
     """Programs that map files into memory change them like this. So do two writes within one tick of the clock."""
-    copying.write("mapped", "one", at=NOW + 1)
-    copying.write("settled", "one")
-    await copying.send(complete=False)
-    copying.write("mapped", "two", at=NOW + 1)
-    await copying.send()
-    assert (copying.copied / "mapped").read_text() == "two"
-
-    copying.write("mapped", "six", at=NOW + 1)
-    await copying.send(settled_at=NOW + 9)
+    with copying.write("mapped", "new").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[:] = b"one"
+        await copying.send(complete=False, settled=False)
+        mapped[:] = b"two"
+        await copying.send(complete=False, settled=False)
+        mapped[:] = b"six"
+        await copying.send()
     assert (copying.copied / "mapped").read_text() == "six"
     copied = (copying.copied / "mapped").stat()
     await copying.send()
     assert (copying.copied / "mapped").stat().st_ino == copied.st_ino, "now it is settled, so it was not copied again"
+
+
+@pytest.mark.parametrize("complete", [True, False])
+async def test_other_contents_with_the_same_size_and_time_are_copied(copying: Copying, complete: bool) -> None:
+    """npm gives all files one time, so two versions of a package can look alike."""
+    names = ("rewritten", "a name\nof two lines", "release/file")
+    for name in names:
+        copying.write(name, "1.0")
+        copying.write(f"next-{name}", "1.1")
+    await copying.send(complete=complete)
+    copying.write("rewritten", "1.1")
+    (copying.source / "release").rename(copying.source / "before")
+    for name in (names[1], "release"):
+        (copying.source / f"next-{name}").rename(copying.source / name)
+    await copying.send()
+    for path in map(copying.copied.joinpath, names):
+        assert (path.read_text(), path.stat().st_mtime_ns) == ("1.1", LONG_AGO * 10**9)
+
+
+async def test_a_link_that_became_a_directory_is_not_followed(copying: Copying, tmp_path: Path) -> None:
+    outside = copying.write("file", "x").rename(tmp_path / "file")
+    (copying.source / "dir").symlink_to(tmp_path)
+    await copying.send()
+    (copying.source / "dir").unlink()
+    copying.write("dir/file", "y")
+    await copying.send()
+    assert (copying.copied / "dir/file").read_text() == "y"
+    assert outside.stat().st_mtime_ns == LONG_AGO * 10**9
+
+
+async def test_a_copy_to_a_hanging_disk_fails(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transfer, "STALLED", 0.2)
+    monkeypatch.setattr(copying.copies, "compare", lambda *_: asyncio.Event().wait())
+    with pytest.raises(DeadlineExceeded, match="node n2 made no progress"):
+        await copying.send()
 
 
 async def test_an_interrupted_copy_leaves_the_complete_one_as_it_was(copying: Copying) -> None:
