@@ -28,6 +28,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     logs.set_up(options.log_level.upper(), options.log_file)
     from swarm.errors import SwarmError
+    from swarm.rpc import loop
 
     from agent.node.children import become_subreaper, lock_state, raise_open_files
 
@@ -36,7 +37,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         become_subreaper()
         raise_open_files()
         with lock:
-            asyncio.run(_run(options))
+            loop.run(_run(options))
     except SwarmError as error:
         print(f"swarmd: {logs.one_line(str(error))}", file=sys.stderr)  # noqa: T201 – before it ends, also where the log is a file
         raise SystemExit(error.exit_code) from error

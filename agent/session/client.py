@@ -35,7 +35,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherStub
 
 from agent.session.clocks import ClockComparison
 from agent.session.mirror import StaleAssignments
-from agent.session.outbox import MAX_FLIGHTS, Outbox
+from agent.session.outbox import Outbox
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +46,7 @@ PATIENCE = (
     60.0,
 )  # further seconds for a manager that listens but is busy; doubles each time that it is not enough
 LEASE_PERIOD = LEASE / 5  # seconds between two heartbeats of a node that needs leases, at most
-RARE_HEARTBEAT = 2.0  # seconds; with a longer period the managers are busy, and get one batch of statuses at a time
+RARE_HEARTBEAT = 2.0  # seconds; with a longer period the managers are busy, and get fewer messages
 START_TIMEOUT = 8.0  # seconds for its first message; the manager may first wait for a leader and catch up
 CONNECTIONS_PER_SECOND = 400  # of all agents together, after the power came back or a manager ended
 PING = 8.0  # seconds between two pings, at least; a manager that answers none within this time hangs
@@ -120,6 +120,7 @@ class SessionClient:
         self._outbox = Outbox()
         self._wake = asyncio.Event()
         self._applied_index = 0
+        self._awaited_index = 0  # the managers wait until this one is applied
         self._heartbeat = DEFAULT_HEARTBEAT
         self._patience = PATIENCE[0]
         self._leaving = False
@@ -309,10 +310,7 @@ class SessionClient:
                 raise await _reason(call, self.connected_to)
             match message.WhichOneof("message"):
                 case "assignments":
-                    try:
-                        await self._handler.assignments(message.assignments)
-                    except StaleAssignments as error:
-                        raise Unavailable(str(error)) from error
+                    await self._take_assignments(message.assignments)
                 case "status_ack":
                     self._outbox.acknowledged(message.status_ack.sequence)
                     self._wake.set()
@@ -325,9 +323,20 @@ class SessionClient:
                 case "end":
                     raise SessionEnded(message.end.reason, message.end.message)
 
+    async def _take_assignments(self, assignments: dispatcher.Assignments) -> None:
+        if not assignments.same_endpoints:
+            self._awaited_index = assignments.index
+        if assignments.status_ack:
+            self._outbox.acknowledged(assignments.status_ack)
+            self._wake.set()
+        try:
+            await self._handler.assignments(assignments)
+        except StaleAssignments as error:
+            raise Unavailable(str(error)) from error
+
     def _take_settings(self, settings: dispatcher.SessionSettings) -> None:
         self._heartbeat = seconds_of(settings.heartbeat_period) or DEFAULT_HEARTBEAT
-        self._outbox.flights = MAX_FLIGHTS if self._heartbeat <= RARE_HEARTBEAT else 1
+        self._outbox.sparing = self._heartbeat > RARE_HEARTBEAT
         self._wake.set()  # a shorter period counts at once
         self._handler.settings(settings)
 
@@ -353,7 +362,7 @@ class SessionClient:
             if self._describe:
                 self._describe = False
                 await call.write(dispatcher.AgentMessage(description=self._handler.described()))
-            if self._applied_index > acknowledged and self._clock.monotonic() >= ack_at:
+            if min(self._applied_index, self._awaited_index) > acknowledged and self._clock.monotonic() >= ack_at:
                 acknowledged = self._applied_index
                 ack_at = self._clock.monotonic() + ACK_PAUSE
                 ack = dispatcher.NetworkAck(index=acknowledged)
@@ -361,6 +370,7 @@ class SessionClient:
             batch = self._outbox.take(self._clock.monotonic())
             if batch is not None:
                 await call.write(dispatcher.AgentMessage(statuses=batch))
+                beaten = self._clock.monotonic() if self._outbox.sparing else beaten  # it is a sign of life too
             now = self._clock.monotonic()
             if now >= min(beaten + self._heartbeat, looked + LEASE_PERIOD):
                 looked, request = now, self._handler.lease_request()
@@ -370,7 +380,7 @@ class SessionClient:
                     beaten = now
             due = self._outbox.due_at()
             until = min(beaten + self._heartbeat, looked + LEASE_PERIOD, math.inf if due is None else due)
-            if self._applied_index > acknowledged:
+            if min(self._applied_index, self._awaited_index) > acknowledged:
                 until = min(until, ack_at)
             try:
                 async with asyncio.timeout(max(0.0, until - now)):

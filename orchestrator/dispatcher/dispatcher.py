@@ -15,13 +15,10 @@ manager before the leader would declare them down.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable
-from typing import Protocol
 
 from swarm.clock import Clock, timestamp
 from swarm.ids import IdSource
-from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -34,53 +31,11 @@ from orchestrator.dispatcher.pulse import Pulse
 from orchestrator.dispatcher.session import NO_MANAGER, Session, wanted_of
 from orchestrator.dispatcher.settings import SettingsSource, period_of
 from orchestrator.dispatcher.statuses import StatusQueue
+from orchestrator.dispatcher.turns import Turns
+from orchestrator.dispatcher.uplink import Uplink, for_leadership
 from orchestrator.store import Events, Snapshot, Store, Watch, kinds
 
-log = logging.getLogger(__name__)
-
 VOUCH_PAUSE = 0.1  # seconds between two acknowledgements for all sessions
-UPLINK_RETRY = 0.5  # seconds to wait after an uplink failed
-
-
-class Uplink(Protocol):
-    """Receives what this manager's sessions report."""
-
-    async def run(self) -> None:
-        """Runs until cancelled."""
-        ...
-
-    def began(self, session: Session, *, resumed: bool) -> None:
-        """A session began. `resumed` is set if it began before this uplink existed."""
-        ...
-
-    def ended(self, session: Session) -> None: ...
-
-    def leaving(self, session: Session) -> None:
-        """The node announced in this session that it leaves the swarm."""
-        ...
-
-    def described(self, session: Session) -> None:
-        """The node's description changed during the session."""
-        ...
-
-    def alive(self, node_id: str) -> None: ...
-
-    def lease_asked(self, session: Session, request: int) -> None:
-        """The node asks for leases of its volumes."""
-        ...
-
-    def programmed(self, node_id: str, index: int) -> None:
-        """The node has applied every change up to `index`."""
-        ...
-
-    def moved(self, diff: MirrorDiff | None) -> None:
-        """The mirrors changed. `diff` is None if they were rebuilt."""
-        ...
-
-    def reported(self) -> None:
-        """The status queue is not empty."""
-        ...
-
 
 MakeUplink = Callable[["Dispatcher", Leadership, str], Uplink | None]
 
@@ -101,6 +56,7 @@ class Dispatcher:
         self.clock = clock
         self.pulse = Pulse()
         self.statuses = StatusQueue()
+        self._turns = Turns(clock.monotonic)
         self._store = store
         self._ids = ids
         self._leadership = leadership
@@ -189,16 +145,15 @@ class Dispatcher:
         session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
         settings = self._settings.of(node_id)
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
-        session: Session = Session(
-            node_id, session_id, hello, Outbox(start, lambda: self._complete(session)), settings=settings
-        )
+        outbox = Outbox(start, lambda: self._complete(session), terse=hello.HasField("holdings"))
+        session: Session = Session(node_id, session_id, hello, outbox, settings=settings)
         session.to_program = self._mirrors.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
             if other.hello.boot_id == hello.boot_id:
                 other.outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent opened another session")
         self._sessions[session_id] = session
         self._by_node.setdefault(node_id, set()).add(session_id)
-        if self._watermark:
+        if self._watermark and self._mirrors.is_stopping(node_id):
             session.outbox.watermark(self._watermark)
         if self._uplink is not None:
             self._uplink.began(session, resumed=False)
@@ -296,10 +251,10 @@ class Dispatcher:
 
     def acknowledge(self, sequences: dict[str, int]) -> None:
         """Tells these reporters that their statuses are committed."""
-        for reporter, sequence in sequences.items():
-            session = self._sessions.get(reporter.removeprefix("session/"))
-            if session is not None:
-                session.outbox.acknowledge(sequence)
+        sessions = [each for name in sequences if (each := self._sessions.get(name.removeprefix("session/")))]
+        self._turns.line_up([session.outbox for session in sessions], more_follows=False)
+        for session in sessions:
+            session.outbox.acknowledge(sequences[session.reporter])
 
     def grant(self, session_id: str, leases: dispatcher.Leases) -> None:
         """Passes the leader's answer to the agent that asked."""
@@ -336,6 +291,7 @@ class Dispatcher:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._follow_store())
             group.create_task(self._vouch())
+            group.create_task(self._turns.run())
             group.create_task(self._follow_leadership())
             group.create_task(self._watch_leader())
 
@@ -368,19 +324,17 @@ class Dispatcher:
         self.pulse.beat()
 
     def _distribute(self, diff: MirrorDiff) -> None:
-        concerned = diff.concerned()
-        programming = diff.programming()
-        epoch = self.position[0]
-        for node_id in list(self._by_node) if concerned is None else concerned:
-            for session_id in self._by_node.get(node_id, ()):
-                session = self._sessions[session_id]
-                changes = diff.of(node_id, session.reader)
-                if not changes:
-                    continue
-                if programming is None or node_id in programming or session.reader in diff.readers:
+        programming, epoch, sessions = diff.programming(), self.position[0], self._sessions_of(diff.concerned())
+        self._turns.line_up([session.outbox for session in sessions], more_follows=True)
+        for session in sessions:
+            if changes := diff.of(session.node_id, session.reader):
+                programs = programming is None or session.node_id in programming or session.reader in diff.readers
+                if programs:
                     session.to_program = diff.index
-                session.outbox.add(epoch, diff.index, changes, may_wait=diff.may_wait(changes))
-                if self._watermark and self._mirrors.is_stopping(node_id):
+                session.outbox.add(
+                    epoch, diff.index, changes, may_wait=diff.may_wait(changes), same_endpoints=not programs
+                )
+                if self._watermark and self._mirrors.is_stopping(session.node_id):
                     session.outbox.watermark(self._watermark)
 
     async def _vouch(self) -> None:
@@ -450,22 +404,10 @@ class Dispatcher:
             self._leadership_changed.clear()
             leadership = self._leadership()
             uplink = self._make_uplink(self, leadership, previous_leader)
-            await self._run_uplink(uplink, leadership)
-            previous_leader = leadership.leader_id or previous_leader
-
-    async def _run_uplink(self, uplink: Uplink | None, leadership: Leadership) -> None:
-        """Runs the uplink until the leadership changes. Returns after a pause if the uplink fails."""
-        changed = asyncio.create_task(self._another_leadership(leadership))
-        running = [asyncio.create_task(self._use(uplink, leadership))] if uplink is not None else []
-        try:
-            await asyncio.wait({changed, *running}, return_when=asyncio.FIRST_COMPLETED)
-            if not changed.done():
-                await asyncio.wait({changed}, timeout=UPLINK_RETRY)
-        finally:
+            work = None if uplink is None else self._use(uplink, leadership)
+            await for_leadership(leadership, work, self._leadership, self._leadership_changed)
             self._uplink = None
-            for result in await cancelled(changed, *running):
-                if isinstance(result, Exception):
-                    log.error("the dispatcher's link to the leadership failed and is made anew", exc_info=result)
+            previous_leader = leadership.leader_id or previous_leader
 
     async def _use(self, uplink: Uplink, leadership: Leadership) -> None:
         if leadership.is_leader:
@@ -478,13 +420,3 @@ class Dispatcher:
         if self.statuses:
             uplink.reported()
         await uplink.run()
-
-    async def _another_leadership(self, known: Leadership) -> None:
-        while True:
-            now = self._leadership()
-            if (now.leader_id, now.is_leader and now.ready) != (known.leader_id, known.is_leader and known.ready):
-                return
-            if now.is_leader and now.term != known.term:
-                return
-            await self._leadership_changed.wait()
-            self._leadership_changed.clear()

@@ -32,9 +32,13 @@ CompleteMirror = Callable[[], tuple[int, int, Sequence[bytes]]]  # → (epoch, i
 
 
 class Outbox:
-    """`complete` builds the agent's complete mirror from the current state."""
+    """`complete` builds the agent's complete mirror from the current state. `terse`: the agent knows
+    `Assignments.status_ack` and `same_endpoints`."""
 
-    def __init__(self, start: dispatcher.SessionStart, complete: CompleteMirror) -> None:
+    def __init__(self, start: dispatcher.SessionStart, complete: CompleteMirror, *, terse: bool = False) -> None:
+        self._terse = terse
+        self._deferred = False
+        self._same_endpoints = True
         self._make_complete = complete
         self._start: dispatcher.SessionStart | None = start
         self._complete = True
@@ -52,22 +56,40 @@ class Outbox:
         self._pause: asyncio.TimerHandle | None = None  # runs after each message of changes that may wait
         self._held = False  # all queued changes wait until the pause is over
 
+    def defer(self) -> None:
+        """Until `resume`, only urgent news cause a message (see `turns`). The others then go along."""
+        self._deferred = True
+
+    def resume(self) -> None:
+        self._deferred = False
+        self._wake.set()
+
+    def _wake_in_turn(self) -> None:
+        if not self._deferred or (self._changes and not self._same_endpoints):
+            self._wake.set()
+
     def resynchronise(self) -> None:
         """Sends the complete mirror next."""
         self._complete = True
         self._changes, self._size = {}, 0
         self._wake.set()
 
-    def add(self, epoch: int, index: int, changes: Fragments, *, may_wait: bool = False) -> None:
+    def add(
+        self, epoch: int, index: int, changes: Fragments, *, may_wait: bool = False, same_endpoints: bool = False
+    ) -> None:
         """Adds changes of the mirror up to `index`. Call this in the order of the indexes."""
         if self._complete:
             self._wake.set()
             return  # the complete mirror will include these changes
-        if not may_wait:
+        if same_endpoints:
+            self._held = False
+            self._wake_in_turn()
+        elif not may_wait:
             self._release()
         elif not self._changes:
             self._send_or_hold()
         self._position = (epoch, index)
+        self._same_endpoints &= same_endpoints
         self._changes.update(changes)
         self._size += sum(map(len, changes.values()))
         if self._size > LIMIT_BYTES:
@@ -92,11 +114,11 @@ class Outbox:
     def acknowledge(self, sequence: int) -> None:
         """Tells the agent that its statuses up to `sequence` are committed."""
         self._acknowledged = max(self._acknowledged, sequence)
-        self._wake.set()
+        self._wake_in_turn()
 
     def watermark(self, index: int) -> None:
         self._watermark = max(self._watermark, index)
-        self._wake.set()
+        self._wake_in_turn()
 
     def leases(self, leases: dispatcher.Leases) -> None:
         self._leases = leases
@@ -161,6 +183,9 @@ class Outbox:
             yield from wire.messages(fragments, epoch=epoch, index=index, complete=True)
         elif self._changes and (self._watermark or not self._held):
             self._held = False
-            (epoch, index), changes = self._position, self._changes
-            self._changes, self._size = {}, 0
-            yield from wire.messages(changes.values(), epoch=epoch, index=index, complete=False)
+            (epoch, index), fragments = self._position, list(self._changes.values())
+            if self._terse:
+                extras = dispatcher.Assignments(status_ack=self._acknowledged, same_endpoints=self._same_endpoints)
+                fragments, self._acknowledged = [*fragments, extras.SerializeToString()], 0
+            self._changes, self._size, self._same_endpoints = {}, 0, True
+            yield from wire.messages(fragments, epoch=epoch, index=index, complete=False)

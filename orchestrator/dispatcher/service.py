@@ -18,12 +18,13 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2_grpc import add_DispatcherRelayServicer_to_server
 
 from orchestrator.consensus import Consensus, Leadership
-from orchestrator.dispatcher.dispatcher import Dispatcher, Uplink
+from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.leader import LeaderSide
 from orchestrator.dispatcher.relay import RelayClient
 from orchestrator.dispatcher.relay_service import RelayServicer
 from orchestrator.dispatcher.sessions import SessionServicer
 from orchestrator.dispatcher.slow_nodes import SlowNodes
+from orchestrator.dispatcher.uplink import Uplink
 from orchestrator.store import Store, Transactions
 
 

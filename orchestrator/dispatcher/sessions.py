@@ -11,9 +11,6 @@ reports to the `Uplink`, so this module does not know whether this manager leads
 
 A node may start only a limited number of sessions and send a limited number of messages. A node that exceeds its limit
 must wait, and other nodes are not affected.
-
-A message costs a manager far more than a task in it. So if thousands of sessions have news, they take turns, and each gets
-fewer and larger messages.
 """
 
 from __future__ import annotations
@@ -43,8 +40,7 @@ LEADER_TIMEOUT = 2.0  # seconds that an agent waits here for a leader to be know
 CATCH_UP_TIMEOUT = 1.5  # seconds that an agent waits until this replica has caught up
 MAXIMUM_SESSIONS = 4_000
 SENDINGS = (200, 100)  # times that all sessions together get messages: average per second, and burst
-URGENT_WITHIN = 0.5  # seconds that a change of endpoints may wait for its session's turn
-LONGEST_TURN = 4.0  # seconds that anything else may wait, and at most a third of the heartbeat period
+LONGEST_REST = 0.5  # seconds between two sendings to one session, if all together exceed that rate
 BEGINNINGS = (1 / 2, 20)  # sessions that one node may start: average per second, and burst
 MESSAGES = (100, 1_000)  # messages that one node may send: the same; a large message counts as several
 MESSAGE_BYTES = 16 << 10  # bytes that count as one message
@@ -110,22 +106,14 @@ class SessionServicer:
         try:
             while messages := await session.outbox.next():
                 check_caller()
-                sent = session.to_program
                 if not await _written(context, messages):
                     return
-                await self._next_turn(session, sent)
+                messages.clear()  # a complete set is large, and the next news may be far off
+                if rest := self._sendings.pause(self._hub.clock.monotonic(), LONGEST_REST):
+                    await asyncio.sleep(rest)
         finally:
             self._hub.finish(session)
             await cancelled(reader)
-
-    async def _next_turn(self, session: Session, sent: int) -> None:
-        """`sent` is the index of the last change of endpoints that the session got."""
-        now = self._hub.clock.monotonic
-        turn = now() + self._sendings.pause(now(), min(self._hub.period / 3, LONGEST_TURN))
-        while (left := turn - now()) > 0 and not session.outbox.ended:
-            await asyncio.sleep(min(left, URGENT_WITHIN))
-            if session.to_program != sent:
-                return
 
     @staticmethod
     async def _hello(requests: AsyncIterator[dispatcher.AgentMessage]) -> dispatcher.SessionHello:

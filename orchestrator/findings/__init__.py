@@ -31,4 +31,5 @@ def all_findings(snapshot: Snapshot, observed: Observed, now: float) -> list[Fin
         *backup_findings(snapshot, now),
         *swarm_findings(snapshot, observed, now),
     ]
-    return sorted(found, key=lambda finding: SEVERITIES.index(finding.severity))  # the sort is stable
+    once = {finding.SerializeToString(): finding for finding in found}  # services may share a volume
+    return sorted(once.values(), key=lambda finding: SEVERITIES.index(finding.severity))  # the sort is stable

@@ -14,8 +14,8 @@ from swarm.v1.overview_pb2 import Finding
 from orchestrator.controllers.headway import obstacle
 from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.restarts import STABLE_AFTER, ended_by_itself, failures_up_to, running_seconds
-from orchestrator.findings.volumes import other_contents
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.findings.volumes import other_contents
 from orchestrator.scheduler import volumes
 from orchestrator.scheduler.homes import OTHERWISE, command_to_move, local_volumes
 from orchestrator.store import Snapshot

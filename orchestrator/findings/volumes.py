@@ -84,7 +84,11 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
     name, at = volume.spec.name, seconds_of(volume.home.contents_at)
     contents = f"with its contents of {show_time(at, '')}" if at else "with an empty or restored volume"
-    others = [(seconds_of(used.used_at), node.id) for node, used in _elsewhere(snapshot, name, volume.home.node_id) if not used.by_hand]
+    others = [
+        (seconds_of(used.used_at), node.id)
+        for node, used in _elsewhere(snapshot, name, volume.home.node_id)
+        if not used.by_hand
+    ]
     advice = ""
     if others:
         lost = snapshot.nodes[max(others)[1]]
@@ -106,7 +110,8 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
     """Names the contents that other nodes have of a volume that is in use on this node."""
     others = sorted(
         f"{snapshot.nodes.name_of(node.id)} (last used {show_time(seconds_of(used.used_at), '')})"
-        for node, used in _elsewhere(snapshot, name, node_id) if not used.empty
+        for node, used in _elsewhere(snapshot, name, node_id)
+        if not used.empty
     )
     if others:
         yield finding(

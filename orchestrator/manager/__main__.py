@@ -24,6 +24,7 @@ from swarm.clock import SystemClock
 from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.host import logs
 from swarm.ids import id_source
+from swarm.rpc import loop
 
 from orchestrator.manager.options import InitOptions, OfflineOptions, RunOptions, parse
 
@@ -78,7 +79,7 @@ def _run(options: RunOptions) -> None:
     from orchestrator.manager.pidfile import locked
 
     with locked(options.places.pid_file):
-        asyncio.run(_manager(options))
+        loop.run(_manager(options))
 
 
 async def _manager(options: RunOptions) -> None:

@@ -28,6 +28,7 @@ from pathlib import Path
 from swarm.clock import SystemClock, timestamp
 from swarm.identity.peers import TlsMaterial
 from swarm.rpc.channels import open_session_channel
+from swarm.rpc.loop import run
 from swarm.sections import digest, peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -205,4 +206,4 @@ async def serve(plan):
 
 
 if __name__ == "__main__":
-    asyncio.run(serve(pickle.loads(Path(sys.argv[1]).read_bytes())))
+    run(serve(pickle.loads(Path(sys.argv[1]).read_bytes())))

@@ -247,6 +247,15 @@ def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named
     assert "update --constraint-rm 'node.hostname == m2' --constraint-add node.hostname==NODE db" in found.advice
 
 
+def test_other_contents_of_a_volume_are_named_also_if_the_service_never_used_them() -> None:
+    nodes = list(three())
+    for each in nodes:
+        each.description.used_volumes.add(name="rows", used_at=timestamp(NOW - DAY), empty=each.id == "m1")
+    state = swarm(*nodes, service(volume="rows"), task("t1", types.TASK_STATE_RUNNING, on="m3", ran=500))
+    (found,) = all_findings(state, managers("m1", "m2", "m3"), NOW)
+    assert found.severity == "note" and found.problem.startswith("is in use on m3; other contents are on m2 (last used")
+
+
 def test_a_database_that_left_its_data_on_another_node_is_named() -> None:
     before = task("t1", types.TASK_STATE_SHUTDOWN, on="m2", ran=5000, ended=600)
     now = task("t2", types.TASK_STATE_RUNNING, on="m3", ran=500)
