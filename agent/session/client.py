@@ -120,7 +120,7 @@ class SessionClient:
         self._outbox = Outbox()
         self._wake = asyncio.Event()
         self._applied_index = 0
-        self._awaited_index = 0  # the managers wait until this one is applied
+        self._awaited_index = math.inf  # the managers need no acknowledgement of later ones
         self._heartbeat = DEFAULT_HEARTBEAT
         self._patience = PATIENCE[0]
         self._leaving = False

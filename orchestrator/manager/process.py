@@ -20,6 +20,7 @@ import signal
 
 from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
+from swarm.host import footprint
 from swarm.identity.peers import Peer, Role, check_not_revoked, write_atomically
 from swarm.identity.tokens import new_secret
 from swarm.ids import id_source
@@ -308,6 +309,7 @@ class Manager:
                 self._stay_member(),
                 self._health.watch(self.store, self._clock),
                 self._health.keep(),
+                footprint.keep_small(),
                 self._notifier.watch_leader(self._node_id),
                 AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run(),
             ]

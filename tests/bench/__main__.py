@@ -46,7 +46,7 @@ def main() -> None:
     parser.add_argument("--scale", action="store_true", help="only large swarms: real managers, simulated hosts")
     parser.add_argument("--hosts", type=int, help="with --scale: one size instead of four")
     parser.add_argument("--tasks", type=int, help="with --scale")
-    parser.add_argument("--managers", type=int, default=3, help="with --scale")
+    parser.add_argument("--managers", type=int, help="with --scale (default: 1, and 3 for more than 1,000 hosts)")
     parser.add_argument(
         "--dashboard", type=int, metavar="SERVICES", help="only how smooth the web page is with so many"
     )

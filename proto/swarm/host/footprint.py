@@ -142,6 +142,15 @@ def give_back() -> None:
         trim(0)
 
 
+async def keep_small(period: float = 10.0) -> None:
+    """Calls `give_back` every `period` seconds, until cancelled."""
+    import asyncio
+
+    while True:
+        await asyncio.sleep(period)
+        give_back()
+
+
 def bound_heaps(kept_bytes: int) -> None:
     """Limits the memory that glibc keeps. By default it gives each thread its own heap and keeps large freed blocks.
     gRPC has many threads that need little memory."""

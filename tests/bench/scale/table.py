@@ -159,9 +159,10 @@ def shown(value):
 
 def main(hosts, tasks, managers):
     sizes = [(hosts or 1_000, tasks or 10_000)] if hosts or tasks else SIZES
-    rows = {"hosts": [each for each, _ in sizes], "tasks": [each for _, each in sizes]}
+    sizes = [(*size, managers or (3 if size[0] > 1_000 else 1)) for size in sizes]
+    rows = dict(zip(("hosts", "tasks", "managers"), zip(*sizes, strict=True), strict=True))
     for size in sizes:
-        for figure, value in measure(*size, managers):
+        for figure, value in measure(*size):
             rows.setdefault(figure, []).append(value)
             print(f"{size[0]} hosts, {size[1]} tasks: {figure.strip()}: {shown(value)}", file=sys.stderr, flush=True)
     for figure, values in rows.items():

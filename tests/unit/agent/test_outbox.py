@@ -112,3 +112,13 @@ def test_batches_are_bounded() -> None:
     outbox.acknowledged(first.sequence)
     second = outbox.take(0.0)
     assert second is not None and len(second.updates) == 1
+
+
+def test_in_a_large_swarm_tasks_that_start_together_are_reported_together() -> None:
+    outbox, running = Outbox(), types.TaskStatus(state=types.TASK_STATE_RUNNING)
+    outbox.sparing = True
+    outbox.put("slow", types.TaskStatus(state=types.TASK_STATE_PREPARING), 0.0, urgent=False)
+    outbox.put("quick", running, 0.0, urgent=True)
+    assert outbox.due_at() == 1.0
+    outbox.put("slow", running, 0.3, urgent=True)
+    assert len(outbox.take(0.3).updates) == 2
