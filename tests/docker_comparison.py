@@ -59,7 +59,6 @@ MISSING = (
         "the swarm is its own CA; `swarm ca --rotate --ca-cert --ca-key` takes one that you made",
     ),
     ("swarm *", "--data-path-addr", "containers' traffic uses the address of `--advertise-addr`"),
-    ("swarm init", "--data-path-port", "VXLAN uses its standard port, 4789/udp"),
     ("swarm *", "--max-snapshots --snapshot-interval", _RAFT),
     (
         "network create",

@@ -22,7 +22,7 @@ from swarm import names
 from swarm.errors import InternalError, ResourceExhausted
 
 from agent.network import host_kernel, namespaces, rtnetlink, task_kernel
-from agent.network.layout import ALIAS, DEFAULT_MTU, RESOLVER_ADDRESS
+from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, DEFAULT_MTU, RESOLVER_ADDRESS
 from agent.network.netlink import NetlinkSocket
 from agent.network.nft import NftContexts
 from agent.network.resolver import Resolver
@@ -41,7 +41,7 @@ _CLUSTER_PORTS = (names.ENROLMENT_PORT, names.CLUSTER_PORT, names.AGENT_PORT)
 
 
 def bridge_name(number: int) -> str:
-    return f"swbuild{number}"
+    return f"{BUILD_BRIDGE_PREFIX}{number}"
 
 
 def wiring(number: int) -> Wiring:

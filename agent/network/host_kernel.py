@@ -12,8 +12,6 @@ import socket
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from swarm import names
-
 from agent.network import rtnetlink
 from agent.network.layout import ALIAS, REMOVAL_GROUP, bridge_name, ours, overlay_alias, tunnel_name, vni_of
 from agent.network.namespaces import write_sysctl
@@ -179,7 +177,7 @@ def _realise(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, Link]) -
             tunnel,
             vni=overlay.vni,
             local=overlay.local,
-            port=names.VXLAN_PORT,
+            port=overlay.port,
             mtu=overlay.mtu,
             master=index,
         ),

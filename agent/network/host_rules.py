@@ -27,7 +27,7 @@ from swarm import names
 from swarm.v1 import types_pb2 as types
 
 from agent.network.interface import NetworkView
-from agent.network.layout import TABLE, bridge_name, rotation
+from agent.network.layout import BUILD_BRIDGE_PREFIX, LOCAL_BRIDGE_PREFIX, TABLE, bridge_name, rotation
 from agent.network.overlay_plan import Overlay
 from agent.network.ruleset import Chain, ElementSet, Table, balanced
 from agent.network.wiring import Wiring
@@ -152,7 +152,8 @@ def host_table(
         else:
             targets[port] = ""
     opened = openings(targets)
-    chains = {**opened.chains, **_filters(), "source_nat": _postrouting(realised)}
+    tunnel_port = realised[0].port if realised else names.VXLAN_PORT
+    chains = {**opened.chains, **_filters(tunnel_port), "source_nat": _postrouting(realised)}
     return Table(
         "ip",
         TABLE,
@@ -183,20 +184,22 @@ def _bridges(overlays: list[Overlay]) -> ElementSet:
     return ElementSet("set", "ifname", {_quoted(overlay): "" for overlay in overlays})
 
 
-def _filters() -> dict[str, Chain]:
+def _filters(tunnel_port: int) -> dict[str, Chain]:
+    # The tables of local networks and of builds close only the standard port.
+    others = () if tunnel_port == names.VXLAN_PORT else (f'"{LOCAL_BRIDGE_PREFIX}*"', f'"{BUILD_BRIDGE_PREFIX}*"')
     own_ports = ", ".join(map(str, CONNECTIONS))
     return {
         "from_containers": Chain(
             (
                 # route_localnet is on for replies to 127.0.0.1. It must not let containers reach the host's loopback.
                 "iifname @bridges ip daddr 127.0.0.0/8 drop",
-                f"iifname @bridges udp dport {names.VXLAN_PORT} drop",
+                *(f"iifname {bridges} udp dport {tunnel_port} drop" for bridges in ("@bridges", *others)),
             ),
             "type filter hook prerouting priority -300; policy accept;",
         ),
         "local_input": Chain(
             (
-                f"udp dport {names.VXLAN_PORT} ip saddr != @tunnel_ends drop",
+                f"udp dport {tunnel_port} ip saddr != @tunnel_ends drop",
                 "iifname @closed_bridges drop",
                 *(
                     f"tcp dport {port} ct state new add @callers {{ ip saddr . tcp dport ct count over {limit} }} drop"

@@ -15,6 +15,8 @@ from agent.host.layout import is_local
 ALIAS = "swarm:"
 LOCAL_ALIAS = "swarm-local:"
 BRIDGE_PREFIX = "sw"
+LOCAL_BRIDGE_PREFIX = "swl"
+BUILD_BRIDGE_PREFIX = "swbuild"
 TABLE = "swarm"  # nftables, in the host's and in the containers' namespaces
 LOCAL_TABLE = "swarm_local"  # in the host's namespace
 
@@ -61,7 +63,7 @@ def overlay_alias(network_id: str) -> str:
 
 
 def local_bridge_name(network_id: str) -> str:
-    return f"{BRIDGE_PREFIX}l{network_id[:12]}"
+    return f"{LOCAL_BRIDGE_PREFIX}{network_id[:12]}"
 
 
 def local_network_alias(network_id: str) -> str:

@@ -1,8 +1,8 @@
 """Plans the bridges, tunnel devices, forwarding entries and neighbour entries of a host.
 
 Pure: `desired` computes the state for a view, `changes` compares two states. A host sets up a network if the view lists
-it (the node has a task on it) or if a container is still attached. The view always lists the ingress network. Devices
-learn no addresses from traffic. Instead, each remote endpoint has a forwarding entry (MAC to tunnel end) and a
+it (the node has a task on it) or if a container is still attached. The view always lists the ingress network, if there
+is one. Devices learn no addresses from traffic. Instead, each remote endpoint has a forwarding entry (MAC to tunnel end) and a
 neighbour entry (IP address to MAC).
 
 A network with large services is different, because the host must answer endpoints that it does not know. Every address
@@ -40,6 +40,7 @@ class Overlay:
     local: str  # source address of the tunnels; empty: the kernel chooses
     ingress: bool
     internal: bool
+    port: int = names.VXLAN_PORT  # of the tunnels; the same for all networks of a swarm
 
     @property
     def bridge(self) -> str:
@@ -89,6 +90,7 @@ def overlay_of(view: NetworkView, overlay: OverlayView, underlay_mtu: int, *, lo
         local=view.address if local and _is_ipv4(view.address) else "",
         ingress=network.spec.ingress,
         internal=network.spec.internal,
+        port=network.tunnel_port or names.VXLAN_PORT,
     )
 
 

@@ -77,7 +77,7 @@ class Exchange:
         return all(peer.received == peer.confirmed == ALL for peer in self.peers.values())
 
 
-def run(exchange: Exchange, source: str, seconds: float = EXCHANGE_SECONDS) -> None:
+def run(exchange: Exchange, source: str, seconds: float = EXCHANGE_SECONDS, *, port: int = VXLAN_PORT) -> None:
     """Sends and receives probes on a thread of this host. `source` is the address of our tunnels, or empty."""
     end = time.monotonic() + seconds
     rounds_left = LAST_ROUNDS
@@ -92,18 +92,18 @@ def run(exchange: Exchange, source: str, seconds: float = EXCHANGE_SECONDS) -> N
         while time.monotonic() < end and rounds_left:
             for address, probe in exchange.probes():
                 with suppress(OSError):  # not reachable, or larger than this host's own interface allows
-                    sender.sendto(probe, (address, VXLAN_PORT))
+                    sender.sendto(probe, (address, port))
             if exchange.complete:
                 rounds_left -= 1
-            _receive_round(exchange, raw)
+            _receive_round(exchange, raw, port)
 
 
-def _receive_round(exchange: Exchange, raw: socket.socket) -> None:
+def _receive_round(exchange: Exchange, raw: socket.socket, port: int) -> None:
     end = time.monotonic() + ROUND_SECONDS
     arrivals = select.poll()
     arrivals.register(raw, select.POLLIN)
     while (left := end - time.monotonic()) > 0 and arrivals.poll(1000 * left):
         packet = raw.recv(1 << 16)
         udp = (packet[0] & 15) * 4
-        if struct.unpack_from("!H", packet, udp + 2)[0] == VXLAN_PORT:
+        if struct.unpack_from("!H", packet, udp + 2)[0] == port:
             exchange.receive(packet[udp + 8 :])

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.clock import seconds_of, timestamp
+from swarm.names import VXLAN_PORT
 from swarm.specs.fields import label_matches
 from swarm.specs.ports import conflict_messages, port_key
 from swarm.v1 import system_pb2 as system
@@ -60,7 +61,7 @@ class SystemService(NodeSystemServicer):
         address = self._member().record.address
         under = await asyncio.to_thread(underlay, address)
         exchange = probes.Exchange(request.exchange_id, request.node_id, request.peers, under.mtu or DEFAULT_MTU)
-        await asyncio.to_thread(probes.run, exchange, address if under.local else "")
+        await asyncio.to_thread(probes.run, exchange, address if under.local else "", port=request.port or VXLAN_PORT)
         return system.ProbesResponse(
             received=[
                 system.ReceivedProbes(

@@ -37,6 +37,7 @@ def allocate_network(
     vnis = {other.vni for other in siblings}
     made = copy_of(network)
     made.vni = network.vni or rotation.next("vni", FIRST_VNI, LAST_VNI, vnis.__contains__) or 0
+    made.tunnel_port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
     if not network.subnet:
         subnet = (
             ipaddress.IPv4Network(network.spec.subnet, strict=False)

@@ -51,6 +51,8 @@ class ClusterCalls(Calls):
             cluster = copy_of(require_cluster(snapshot))
             check_may_allow_snapshots(cluster.spec, request.spec, current_peer())
             backups.check_swarm_plan(snapshot, cluster.spec, request.spec, current_peer())
+            if request.spec.data_path_port != cluster.spec.data_path_port:
+                raise InvalidArgument("data_path_port: only `swarm init` chooses it; it cannot change")
             cluster.spec.CopyFrom(request.spec)
             cluster.meta.version = request.version
             return [Update(unlock_key.renewed(cluster))]

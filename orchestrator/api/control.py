@@ -125,7 +125,7 @@ class ControlService(ClusterCalls, ServiceCalls):
             nonlocal removed
             network = find_network(snapshot, request.reference)
             removed = network.id
-            return networks.remove_network(snapshot, network)
+            return networks.remove_network(snapshot, network, force=request.force)
 
         await self._write(types_pb2.Network, request.request_id, decide)
         return control_pb2.RemoveResponse(id=removed)

@@ -27,7 +27,7 @@ def clock_findings(diagnosis: system.NodeDiagnosis, asked: float, answered: floa
 
 
 def tunnel_findings(
-    received: Iterable[system.ReceivedProbes], names: Mapping[str, str], answered: Mapping[str, bool]
+    received: Iterable[system.ReceivedProbes], names: Mapping[str, str], answered: Mapping[str, bool], port: int = 0
 ) -> Iterator[Finding]:
     """Judges the probes that one node received. `answered`: whether each other node took part in the exchange."""
     silent, cut = [], {}
@@ -42,7 +42,7 @@ def tunnel_findings(
         yield Finding(
             type="tunnels",
             problem=f"packets of overlay networks do not arrive from {', '.join(sorted(silent))}",
-            advice=f"open UDP port {VXLAN_PORT} between the hosts",
+            advice=f"open UDP port {port or VXLAN_PORT} between the hosts",
         )
     if cut:
         yield Finding(

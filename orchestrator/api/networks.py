@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.errors import AlreadyExists, FailedPrecondition, InUse, InvalidArgument
 from swarm.ids import IdSource
-from swarm.names import DEFAULT_NETWORK, INGRESS_NETWORK
+from swarm.names import DEFAULT_NETWORK
 from swarm.v1 import types_pb2
 
 from orchestrator.allocator.hosts import node_within
@@ -40,11 +40,18 @@ def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSo
     return [Create(types_pb2.Network(id=ids(), spec=spec))]
 
 
-def remove_network(snapshot: Snapshot, network: types_pb2.Network) -> list[Change]:
-    """Raises FailedPrecondition if the network belongs to the swarm itself, and InUse if services or tasks use it."""
+def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: bool = False) -> list[Change]:
+    """Raises FailedPrecondition if the network belongs to the swarm itself, and InUse if services or tasks use it.
+
+    `force` allows removing the ingress network, so that another one can replace it."""
     name = network.spec.name
-    if network.spec.ingress or name in (INGRESS_NETWORK, DEFAULT_NETWORK):
+    if name == DEFAULT_NETWORK or (network.spec.ingress and not force):
         raise FailedPrecondition(f'network "{name}" belongs to the swarm itself and cannot be removed')
+    for service in snapshot.services if network.spec.ingress else ():
+        if not service.removing and any(port.mode != types_pb2.PUBLISH_MODE_HOST for port in service.spec.ports):
+            raise FailedPrecondition(
+                f'network "{name}" carries the published ports of service "{service.spec.name}"; remove them first'
+            )
     check_unused(snapshot, f'network "{name}"', lambda task: any(used.network == network.id for used in task.networks))
     for task in snapshot.tasks.on_network(network.id):
         node = snapshot.nodes.get(task.node_id)

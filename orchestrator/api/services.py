@@ -165,7 +165,8 @@ def change_service(
     if request.rollback:
         return roll_back_service(snapshot, service, request.version, now, request.revision)
     if request.version:
-        return update_service(snapshot, service, request.spec, request.version, ids=ids)
+        changes = update_service(snapshot, service, request.spec, request.version, ids=ids)
+        return [Update(copy_of(service))] if request.always_write and not changes else changes
     scaled = scaled_spec(service, request.spec)
     check_service_spec(scaled)
     return update_service(snapshot, service, scaled, service.meta.version, ids=ids)
@@ -296,6 +297,10 @@ def check_published_ports(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, se
     wanted = [port for port in spec.ports if port.published_port]
     for port in wanted:
         key = port_key(port)
+        if snapshot.cluster is not None and key == ("udp", snapshot.cluster.spec.data_path_port):
+            raise AlreadyExists(
+                f'service "{spec.name}": the swarm uses port {key[1]}/udp for overlay networks; choose another port'
+            )
         holder = snapshot.services.publishing(key)
         if (holder is None or holder.id == service_id) and port.mode != types_pb2.PUBLISH_MODE_HOST:
             holder = _host_mode_holder(snapshot, key, service_id)

@@ -92,17 +92,20 @@ class SystemService(SystemServicer):
         addresses = {node.id: node.description.address for node in ready}
         names = {node.id: node_name(node) for node in ready}
         exchange_id = self._ids()
+        port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
 
         def exchange(node: types_pb2.Node) -> Awaitable[system.ProbesResponse]:
             others = {id_: each for id_, each in addresses.items() if id_ != node.id and {id_, node.id} & set(chosen)}
-            request = system.ProbesRequest(exchange_id=exchange_id, node_id=node.id, peers=others)
+            request = system.ProbesRequest(exchange_id=exchange_id, node_id=node.id, peers=others, port=port)
             return NodeSystemStub(self._agent_channel(node)).ExchangeProbes(request, timeout=PROBES_TIMEOUT)
 
         answers, _ = await ask_agents(ready if len(ready) > 1 else (), exchange)
         answered = {node.id: not isinstance(answer, SwarmError) for node, answer in answers}
         findings = []
         for node, answer in answers:
-            for finding in () if isinstance(answer, SwarmError) else tunnel_findings(answer.received, names, answered):
+            for finding in (
+                () if isinstance(answer, SwarmError) else tunnel_findings(answer.received, names, answered, port)
+            ):
                 finding.name = names[node.id]
                 findings.append(finding)
         return findings

@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 from swarm.clock import seconds_of
 from swarm.specs.constraints import attribute
+from swarm.specs.networks import partner_of
 from swarm.specs.volumes import keeps_data
 from swarm.v1.types_pb2 import (
     TASK_STATE_FAILED,
@@ -109,7 +110,7 @@ class _Movable:
         if revision is None or fixed or not mode_of(service).may_move:
             return None
         spec = revision.spec.task
-        if keeps_data(spec):
+        if keeps_data(spec) or partner_of(spec):
             return None
         state = ServiceState(snapshot, service, revision, now)
         slots = [slot for slot in state.slots() if slot.current]

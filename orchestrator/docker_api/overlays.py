@@ -34,6 +34,7 @@ def _spec(body: Json) -> types.NetworkSpec:
         gateway=ranges[0].get("Gateway", ""),
         internal=body.get("Internal", False),
         attachable=body.get("Attachable", False),
+        ingress=body.get("Ingress", False),
     )
     set_options(spec, body.get("Options") or {})
     return spec
@@ -64,5 +65,5 @@ async def remove(call: Call) -> None:
     async def is_leaving() -> bool:
         return not await reading.has_services(call.managers, found.id)
 
-    request = control.RemoveRequest(reference=found.id)
+    request = control.RemoveRequest(reference=found.id, force=True)  # Docker's command line asks before ingress goes
     await once_stopped(lambda: call.managers.control.RemoveNetwork(request), is_leaving)

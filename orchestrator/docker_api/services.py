@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterator
 
 from swarm.docker.images import as_typed
 from swarm.docker.parts import Json
 from swarm.docker.service_spec import as_sent_back, keep_unchanged, read_spec, shown_spec, with_defaults
-from swarm.errors import FailedPrecondition
+from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.ids import container_id
+from swarm.specs.constraints import check_key
 from swarm.specs.ports import port_key
 from swarm.specs.services import name_of_image
 from swarm.v1 import control_pb2 as control
@@ -50,6 +52,7 @@ async def service(call: Call) -> Json:
 @routes.add("POST", "/services/create", status=201)
 async def create(call: Call) -> Json:
     spec = read_spec(await call.json())
+    spec.hides_platforms = not spec.task.placement.platforms
     if not spec.name:
         spec.name = f"{name_of_image(spec.task.container.image)}-{secrets.token_hex(3)}"
     request = control.CreateServiceRequest(
@@ -59,13 +62,13 @@ async def create(call: Call) -> Json:
         lambda: call.managers.control.CreateService(request, timeout=RESOLVE_TIMEOUT),
         lambda: reading.is_removing(call.managers, spec.name),
     )
-    return {"ID": answer.service.id, "Warnings": list(answer.warnings)}
+    return {"ID": answer.service.id, "Warnings": [*answer.warnings, *_ignored(spec)]}
 
 
 @routes.add("POST", "/services/{name}/update")
 async def update(call: Call) -> Json:
     found = (await reading.service(call.managers, call.name)).service
-    request = control.UpdateServiceRequest(reference=found.id, version=index(call))
+    request = control.UpdateServiceRequest(reference=found.id, version=index(call), always_write=True)
     if call.query.get("rollback") == "previous":
         request.rollback = True
     else:
@@ -75,7 +78,19 @@ async def update(call: Call) -> Json:
         if login is not None:  # otherwise the service keeps its logins, whatever `registryAuthFrom` says
             request.login.CopyFrom(login)
     answer = await in_sequence(call.managers.control.UpdateService(request, timeout=RESOLVE_TIMEOUT))
-    return {"Warnings": list(answer.warnings)}
+    return {"Warnings": [*answer.warnings, *_ignored(request.spec)]}
+
+
+def _ignored(spec: types.ServiceSpec) -> Iterator[str]:
+    """Warns of settings that Docker accepts and ignores. They may be typing errors."""
+    for key in spec.task.placement.spread:
+        try:
+            check_key(key)
+        except InvalidArgument as error:
+            yield f"a placement preference has no effect: {error}"
+    for network in spec.task.networks:
+        for key in sorted(network.driver_options):
+            yield f'the network option "{key}" has no effect'
 
 
 def _login(call: Call, spec: types.ServiceSpec) -> types.LoginSpec | None:
@@ -91,7 +106,12 @@ def _kept(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.ServiceSp
     if len(mounts) == len(read) and all(mount in read for mount in mounts):  # Docker's command line sorts them
         del mounts[:]
         mounts.extend(read)
+    names_platforms = bool(spec.task.placement.platforms)
     keep_unchanged(spec, unchanged, before)
+    spec.hides_platforms = not names_platforms
+    is_new = spec.task.container.image_digest != before.task.container.image_digest
+    if is_new and spec.hides_platforms and spec.task.placement.platforms:
+        del spec.task.placement.platforms[:]  # they belong to the old image
     addresses = {port_key(port): port.host_ip for port in before.ports}
     for port in spec.ports:
         port.host_ip = addresses.get(port_key(port), "")

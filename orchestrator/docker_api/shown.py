@@ -17,6 +17,13 @@ from swarm.v1 import types_pb2 as types
 
 DAY = 86_400_000_000_000  # nanoseconds
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # `info` and nodes use the kernel's words
+RAFT = {  # Docker's names for the fields of RaftSettings
+    "SnapshotInterval": "snapshot_interval",
+    "LogEntriesForSlowFollowers": "kept_entries",
+    "KeepOldSnapshots": "kept_snapshots",
+    "ElectionTick": "election_tick",
+    "HeartbeatTick": "heartbeat_tick",
+}
 _UPDATES = {
     types.UPDATE_STATE_ROLLBACK_STARTED: "rollback_started",
     types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback_paused",
@@ -302,15 +309,18 @@ def swarm(cluster: types.Cluster) -> Json:
             "Name": cluster.spec.name,
             "Labels": dict(cluster.spec.labels),
             "Orchestration": {"TaskHistoryRetentionLimit": cluster.spec.task_history_limit or 5},
-            "Raft": {},
+            "Raft": {key: value for key, name in RAFT.items() if (value := getattr(cluster.spec.raft, name))},
             "Dispatcher": {"HeartbeatPeriod": cluster.spec.heartbeat_period.ToNanoseconds() or 1_000_000_000},
-            "CAConfig": {"NodeCertExpiry": cluster.spec.node_certificate_validity.ToNanoseconds() or 90 * DAY},
+            "CAConfig": {
+                "NodeCertExpiry": cluster.spec.node_certificate_validity.ToNanoseconds() or 90 * DAY,
+                "ForceRotate": cluster.spec.force_rotate,
+            },
             "TaskDefaults": {},
             "EncryptionConfig": {"AutoLockManagers": cluster.spec.autolock},
         },
         "TLSInfo": {"TrustRoot": cluster.ca.certificate_pem.decode()},
         "RootRotationInProgress": bool(cluster.ca.cross_signed_pem),
         "DefaultAddrPool": list(cluster.spec.address_pools) or ["10.0.0.0/8"],
-        "DataPathPort": VXLAN_PORT,
+        "DataPathPort": cluster.spec.data_path_port or VXLAN_PORT,
         "SubnetSize": cluster.spec.subnet_prefix_length or 20,
     }

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 from swarm.docker.parts import SPAN, Json, understood
-from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
-from swarm.names import ENROLMENT_PORT, VXLAN_PORT
+from swarm.errors import FailedPrecondition, Unavailable
+from swarm.names import ENROLMENT_PORT
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -32,27 +32,24 @@ async def swarm(call: Call) -> Json:
 @routes.add("POST", "/swarm/update")
 async def update(call: Call) -> None:
     managers, body = call.managers.control, await call.json()
-    with understood("the swarm"):  # before anything is rotated
-        _apply(types.ClusterSpec(), body)
+    cluster = (await managers.GetCluster(control.GetClusterRequest())).cluster
+    before, counted = shown.swarm(cluster)["Spec"], cluster.spec.force_rotate
+    with understood("the swarm"):
+        _apply(cluster.spec, body)
+        authority = body.get("CAConfig") or {}
+        rotation = control.RotateAuthorityRequest(
+            certificate_pem=(authority.get("SigningCACert") or "").encode(),
+            private_key_pem=(authority.get("SigningCAKey") or "").encode(),
+        )
+    if shown.swarm(cluster)["Spec"] != before:  # first, because each rotation changes the version
+        await in_sequence(managers.UpdateCluster(control.UpdateClusterRequest(spec=cluster.spec, version=index(call))))
     for key, role in (("rotateWorkerToken", types.NODE_ROLE_WORKER), ("rotateManagerToken", types.NODE_ROLE_MANAGER)):
         if call.says(key):
             await managers.RotateJoinToken(control.RotateJoinTokenRequest(role=role))
     if call.says("rotateManagerUnlockKey"):
         await managers.RotateUnlockKey(control.RotateUnlockKeyRequest())
-    authority = body.get("CAConfig") or {}
-    if authority.get("ForceRotate"):  # clients add one to what they read, which is always 0
-        with understood("the authority"):
-            request = control.RotateAuthorityRequest(
-                certificate_pem=(authority.get("SigningCACert") or "").encode(),
-                private_key_pem=(authority.get("SigningCAKey") or "").encode(),
-            )
-        await managers.RotateAuthority(request)
-    cluster = (await managers.GetCluster(control.GetClusterRequest())).cluster
-    before = shown.swarm(cluster)["Spec"]
-    with understood("the swarm"):
-        _apply(cluster.spec, body)
-    if shown.swarm(cluster)["Spec"] != before:
-        await in_sequence(managers.UpdateCluster(control.UpdateClusterRequest(spec=cluster.spec, version=index(call))))
+    if cluster.spec.force_rotate != counted or rotation.certificate_pem.strip() not in cluster.ca.certificate_pem:
+        await managers.RotateAuthority(rotation)
 
 
 @routes.add("GET", "/swarm/unlockkey")
@@ -75,11 +72,17 @@ def _apply(spec: types.ClusterSpec, body: Json) -> None:
     expiry = (body.get("CAConfig") or {}).get("NodeCertExpiry")
     if expiry and expiry != told["CAConfig"]["NodeCertExpiry"]:
         spec.node_certificate_validity.CopyFrom(SPAN.read(expiry))
+    spec.force_rotate = (body.get("CAConfig") or {}).get("ForceRotate") or spec.force_rotate
+    for key, name in shown.RAFT.items():
+        value = (body.get("Raft") or {}).get(key)
+        if value is not None and value != getattr(spec.raft, name):
+            setattr(spec.raft, name, value)
     locked = (body.get("EncryptionConfig") or {}).get("AutoLockManagers")
     if locked is not None:
         spec.autolock = locked
 
 
+_DOCKERS_PREFIX_LENGTH = 24
 _DOCKERS_PERIOD = 5_000_000_000  # what Docker's command line sends if nobody chose a period
 
 
@@ -93,11 +96,11 @@ async def init(call: Call) -> str:
     body = await call.json()
     if body.get("ForceNewCluster"):
         raise FailedPrecondition("`swarmctl swarm recover --force` on this host makes a new swarm of what it has")
-    if body.get("DataPathPort") not in (None, 0, VXLAN_PORT):
-        raise InvalidArgument(f"overlay networks always use port {VXLAN_PORT}/udp; leave out --data-path-port")
     with understood("the swarm"):
         spec = types.ClusterSpec(
-            address_pools=body.get("DefaultAddrPool") or (), subnet_prefix_length=body.get("SubnetSize") or 0
+            address_pools=body.get("DefaultAddrPool") or (),
+            subnet_prefix_length=body.get("SubnetSize") or _DOCKERS_PREFIX_LENGTH,
+            data_path_port=body.get("DataPathPort") or 0,
         )
         _apply(spec, body.get("Spec") or {})
         spec.autolock = spec.autolock or bool(body.get("AutoLockManagers"))

@@ -19,7 +19,7 @@ from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, ResourceExhausted, Unauthenticated
 from swarm.identity.peers import Peer, Role
 from swarm.ids import IdSource
-from swarm.names import is_node_address
+from swarm.names import VXLAN_PORT, is_node_address
 from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import current_peer
 from swarm.v1 import enrolment_pb2, types_pb2
@@ -77,6 +77,10 @@ class EnrolmentService(EnrolmentServicer):
         cluster = require_cluster(self._store.snapshot())
         role = role_of_secret(cluster, request.secret)
         _check_request(request)
+        if cluster.spec.data_path_port not in (0, VXLAN_PORT) and not request.feature_level:
+            raise FailedPrecondition(
+                f'host "{request.hostname}" runs a version that cannot use the swarm\'s data path port; update it first'
+            )
         # Sign first, so that a request that cannot be signed creates no node.
         node_id = self._ids()
         chain = await self._sign(cluster, request.csr_pem, node_id, role)

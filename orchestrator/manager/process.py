@@ -32,6 +32,7 @@ from swarm.v1.control_pb2_grpc import add_ManagerLockServicer_to_server
 from swarm.v1.enrolment_pb2_grpc import add_CertificatesServicer_to_server, add_EnrolmentServicer_to_server
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
+from swarm.v1.types_pb2 import RaftSettings
 from swarm.version import VERSION
 
 from orchestrator.api.channels import PeerChannels, agent_address
@@ -65,6 +66,7 @@ from orchestrator.manager.upgrades import FeatureKeeper
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import join_cluster, supported_level
+from orchestrator.raft.config import CompactionPolicy
 from orchestrator.store import Store, Transactions, features
 from orchestrator.store.events import leader_event
 from orchestrator.web.server import MonitoringServer
@@ -165,12 +167,20 @@ class Manager:
             tls=self._tls,
             initial_members=(self._member,) if is_founder(places) else (),
             data_key=self._keys.log_key,
+            compaction=CompactionPolicy(
+                chosen_entries=lambda: self._raft_settings().snapshot_interval,
+                chosen_keep_entries=lambda: self._raft_settings().kept_entries,
+            ),
             feature_level=features.SUPPORTED,
             required_level=lambda: features.level_of(self.store.snapshot().cluster),
         )
         node = RaftNode(config, self.store)
         node.on_failure(self._fail)
         return node
+
+    def _raft_settings(self) -> RaftSettings:
+        cluster = self.store.snapshot().cluster
+        return RaftSettings() if cluster is None else cluster.spec.raft
 
     def _level(self) -> int:
         """The swarm's feature level. A manager that has not received the state yet leaves the check to the leader."""

@@ -101,7 +101,8 @@ class Compaction(Configurations):
         self.snapshot = snapshot
         self.history.compacted(snapshot.index)
         keep_from, kept_bytes = snapshot.index, 0
-        while keep_from > self.base_index and snapshot.index - keep_from < self.compaction.keep_entries:
+        keep_entries = self.compaction.chosen_keep_entries() or self.compaction.keep_entries
+        while keep_from > self.base_index and snapshot.index - keep_from < keep_entries:
             entry = self.entry(keep_from)
             assert entry is not None
             kept_bytes += len(entry[0])

@@ -61,6 +61,9 @@ class CompactionPolicy:
     keep_bytes: int = 4 << 20
     catch_up_entries: int = 160_000  # limits for the whole log
     catch_up_bytes: int = 64 << 20
+    # The swarm's settings, which change while a member runs. They replace `entries` and `keep_entries` unless they are 0.
+    chosen_entries: Callable[[], int] = lambda: 0
+    chosen_keep_entries: Callable[[], int] = lambda: 0
 
     def is_due(self, entries: int, bytes_: int) -> bool:
         """Whether the log has grown enough for a snapshot.
@@ -68,7 +71,7 @@ class CompactionPolicy:
         A snapshot costs as much as the state is large, so a few large entries alone do not trigger one at once.
         """
         return (
-            entries >= self.entries
+            entries >= (self.chosen_entries() or self.entries)
             or (bytes_ >= self.bytes and entries >= self.entries // 20)
             or bytes_ >= self.catch_up_bytes
         )

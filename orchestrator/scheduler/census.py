@@ -56,6 +56,10 @@ class Census:
         for _, outdated in self._trees.values():
             outdated.add(node_id)
 
+    def nodes_with(self, service_id: str) -> list[NodeTally]:
+        """The nodes with live tasks of the service."""
+        return [self.tallies[node_id] for node_id in self._nodes_of.get(service_id, ())]
+
     def tree(self, seeker: Seeker, demand: Demand) -> SpreadTree:
         """The suitable nodes, ranked for `seeker`. Valid until the next call."""
         revision = seeker.revision

@@ -103,7 +103,7 @@ class Demand:
         if self.resources.memory_bytes > tally.memory_bytes:
             refusals.most_memory = max(refusals.most_memory, tally.memory_bytes)
             return Reason.MEMORY
-        if not all(tally.has_free(wanted) for wanted in self.resources.generic):
+        if self.resources.generic and tally.choose(self.resources) is None:
             return Reason.GENERIC
         if any(port_key(port) in tally.host_ports for port in task.host_ports):
             return Reason.HOST_PORT

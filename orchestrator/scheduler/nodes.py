@@ -40,15 +40,18 @@ class NodeTally:
                 count = len(ids) if offer.ids else offer.count - sum(each.count for each in held)
         return count, ids
 
-    def has_free(self, wanted: GenericResource, given_up: Iterable[GenericResource] = ()) -> bool:
-        return wanted.count <= self.free(wanted.kind, given_up)[0]
-
-    def choose(self, wanted: Resources, given_up: Iterable[GenericResource] = ()) -> list[GenericResource]:
-        """Chooses the generic resources for a task. The node must have enough of them."""
-        return [
-            GenericResource(kind=each.kind, count=each.count, ids=self.free(each.kind, given_up)[1][: each.count])
-            for each in wanted.generic
-        ]
+    def choose(self, wanted: Resources, given_up: Iterable[GenericResource] = ()) -> list[GenericResource] | None:
+        """Chooses the generic resources for a task, one entry for each kind. None if the node lacks some."""
+        chosen = []
+        for kind in dict.fromkeys(each.kind for each in wanted.generic):
+            alike = [each for each in wanted.generic if each.kind == kind]
+            count, named = sum(each.count for each in alike), {each.wanted_id for each in alike} - {""}
+            free, ids = self.free(kind, given_up)
+            if count > free or not named.issubset(ids):
+                return None
+            ids = [*sorted(named), *(id_ for id_ in ids if id_ not in named)]
+            chosen.append(GenericResource(kind=kind, count=count, ids=ids[:count]))
+        return chosen
 
     def take(self, task: Task, wanted: Resources) -> None:
         """Adds a task that was just placed on this node."""

@@ -9,6 +9,8 @@ cannot run it, a task with a named volume waits, and others get another node (`h
 services that use the same volumes.
 
 Volumes with copies or backups have one home for all tasks (`volumes`). The first task that gets a node makes that the home.
+
+A sidecar of a service goes to a node with a task of that service. Sidecars are placed last, so their partners have nodes.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from dataclasses import replace
 from itertools import groupby
 
 from swarm.clock import timestamp
+from swarm.specs.networks import partner_of
 from swarm.specs.ports import PortKey, port_key
 from swarm.specs.volumes import keeps_data
 from swarm.v1.types_pb2 import (
@@ -28,6 +31,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_READY,
     TASK_STATE_RUNNING,
     TASK_STATE_SHUTDOWN,
+    Service,
     ServiceRevision,
     Task,
     Volume,
@@ -64,7 +68,7 @@ def step(snapshot: Snapshot, now: float, census: Census | None = None, allocated
     changes: list[Change] = []
     sharing = companions(snapshot, revisions)
     new_homes: dict[str, Volume] = {}
-    for revision in revisions:
+    for revision in sorted(revisions, key=lambda each: bool(partner_of(each.spec.task))):
         group = _Group(snapshot, revision, census, now, sharing[revision.id], new_homes=new_homes)
         changes += group.place(groups[revision.id])
     changes += map(Update, new_homes.values())
@@ -148,8 +152,25 @@ class _Group:
             homes = {task.id: changes for task in free if (changes := self._return_home(task)) is not None}
             yield from (change for changes in homes.values() for change in changes)
             free = [task for task in free if task.id not in homes]
+        partner = self.snapshot.services.by_name(partner_of(self.revision.spec.task))
+        if partner is not None:
+            yield from (change for task in free for change in self._place_beside(task, partner))
+            return
         for ports, alike in groupby(free, key=lambda task: tuple(map(port_key, task.host_ports))):
             yield from self._place_free(list(alike), ports)
+
+    def _place_beside(self, task: Task, partner: Service) -> Iterable[Change]:
+        """Assigns a sidecar to the node where most tasks of `partner` lack one."""
+
+        def rank(found: NodeTally) -> tuple[int, str]:
+            return found.by_revision.get(self.revision.id, 0) - found.by_service[partner.id], found.node.id
+
+        refusals = Refusals()
+        for found in sorted(self.census.nodes_with(partner.id), key=rank):
+            if (assigned := self._assign_to(task, found, refusals)) is not None:
+                return [assigned]
+        why = explain(refusals, self.demand) if refusals.counts else "no node has one"
+        return waiting_because(self.now, task, f"must run beside a task of {partner.spec.name}; {why}")
 
     def _place_bound(self, task: Task) -> Iterable[Change]:
         refusals = Refusals()
@@ -252,7 +273,7 @@ class _Group:
             or wanted.memory_bytes > found.memory_bytes + held.memory_bytes
         ):
             return False
-        if not all(found.has_free(each, other.resources) for each in wanted.generic):
+        if found.choose(wanted, other.resources) is None:
             return False
         limit = self.demand.max_replicas_per_node
         counted = found.by_service.get(task.service_id, 0) - (1 if is_live(other) else 0)
@@ -280,7 +301,7 @@ class _Group:
         assigned = copy_of(task)
         if self.demand.resources.generic:
             assigned.resources.extend(
-                found.choose(self.demand.resources, leaving.resources if leaving is not None else ())
+                found.choose(self.demand.resources, leaving.resources if leaving is not None else ()) or ()
             )
         assigned.node_id = found.node.id
         status = assigned.status

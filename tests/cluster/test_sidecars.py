@@ -15,7 +15,8 @@ def networks(lab: TestLab, service: str) -> set[Path]:
 
 def test_each_replica_has_a_sidecar_that_follows_it(lab: TestLab) -> None:
     lab.swarmctl(*CREATE, "--name", "web", "--replicas", "2", "web")
-    lab.swarmctl(*CREATE, "--name", "side", "--replicas", "2", "--network", "container:web", "web", "sleep", "1000")
+    anywhere = ("service", "create", "--restart-delay", "100ms")
+    lab.swarmctl(*anywhere, "--name", "side", "--replicas", "2", "--network", "container:web", "web", "sleep", "1000")
     assert networks(lab, "side") == networks(lab, "web")
     assert lab.resolve(lab.running("side")[0].id, "web")
     assert "container:web" in lab.swarmctl("service", "inspect", "--pretty", "side")

@@ -29,6 +29,10 @@ def check_cluster_spec(spec: types_pb2.ClusterSpec) -> None:
     if spec.default_registry:
         _check_registry(spec.default_registry)
     _check_pools(spec)
+    if spec.data_path_port:
+        check_range("data_path_port", spec.data_path_port, 1024, 49151)  # the registered ports
+        if 30000 <= spec.data_path_port <= 32767:
+            raise refuse("data_path_port", "services get their published ports from 30000 to 32767; choose another")
     check_duration("heartbeat_period", spec.heartbeat_period, minimum=SMALLEST_HEARTBEAT, maximum=LARGEST_HEARTBEAT)
     check_range("task_history_limit", spec.task_history_limit, 0, MAX_HISTORY)
     check_duration("node_certificate_validity", spec.node_certificate_validity, minimum=SHORTEST_VALIDITY)

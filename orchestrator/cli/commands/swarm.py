@@ -115,6 +115,9 @@ class InitFlags(ClusterFlags):
         str | None,
         typer.Option("--default-addr-pool-mask-length", metavar="N", help="Prefix length of subnets (default 20)"),
     ] = None
+    data_path_port: Annotated[
+        str | None, typer.Option("--data-path-port", metavar="PORT", help="UDP port of overlay networks (default 4789)")
+    ] = None
     autolock: Annotated[
         bool, typer.Option("--autolock", help="Managers that restart wait for the unlock key (`swarm unlock`)")
     ] = False
@@ -136,6 +139,7 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
     if options.default_addr_pool_mask_length is not None:
         length = quantities.count(options.default_addr_pool_mask_length, "--default-addr-pool-mask-length", 30)
         spec.subnet_prefix_length = length
+    spec.data_path_port = quantities.count(options.data_path_port or "0", "--data-path-port", 65535)
     request = node.InitRequest(
         advertise_address=options.advertise_addr,
         listen_address=options.listen_addr,

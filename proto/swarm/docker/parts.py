@@ -16,12 +16,15 @@ from swarm.v1 import types_pb2 as types
 
 Json = dict[str, Any]
 BOX = "TaskTemplate.ContainerSpec"
+# Settings of services that change nothing here if they have these values. Clients read them back.
+WITHOUT_EFFECT = {
+    f"{BOX}.Isolation": "default",
+    f"{BOX}.OpenStdin": True,  # services have no standard input
+    f"{BOX}.Privileges.SELinuxContext.Disable": True,  # containers have no labels of SELinux
+}
 # Fields that clients send without a meaning, or that the swarm finds out by itself.
 MEANINGLESS: dict[str, tuple[Any, ...]] = {
-    f"{BOX}.Isolation": ("default",),
-    f"{BOX}.OpenStdin": (True,),  # services have no standard input
     "TaskTemplate.Runtime": ("container",),
-    f"{BOX}.Privileges.SELinuxContext.Disable": (True,),  # containers have no labels of SELinux
     "BindOptions.Propagation": ("rprivate", "private"),  # of a mount
     "Consistency": ("default", "consistent", "cached", "delegated"),  # of a mount; they are the same on Linux
 }
@@ -190,20 +193,27 @@ def propagation(word: str | None) -> str:
 
 
 def _network(used: types.NetworkAttachmentConfig) -> Json:
-    return {"Target": target_of(used), **({"Aliases": list(used.aliases)} if used.aliases else {})}
+    optional = {"Aliases": list(used.aliases), "DriverOpts": dict(used.driver_options)}
+    return {"Target": target_of(used), **{key: value for key, value in optional.items() if value}}
 
 
 def _read_network(used: Json) -> types.NetworkAttachmentConfig:
-    return attachment_to(used["Target"], used.get("Aliases") or ())
+    made = attachment_to(used["Target"], used.get("Aliases") or ())
+    for key, value in (used.get("DriverOpts") or {}).items():
+        if not key.startswith("com.docker."):  # Docker acts on its own options, so `messages` must refuse them
+            made.driver_options[key] = value
+    return made
 
 
 def generic_resource(resource: types.GenericResource) -> Json:
+    if resource.wanted_id:
+        return {"NamedResourceSpec": {"Kind": resource.kind, "Value": resource.wanted_id}}
     return {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.count}}
 
 
 def _read_generic(resource: Json) -> types.GenericResource:
-    if "DiscreteResourceSpec" not in resource:
-        raise InvalidArgument("a service reserves a number of generic resources, not single ones")
+    if named := resource.get("NamedResourceSpec"):
+        return types.GenericResource(kind=named["Kind"], count=1, wanted_id=named["Value"])
     wanted = resource["DiscreteResourceSpec"]
     return types.GenericResource(kind=wanted["Kind"], count=wanted["Value"])
 

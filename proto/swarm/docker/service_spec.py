@@ -12,7 +12,7 @@ import json
 from google.protobuf.message import Message
 
 from swarm.docker.loose import Loose, parse, put, taken
-from swarm.docker.parts import BOX, NETWORKS, Json, refuse_unknown, says_something, understood
+from swarm.docker.parts import BOX, NETWORKS, WITHOUT_EFFECT, Json, refuse_unknown, says_something, understood
 from swarm.docker.paths import assign, value_at
 from swarm.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS
 from swarm.errors import InvalidArgument
@@ -26,8 +26,10 @@ def shown_spec(spec: types.ServiceSpec) -> Json:
     found: Json = {"Labels": {}, "TaskTemplate": {"ContainerSpec": {}, "Runtime": "container"}}
     for field in _TRANSLATED:
         value = value_at(spec, field.path)
-        if value is not None:
+        if value is not None and not (spec.hides_platforms and field.path == "task.placement.platforms"):
             put(found, field.json, field.codec.show(value))
+    for path in WITHOUT_EFFECT.keys() & spec.without_effect:
+        put(found, path, WITHOUT_EFFECT[path])
     container = spec.task.container
     image = container.image
     if container.image_digest and "@" not in image:
@@ -52,6 +54,13 @@ def read_spec(document: Loose) -> types.ServiceSpec:
             value = taken(rest, field.json)
             if says_something(value):
                 assign(spec, field.path, field.codec.read(value))
+    for path, harmless in WITHOUT_EFFECT.items():
+        with understood(path):
+            value = taken(rest, path)
+        if value == harmless:
+            spec.without_effect.append(path)
+        else:
+            refuse_unknown({path: value})
     with understood(f"{BOX}.Image"):
         image, _, digest = (taken(rest, f"{BOX}.Image") or "").partition("@")
         spec.task.container.image = image if not digest or ":" in image.rpartition("/")[2] else f"{image}@{digest}"

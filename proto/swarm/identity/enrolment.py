@@ -23,6 +23,7 @@ from swarm.identity.tokens import JoinToken, ca_digest, parse_token
 from swarm.names import CLUSTER_PORT, ENROLMENT_PORT, MANAGER_TLS_NAME
 from swarm.rpc.channels import open_enrolment_channel
 from swarm.rpc.retry import Backoff, retry
+from swarm.since import known_to_nodes
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
 
@@ -72,6 +73,7 @@ async def join(
         address=advertise_address,
         request_id=request_id,
         availability=availability,
+        feature_level=known_to_nodes(),
     )
 
     chance = rng if rng is not None else random.Random()

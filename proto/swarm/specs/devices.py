@@ -13,6 +13,7 @@ from swarm.v1 import types_pb2 as types
 
 _ACCESS = re.compile(r"[rwm]{1,3}")
 _KIND = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
+_ID = re.compile(r"[!-~]{1,256}")
 MAX_COUNT = 1 << 20
 
 
@@ -54,6 +55,8 @@ def check_reserved(field: str, wanted: types.GenericResource) -> None:
         raise refuse(field, f"{wanted.kind!r} is not a kind of resources; write KIND=COUNT, as in gpu=2")
     if not 0 < wanted.count <= MAX_COUNT or wanted.ids:
         raise refuse(field, f"{wanted.kind}: a service reserves a number of them, at least 1")
+    if wanted.wanted_id and (wanted.count != 1 or not _ID.fullmatch(wanted.wanted_id)):
+        raise refuse(field, f"{wanted.kind}: {wanted.wanted_id[:80]!r} is not the id of one resource")
 
 
 def offered(texts: Iterable[str]) -> list[types.GenericResource]:
@@ -77,7 +80,7 @@ def _offer(kind: str, values: list[str]) -> types.GenericResource:
 
 
 def show_resource(resource: types.GenericResource) -> str:
-    return f"{resource.kind}={','.join(resource.ids) or resource.count}"
+    return f"{resource.kind}={resource.wanted_id or ','.join(resource.ids) or resource.count}"
 
 
 def environment(held: Iterable[types.GenericResource]) -> list[str]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from swarm.errors import InvalidArgument
 from swarm.names import NO_NETWORK
 from swarm.specs import quantities
-from swarm.v1.types_pb2 import NetworkAttachmentConfig, NetworkSpec
+from swarm.v1.types_pb2 import NetworkAttachmentConfig, NetworkSpec, TaskSpec
 
 # Both set the field `mtu`.
 MTU_OPTIONS = ("com.docker.network.driver.mtu", "mtu")
@@ -27,6 +27,11 @@ def attachment_to(name: str, aliases: Iterable[str] = ()) -> NetworkAttachmentCo
 def target_of(attachment: NetworkAttachmentConfig) -> str:
     """The reverse of `attachment_to`."""
     return f"{SHARED}{attachment.container}" if attachment.container else attachment.network
+
+
+def partner_of(task: TaskSpec) -> str:
+    """The container or service whose network a sidecar uses. Empty for other tasks."""
+    return next((each.container for each in task.networks if each.container), "")
 
 
 def check_options(options: Mapping[str, str]) -> None:

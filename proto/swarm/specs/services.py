@@ -163,6 +163,7 @@ def check_attachment(field: str, attachment: types.NetworkAttachmentConfig) -> N
         check_line(f"{field}.container", attachment.container)
         if attachment.network != NO_NETWORK:
             raise refuse(f"{field}.container", f"needs the network {NO_NETWORK}")
+    check_labels(f"{field}.driver_options", attachment.driver_options)
     check_count(f"{field}.aliases", len(attachment.aliases), MAX_ALIASES)
     for alias in attachment.aliases:
         check_name(f"{field}.aliases", alias, dots=True)
@@ -178,12 +179,15 @@ def check_constraint(field: str, text: str) -> None:
         raise refuse(field, f"{text!r}: a role is manager or worker")
 
 
-def check_preference(field: str, key: str) -> None:
-    check_line(field, key)
+def preference(text: str, where: str) -> str:
+    """Refuses unknown attributes. The API accepts them, because Docker's does."""
+    key = fields.spread(text, where)
+    check_line(where, key)
     try:
         check_key(key)
     except InvalidArgument as error:
-        raise refuse(field, str(error)) from None
+        raise refuse(where, str(error)) from None
+    return key
 
 
 def check_line(field: str, text: str) -> None:
@@ -235,8 +239,8 @@ SECTIONS = (
             noun="a constraint", title="Constraint", key=_without_spaces, parse_removed=_without_spaces,
             check=check_constraint, maximum=MAX_CONSTRAINTS, lines=True, completes="constraint"),
         Many("placement-pref", "task.placement.spread", "PREFERENCE", "How to spread: spread=node.labels.zone",
-            noun="a preference", title="Spread over", parse=fields.spread, parse_removed=fields.spread,
-            check=check_preference, maximum=MAX_PREFERENCES),
+            noun="a preference", title="Spread over", parse=preference, parse_removed=fields.spread,
+            check=check_line, maximum=MAX_PREFERENCES),
         One("replicas-max-per-node", "task.placement.max_replicas_per_node", Count(),
             "Most tasks on one node (0: unlimited)", title="Max per node"),
         Platforms(),

@@ -169,7 +169,6 @@ BAD_SERVICES: list[tuple[Spoil, str]] = [
         setting("task.placement.constraints", [f"node.id == {'a' * 4096}"]),
         "constraints: has 4107 characters; at most 4096",
     ),
-    (setting("task.placement.spread", ["zone"]), '"zone" is not an attribute'),
     (setting("task.placement.constraints", ["a\n==b"]), r"constraints: 'a\\n==b' must not contain line breaks"),
     (setting("task.placement.spread", ["a\x1b[1m"]), r"spread: 'a\\x1b\[1m' must not contain line breaks"),
     (setting("update.delay", seconds(-5)), "update.delay: -5 s is negative"),

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from swarm.errors import InvalidArgument
 from swarm.specs import fields, ports, quantities
+from swarm.specs.services import preference
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import output, words
@@ -243,3 +244,8 @@ def test_what_a_terminal_would_obey_is_written_out(capsys: pytest.CaptureFixture
     output.note(evil)
     printed = capsys.readouterr()
     assert all(character.isprintable() or character == "\n" for character in printed.out + printed.err)
+
+
+def test_a_preference_must_name_an_attribute_of_nodes() -> None:
+    with pytest.raises(InvalidArgument, match='"zone" is not an attribute'):
+        preference("spread=zone", "--placement-pref")

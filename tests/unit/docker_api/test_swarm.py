@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl, urlencode
 import pytest
 from google.protobuf.message import Message
 from swarm.docker.loose import parse
+from swarm.docker.parts import WITHOUT_EFFECT
 from swarm.docker.service_spec import read_spec, shown_spec
 from swarm.errors import InvalidArgument
 from swarm.v1 import control_pb2 as control
@@ -27,7 +28,7 @@ from tests.unit.api.support import ServedApi
 from tests.unit.docker_api.support import SwarmClient, document
 
 # Docker has no words for these. An update through its API keeps them (see the test below).
-OURS = ("schedule", "depends_on", "rebalance", "task.container.devices")
+OURS = ("schedule", "depends_on", "rebalance", "task.container.devices", "hides_platforms")
 
 
 def fill(message: Message) -> None:
@@ -66,6 +67,7 @@ def test_every_setting_survives_the_way_to_a_client_and_back() -> None:
         for parent in parents:
             owner = getattr(owner, parent)
         owner.ClearField(name)
+    spec.without_effect[:] = WITHOUT_EFFECT
     spec.ports[0].ClearField("host_ip")
     spec.task.networks[0].network = "none"  # as always with `container`
     spec.task.networks.add(network="front")
@@ -106,7 +108,11 @@ def test_all_at_once_and_single_mounts() -> None:
             {"TaskTemplate": {"ContainerSpec": {"CredentialSpec": {"File": "x"}}}},
             "ContainerSpec.CredentialSpec.File; leave",
         ),
-        ({"TaskTemplate": {"Networks": [{"Target": "n", "DriverOpts": {"a": "b"}}]}}, "Networks: .*DriverOpts.a"),
+        (
+            {"TaskTemplate": {"Networks": [{"Target": "n", "DriverOpts": {"com.docker.a": "b"}}]}},
+            "DriverOpts.com.docker.a",
+        ),
+        ({"TaskTemplate": {"ContainerSpec": {"Isolation": "hyperv"}}}, "ContainerSpec.Isolation; leave"),
         ({"Mode": {"Local": {}}}, "Mode: write one of Replicated, Global"),
         ({"TaskTemplate": {"RestartPolicy": {"Condition": "never"}}}, "Condition: .*'never' is not known"),
         ({"EndpointSpec": {"Ports": 80}}, "EndpointSpec.Ports: a value has the wrong type"),
@@ -265,7 +271,48 @@ async def test_platforms_are_found_and_kept_as_dockers_command_line_does_it(
         "POST", "/services/create", {**WEB, "TaskTemplate": {"ContainerSpec": {"Image": "team/web:2"}}, "Name": "other"}
     )
     _, read = await client.ask("GET", f"/services/{made['ID']}")
-    assert read["Spec"]["TaskTemplate"]["Placement"] == placement
+    assert "Placement" not in read["Spec"]["TaskTemplate"]
+    before = served.api.snapshot.services[made["ID"]]
+    await client.ask("POST", "/services/other/update", read["Spec"], version=str(before.meta.version))
+    after = served.api.snapshot.services[made["ID"]]
+    assert list(after.spec.task.placement.platforms) == [platform]
+    assert after.meta.version > before.meta.version and after.revision_id == before.revision_id
+
+
+async def test_settings_without_effect_come_back(client: SwarmClient) -> None:
+    _, network = await client.ask("POST", "/networks/create", {"Name": "front"})
+    sent = {
+        "Networks": [{"Target": network["Id"], "DriverOpts": {"a": "b"}}],
+        "Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "rack"}}]},
+    }
+    box = {"Image": f"web:1@sha256:{'a' * 64}", "Privileges": {"SELinuxContext": {"Disable": True}}}
+    _, made = await client.ask("POST", "/services/create", {**WEB, "TaskTemplate": {**sent, "ContainerSpec": box}})
+    assert ["has no effect" in each for each in made["Warnings"]] == [True, True]
+    task = (await client.ask("GET", "/services/web"))[1]["Spec"]["TaskTemplate"]
+    assert task == {**task, **sent, "ContainerSpec": box}
+
+
+async def test_one_request_changes_the_swarm_and_rotates(client: SwarmClient) -> None:
+    async def update(spec: Any, version: int) -> tuple[int, Any]:
+        status, _ = await client.ask("POST", "/swarm/update?rotateWorkerToken=1", spec, version=str(version))
+        return status, (await client.ask("GET", "/swarm"))[1]
+
+    _, first = await client.ask("GET", "/swarm")
+    spec = {"Raft": {"SnapshotInterval": 5000, "ElectionTick": 10}, "CAConfig": {"ForceRotate": 1}}
+    status, second = await update(spec, first["Version"]["Index"])
+    assert (status, second["Spec"]["Raft"], second["Spec"]["CAConfig"]["ForceRotate"]) == (200, spec["Raft"], 1)
+    assert second["TLSInfo"] != first["TLSInfo"]
+    assert await update({"Labels": {"a": "b"}}, first["Version"]["Index"]) == (409, second)
+    status, third = await update(second["Spec"], second["Version"]["Index"])
+    assert status == 200 and third["TLSInfo"] == second["TLSInfo"] and third["JoinTokens"] != second["JoinTokens"]
+
+
+async def test_the_ingress_network_is_replaced_while_nobody_needs_it(client: SwarmClient) -> None:
+    assert (await client.ask("DELETE", "/networks/ingress"))[0] == 204
+    await client.ask("POST", "/networks/create", {"Name": "door", "Ingress": True})
+    assert (await client.ask("GET", "/networks/door"))[1]["Ingress"]
+    await client.ask("POST", "/services/create", {**WEB, "EndpointSpec": {"Ports": [{"TargetPort": 80}]}})
+    assert 'published ports of service "web"' in (await client.ask("DELETE", "/networks/door"))[1]["message"]
 
 
 async def test_configs_and_secrets(client: SwarmClient) -> None:

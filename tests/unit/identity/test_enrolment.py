@@ -50,7 +50,7 @@ from orchestrator.identity import enrolment as enrolment_module
 from orchestrator.identity import signing
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
-from orchestrator.identity.membership import bootstrap_objects, with_role
+from orchestrator.identity.membership import bootstrap_objects, require_cluster, with_role
 from orchestrator.identity.revocation import is_revoked
 from orchestrator.manager.bootstrap import BOOTSTRAP_REQUEST
 from orchestrator.store import Create, Remove, Store, Transactions, Update, copy_of, kinds
@@ -631,3 +631,13 @@ async def test_a_certificate_of_another_ca_is_not_taken(tmp_path: Path) -> None:
 )
 def test_addresses_get_the_default_port(text: str, expected: str) -> None:
     assert with_default_port(text) == expected
+
+
+async def test_an_old_host_cannot_join_a_swarm_with_another_data_path_port(tmp_path: Path) -> None:
+    async with running() as (cluster, manager):
+        changed = copy_of(require_cluster(cluster.store.snapshot()))
+        changed.spec.data_path_port = 4242
+        await cluster.transactions.commit([Update(changed)])
+        with pytest.raises(grpc.aio.AioRpcError, match="data path port; update it first"):
+            await call_join(cluster, manager, join_request(cluster, "old"))
+        await joining(manager, cluster.token(), tmp_path)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+
 from swarm import names
 from swarm.v1 import types_pb2 as types
 
@@ -167,3 +169,13 @@ def test_a_change_of_one_service_changes_one_chain() -> None:
     )
     after, _ = _tables(grown, wiring)
     assert {name for name in after.chains if after.chains[name] != before.chains.get(name)} == {"vip_0a001003"}
+
+
+def test_the_rules_for_tunnels_follow_the_data_path_port() -> None:
+    seen = copy.deepcopy(_full())
+    for each in seen.overlays:
+        each.network.tunnel_port = 4242
+    chains = host_table((), realised(seen).values(), (), "n1").chains
+    assert "udp dport 4242 ip saddr != @tunnel_ends drop" in chains["local_input"].rules
+    for bridges in ("@bridges", '"swl*"', '"swbuild*"'):
+        assert f"iifname {bridges} udp dport 4242 drop" in chains["from_containers"].rules

@@ -404,3 +404,8 @@ async def test_a_defect_in_applying_one_entry_does_not_stop_the_log(lab: Lab) ->
     with pytest.raises(InternalError, match="could not be applied: a defect"):
         await write(only, b"poison")
     assert await write(only, b"next") == b"1"
+
+
+def test_the_swarm_may_choose_when_a_snapshot_is_due() -> None:
+    policy = CompactionPolicy(chosen_entries=lambda: 100)
+    assert policy.is_due(100, 0) and not policy.is_due(99, 0) and not CompactionPolicy().is_due(100, 0)

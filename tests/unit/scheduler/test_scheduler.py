@@ -457,3 +457,22 @@ def test_a_successor_takes_over_the_generic_resources_of_the_task_that_it_replac
     first, _ = run(snapshot(with_gpus(node("a"), "x", "y"), old, task(1, old)))
     snap, _ = run(first.with_changes([Create(new), Create(task(1, new, desired=TASK_STATE_READY))]))
     assert held(snap, 1) == [(2, ["x", "y"]), (2, ["x", "y"])]
+
+
+def test_a_task_gets_the_generic_resource_that_it_names() -> None:
+    web = needing_gpus(1)
+    web.spec.task.reservations.generic.add(kind="gpu", count=1, wanted_id="z")
+    nodes = (with_gpus(node("a"), "v", "w"), with_gpus(node("b"), "x", "y", "z"))
+    snap, _ = run(snapshot(*nodes, web, task(1, web), task(2, web)))
+    assert held(snap, 1) == [(2, ["z", "x"])]
+    assert message(snap) == "no suitable node: 2 nodes lack free resources (gpu=1, gpu=z wanted)"
+
+
+def test_sidecars_go_to_the_tasks_of_their_partner() -> None:
+    web, side = revision(), revision("side")
+    side.spec.task.networks.add(network="none", container="web")
+    given = (*map(node, "abc"), Service(id="web", spec=web.spec), web, side, task(4, side))
+    assert message(run(snapshot(*given))[0]) == "must run beside a task of web; no node has one"
+    partners = [task(slot, web, on=on) for slot, on in enumerate("bcc", 1)]
+    snap, _ = run(snapshot(*given, *partners, task(5, side), task(6, side)))
+    assert sorted(places(snap)[slot] for slot in (4, 5, 6)) == ["b", "c", "c"]
