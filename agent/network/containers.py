@@ -91,6 +91,18 @@ class Containers:
         """The containers that people run by hand."""
         return {container_id: wiring for container_id, wiring in self.wirings().items() if is_local(container_id)}
 
+    def described(self, attached: Attached) -> dict[str, object]:
+        """What the resolver must know of a container."""
+        wiring = attached.wiring
+        return {
+            "namespace": str(self.namespace(wiring.task_id).absolute()),
+            "inode": attached.inode,
+            "networks": [interface.network_id for interface in wiring.interfaces if not interface.ingress],
+            "nameservers": list(wiring.nameservers),
+            "outside": wiring.reaches_outside,
+            "stack": wiring.stack,
+        }
+
     def interfaces(self) -> list[Interface]:
         return [interface for attached in self.attached.values() for interface in attached.wiring.interfaces]
 

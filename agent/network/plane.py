@@ -1,8 +1,7 @@
 """The data plane of a Linux host: applies the plans of the pure modules to the kernel and the resolver.
 
 `apply` puts one view in force at a time. It updates the overlay devices, the host's table, the containers' tables and
-last the resolver, so that no name resolves to an unreachable address. The plane remembers what it programmed and writes
-only differences. After a failed step, the next call reads the kernel again or rewrites the whole table.
+last the resolver, so that no name resolves to an unreachable address. `swarm_plane` programs the host's part.
 
 `attach` builds containers in parallel from the newest view. If a newer view arrives during the build, `attach` updates
 the container's tables before it returns.
@@ -30,9 +29,9 @@ from swarm.v1 import types_pb2 as types
 from agent.host.layout import is_local
 from agent.network import connections, host_kernel, local_kernel, task_kernel, usage, verification
 from agent.network.attachments import SwarmAttachments
-from agent.network.containers import Attached, Containers, as_swarm_error, verify_table
+from agent.network.containers import Containers, as_swarm_error
 from agent.network.dns_records import hosts_file, network_records, resolv_conf
-from agent.network.host_rules import host_table, published_ports, publishers
+from agent.network.host_rules import publishers
 from agent.network.interface import ContainerNetwork, NetworkView
 from agent.network.layout import DEFAULT_MTU, TABLE, is_of_swarm, subject
 from agent.network.local_bridge import LocalBridge
@@ -40,12 +39,12 @@ from agent.network.local_plane import LocalPlane
 from agent.network.namespaces import NamespaceThreads
 from agent.network.netlink import NetlinkSocket
 from agent.network.nft import NftContexts
-from agent.network.overlay_plan import HostState, Overlay, Tunnels, changes, desired, overlay_of
-from agent.network.port_claims import PortClaims
+from agent.network.overlay_plan import Overlay
 from agent.network.resolver_client import ResolverClient
-from agent.network.ruleset import Table, difference, removal
+from agent.network.ruleset import Table, removal
+from agent.network.swarm_plane import SwarmPlane
 from agent.network.task_kernel import Tools
-from agent.network.task_rules import Backends, Rules, balancing, bridge_macs, withdrawn
+from agent.network.task_rules import Rules
 from agent.network.wiring import Networks, OpenPort, Wiring, connect, wire
 
 HOST_RESOLV_CONF = Path("/etc/resolv.conf")
@@ -73,19 +72,9 @@ class LinuxDataPlane:
 
     def _forget_views(self) -> None:
         """Everything that follows from the views of a membership begins anew."""
-        self._claims = PortClaims(self._tools.contexts)
+        self._swarm = SwarmPlane(self._tools, self._containers, self.local)
         self._view: NetworkView | None = None
         self._in_force: NetworkView | None = None
-        self._overlays: dict[str, Overlay] = {}
-        self._virtual_ips: dict[str, Backends] = {}
-        self._macs: dict[int, str] = {}
-        self._tunnels = Tunnels()
-        self._port_backends: set[tuple[str, str]] = set()  # published ports, each with one of its backends
-        self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be forgotten
-        self._withdrawn_ports: set[str] = set()  # the same for published ports
-        self._host: HostState | None = None  # None: unknown, read the kernel
-        self._host_table: Table | None = None
-        self._usage_table: Table | None = None
 
     # ------------------------------------------------------------------------------------------------------ life
 
@@ -100,7 +89,9 @@ class LinuxDataPlane:
                 self._containers.tasks.namespaces.mkdir(parents=True, exist_ok=True)
                 await self._threads.run(host_kernel.prepare)
                 await self._threads.run(self._containers.adopt)
-            await self._resolver.start(self._resolver_containers())
+            await self._resolver.start(
+                {id_: self._containers.described(one) for id_, one in self._containers.attached.items()}
+            )
             self._watch = asyncio.create_task(self._watch_resolver())
 
     async def clear(self) -> None:
@@ -185,84 +176,35 @@ class LinuxDataPlane:
             self._in_force = newest
 
     async def _put_in_force(self, view: NetworkView) -> None:
-        if not self._tunnels.fit(view):
-            self._tunnels, self._macs = Tunnels.of(view), bridge_macs(view)
         async with self._shaping:
-            await self._program_overlays(view)
-        virtual_ips = balancing(view)
-        for network_id, backends in withdrawn(self._virtual_ips, virtual_ips).items():
-            self._withdrawn.setdefault(network_id, set()).update(backends)
-        self._virtual_ips = virtual_ips
-        await self._program_host_table(view)
+            await self._swarm.program_overlays(view)
+        self._swarm.balance(view)
+        await self._swarm.program_host_table(view)
         errors = await self._containers.program(list(self._containers.attached), self._rules_of)
-        await self._forget_flows()
+        await self._swarm.forget_flows()
         await self._resolver.set_networks(network_records(view))
         if errors:
             raise errors[0]
-
-    async def _program_overlays(self, view: NetworkView) -> None:
-        under = await self._threads.run(host_kernel.underlay, view.address)
-        overlays = {
-            one.network.id: overlay_of(view, one, under.mtu, local=under.local)
-            for one in view.overlays
-            if one.network.vni
-        }
-        # Keep a network that the view no longer lists while a container here is still attached to it.
-        for wiring in (*self._containers.wirings().values(), *self._containers.building.values()):
-            for interface in wiring.interfaces:
-                known = self._overlays.get(interface.network_id)
-                if known is not None:
-                    overlays.setdefault(interface.network_id, known)
-        wanted = desired(view, overlays, self._tunnels)
-        if self._host is None:
-            self._host = await self._threads.run(host_kernel.read, tuple(overlays.values()))
-        difference_ = changes(self._host, wanted)
-        if wanted.learning and (difference_.added_overlays or difference_.changed_overlays):
-            self._usage_table = None  # the kernel removes a chain together with its device
-        if difference_:
-            self._host = None
-            await self._threads.run(host_kernel.carry_out, difference_)
-        self._host, self._overlays = wanted, overlays
-        table = usage.usage_table(wanted.overlays[vni] for vni in wanted.learning)
-        if table != self._usage_table:
-            self._usage_table = None
-            await self._threads.run(task_kernel.program_host, self._tools, usage.installation(table))
-            self._usage_table = table
 
     async def used_services(self) -> set[str]:
         """See `DataPlane`."""
         with as_swarm_error("the large services that this host uses cannot be found"):
             used = await self._resolver.asked()
             async with self._applying:
-                view = self._view
-                if view is not None and self._usage_table is not None and self._usage_table.chains:
-                    used |= usage.services_at(await self._threads.run(usage.take_called, self._tools.contexts), view)
+                if self._view is not None:
+                    used |= await self._swarm.called_services(self._view)
         return used
-
-    async def _program_host_table(self, view: NetworkView) -> None:
-        ports = published_ports(view, self._containers.wirings())
-        self._claims.containers = self.local.ports()
-        ports = await self._threads.run(self._claims.claim, ports)
-        table = host_table(ports, self._overlays.values(), self._tunnels.ends.values(), view.node_id)
-        commands = difference(self._host_table, table)
-        if commands:
-            self._host_table = None
-            await self._threads.run(task_kernel.program_host, self._tools, commands)
-            self._host_table = table
-        backends = {(port.key, address) for port in ports for address in port.backends}
-        self._withdrawn_ports |= {address for _, address in self._port_backends - backends}
-        self._port_backends = backends
 
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:
         """See `DataPlane`."""
         async with self._applying:
             with as_swarm_error("the ports that programs of this host use cannot be listed"):
-                self._claims.containers = self.local.ports()
+                self._swarm.claims.containers = self.local.ports()
                 if ports is not None:
-                    return await self._threads.run(self._claims.find_conflicts, ports)
-                if self._view is not None and self._claims.conflicts:  # a program may have ended
-                    await self._program_host_table(self._view)
-                return dict(self._claims.conflicts)
+                    return await self._threads.run(self._swarm.claims.find_conflicts, ports)
+                if self._view is not None and self._swarm.claims.conflicts:  # a program may have ended
+                    await self._swarm.program_host_table(self._view)
+                return dict(self._swarm.claims.conflicts)
 
     async def _refresh_host_ports(self, task_id: str) -> None:
         """Updates the host's table after the task came or went, if it publishes ports in host mode."""
@@ -270,28 +212,19 @@ class LinuxDataPlane:
             view = self._view
             if view is not None and any(port.task_id == task_id for port in view.host_ports):
                 with as_swarm_error("the published ports of this host cannot be programmed"):
-                    await self._program_host_table(view)
+                    await self._swarm.program_host_table(view)
 
     async def _program_task(self, task_id: str) -> None:
         for error in await self._containers.program([task_id], self._rules_of):
             raise error
 
     def _rules_of(self, wiring: Wiring) -> Rules:
-        return Rules(wiring, self._virtual_ips, self._macs)
-
-    async def _forget_flows(self) -> None:
-        """Makes conntrack forget flows to backends that were withdrawn since the last call."""
-        if self._withdrawn:
-            await self._containers.forget_flows(self._withdrawn)
-            self._withdrawn = {}
-        if self._withdrawn_ports:
-            await self._threads.run(connections.forget, self._withdrawn_ports)
-            self._withdrawn_ports = set()
+        return self._swarm.rules_of(wiring)
 
     async def silenced_programs(self) -> dict[PortKey, str]:
         """See `DataPlane`."""
         async with self._applying:
-            return await self._threads.run(self._claims.find_silenced)
+            return await self._threads.run(self._swarm.claims.find_silenced)
 
     async def verify(self, *, repair: bool) -> list[str]:
         """See `DataPlane`."""
@@ -300,7 +233,8 @@ class LinuxDataPlane:
             if found and repair:
                 await self._threads.run(host_kernel.prepare)
                 async with self._applying:
-                    self._in_force = self._host = self._host_table = self._usage_table = None
+                    self._in_force = None
+                    self._swarm.forget_kernel()
                     for attached in self._containers.attached.values():
                         attached.rules = None
                 await self.local.repair()
@@ -311,15 +245,8 @@ class LinuxDataPlane:
     async def _differences(self) -> list[str]:
         async with self._applying:
             found = await self._threads.run(lambda: list(verification.wrong_sysctls()))
-            if self._host is not None:
-                present = await self._threads.run(host_kernel.read, tuple(self._overlays.values()))
-                found += verification.describe_changes(changes(present, self._host), self._overlays.values())
+            found += await self._swarm.differences()
             found += await self.local.differences()
-            for table in (self._host_table, self._usage_table):
-                if table is None or not table.chains:
-                    continue
-                parts = await self._threads.run(verify_table, self._tools, None, table)
-                found += [f"{part} of the host's nftables table {TABLE} was changed" for part in parts]
         interfaces = self._containers.interfaces()
         found += await self._threads.run(lambda: list(verification.loose_ports(interfaces)))
         return found + await self._containers.changed_tables()
@@ -352,7 +279,7 @@ class LinuxDataPlane:
                 wiring = wire(
                     task_id,
                     attachments,
-                    {**self._overlays, **self.local.networks},
+                    {**self._swarm.overlays, **self.local.networks},
                     hostname=hostname,
                     stack=stack,
                     nameservers=nameservers,
@@ -379,7 +306,7 @@ class LinuxDataPlane:
         task_id = wiring.task_id
         await self._containers.build(wiring, sysctls, self._rules_of)
         try:
-            await self._resolver.set_container(task_id, self._resolver_container(self._containers.attached[task_id]))
+            await self._resolver.set_container(task_id, self._containers.described(self._containers.attached[task_id]))
             with as_swarm_error(f"{subject(task_id)}: its virtual IPs cannot be set up"):
                 await self._program_task(task_id)  # a newer view may have arrived during the build
             await self._refresh_host(task_id)
@@ -408,7 +335,7 @@ class LinuxDataPlane:
         return self._containers.local_wirings()
 
     def overlays(self) -> Collection[Overlay]:
-        return self._overlays.values()
+        return self._swarm.overlays.values()
 
     async def add_local_network(self, network: LocalBridge) -> None:
         self.local.networks[network.network_id] = network
@@ -419,7 +346,7 @@ class LinuxDataPlane:
     async def used_subnets(self) -> set[str]:
         with as_swarm_error("the routes of this host cannot be listed"):
             found = await self._threads.run(local_kernel.used_subnets)
-        return found | {overlay.subnet for overlay in self._overlays.values()}
+        return found | {overlay.subnet for overlay in self._swarm.overlays.values()}
 
     async def link_mtu(self) -> int:
         with as_swarm_error("the interfaces of this host cannot be listed"):
@@ -439,7 +366,7 @@ class LinuxDataPlane:
     async def connect(self, container_id: str, attachment: types.NetworkAttachment) -> None:
         """Connects a container of people, which may run, to one more network."""
         await self.local.provide({attachment.network_id})
-        networks: Networks = {**self._overlays, **self.local.networks}
+        networks: Networks = {**self._swarm.overlays, **self.local.networks}
 
         def extended(wiring: Wiring) -> Wiring:
             added = connect(container_id, wiring.free_number, attachment, networks)
@@ -456,7 +383,7 @@ class LinuxDataPlane:
             await self._containers.rewire(container_id, change)
         attached = self._containers.attached.get(container_id)
         if attached is not None:
-            await self._resolver.set_container(container_id, self._resolver_container(attached))
+            await self._resolver.set_container(container_id, self._containers.described(attached))
             await self._program_task(container_id)
             await self.local.refresh()
 
@@ -478,21 +405,6 @@ class LinuxDataPlane:
     async def called(self, task_id: str) -> Counter[str]:
         """See `DataPlane`."""
         return connections.called(await self._containers.sockets(task_id))
-
-    # ------------------------------------------------------------------------------------------------------ helpers
-
-    def _resolver_containers(self) -> dict[str, dict[str, object]]:
-        return {task_id: self._resolver_container(attached) for task_id, attached in self._containers.attached.items()}
-
-    def _resolver_container(self, attached: Attached) -> dict[str, object]:
-        return {
-            "namespace": str(self._containers.namespace(attached.wiring.task_id).absolute()),
-            "inode": attached.inode,
-            "networks": [interface.network_id for interface in attached.wiring.interfaces if not interface.ingress],
-            "nameservers": list(attached.wiring.nameservers),
-            "outside": attached.wiring.reaches_outside,
-            "stack": attached.wiring.stack,
-        }
 
     def _host_resolv_conf(self) -> str:
         try:

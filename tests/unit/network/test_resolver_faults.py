@@ -222,7 +222,7 @@ async def test_questions_are_no_way_out_of_internal_networks(tmp_path: Path, mon
     ):
         wiring = wire("t1", attachments, realised(seen), hostname="t1", nameservers=nameservers)
         plane = LinuxDataPlane(tmp_path, tmp_path, resolv_conf_path=host)
-        container = plane._resolver_container(Attached(wiring, 1))
+        container = plane._containers.described(Attached(wiring, 1))
         await plane.stop()
         assert DNSRecord.parse(await resolver.upstream(container, query, stream=False)).header.rcode == RCODE.SERVFAIL
         assert asked.pop() == servers
