@@ -39,15 +39,13 @@ _LIMITS = "a build may use the whole host"
 _TRUST = "Docker Content Trust is retired; pin images by digest"
 _LOG_ATTRIBUTES = "lines carry no attributes; filter by service, stack or task"
 _RUN = "[rc][ur][ne]*"  # run and create
-_RAFT = "the managers choose when to take snapshots; `swarm snapshot save` takes one"
+_RAFT = "`docker swarm update` sets the interval; `swarm snapshot save` keeps a snapshot"
 
+_ONLY_DOCKER = "works with `docker` on the host's socket"
 # (commands, flags, why we lack them). Without flags, the whole command is missing.
 MISSING = (
-    (
-        "network connect",
-        "--driver-opt --gw-priority --ip6 --link-local-ip",
-        "bridge networks have IPv4 and no such options",
-    ),
+    ("network connect", "--driver-opt --gw-priority", "bridge networks have no such options"),
+    ("network connect", "--ip6 --link-local-ip", _ONLY_DOCKER),
     ("volume update", "--availability", _CSI),
     ("image history", "", "the build's output shows the steps"),
     ("*logs", "--details", _LOG_ATTRIBUTES),
@@ -67,7 +65,11 @@ MISSING = (
     ),
     ("network create", "--config-from --config-only", "for networks of one host"),
     ("network create", "--ipam-driver --ipam-opt", "the managers give out the addresses"),
-    ("network create", "--ipv4 --ipv6", "overlay networks have IPv4 only"),
+    (
+        "network create",
+        "--ipv4 --ipv6",
+        "overlay networks have IPv4 only; `docker network create` makes bridge networks with IPv6",
+    ),
     ("network inspect", "--verbose", "always so"),
     (
         "volume create",
@@ -89,11 +91,8 @@ MISSING = (
     ("image build", "--compress --force-rm --rm", "nothing to choose: builds leave no containers behind"),
     ("image build", "--cache-from", "the cache of the building host is used"),
     ("image build", "--squash", "use a build with several stages"),
-    (
-        "image build",
-        "--add-host --network --security-opt",
-        "each build has a network of its own and the usual confinement",
-    ),
+    ("image build", "--add-host --network", _ONLY_DOCKER),
+    ("image build", "--security-opt", "each build has the usual confinement"),
     ("image build", "--iidfile", "the id is printed alone on stdout: `image build … > FILE`"),
     ("image import", "--message", "images have no messages"),
     ("image ls", "--all --tree", "images between build steps are not kept as images"),
@@ -114,7 +113,7 @@ MISSING = (
     ),
     (_RUN, "--storage-opt", "root file systems have no limit of their own"),
     (_RUN, "--volume-driver", "write `--mount type=volume,volume-driver=…`"),
-    (_RUN, "--ip6 --link-local-ip", "the networks have IPv4 only"),
+    (_RUN, "--ip6 --link-local-ip", _ONLY_DOCKER),
     (_RUN, "--kernel-memory", "the kernel has no such limit any more"),
     (
         _RUN,
@@ -125,7 +124,7 @@ MISSING = (
     ("update", "--blkio-weight --cpu-rt-period --cpu-rt-runtime", "there are no limits for disks and for real time"),
     (_RUN, "--cpu-count --cpu-percent --io-maxbandwidth --io-maxiops --isolation", "for Windows only"),
     ("start", "--checkpoint --checkpoint-dir", "processes cannot be saved"),
-    ("rm", "--link", "links end with the container that has them"),
+    ("rm", "--link", _ONLY_DOCKER),
     ("cp", "--follow-link", "copy the file that the link names"),
     ("cp", "--quiet", "there is no progress to hide"),
     ("stats", "--all", "ended tasks use nothing"),

@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 from swarm.clock import timestamp
@@ -24,7 +25,7 @@ from agent.engine.life import CREATED, Life
 from agent.engine.mounted import mount_points
 from agent.engine.parts import Parts
 from agent.host.layout import LOCAL_ID_LENGTH
-from agent.images.interface import ImageConfig
+from agent.images.interface import HOST_NETWORK, ImageConfig
 from agent.network.local import LocalNetworks
 
 log = logging.getLogger(__name__)
@@ -48,13 +49,14 @@ class Engine:
         marker = parts.directories.engine_run / BOOTED
         booted = not marker.exists()
         records = await asyncio.to_thread(parts.records.load)
-        if records:
+        unknown = await asyncio.to_thread(parts.records.unknown)
+        if records or unknown:
             await self.networks()
         found = {state.id: state for state in await parts.runtime.containers()}
         for record in records:
             life = self.lives[record.id] = Life(record, parts, self._forget)
             life.resume(found.get(record.id), booted=booted)
-        for container_id in await asyncio.to_thread(parts.records.unknown):
+        for container_id in unknown:
             await self._clear(container_id)
         marker.parent.mkdir(parents=True, exist_ok=True)
         marker.touch()
@@ -66,6 +68,24 @@ class Engine:
                 await self.parts.networks.start()
                 self._has_networks = True
         return self.parts.networks
+
+    @asynccontextmanager
+    async def build_network(self, mode: str) -> AsyncIterator[Path]:
+        """Yields what a container with this network mode would get, for `BuildInputs.network`. Raises SwarmError."""
+        networks = await self.networks()
+        if mode.startswith(launch.SHARED):
+            yield await networks.shared(self.find(mode.removeprefix(launch.SHARED)).id) or HOST_NETWORK
+            return
+        id_, endpoint = self._new_id(), containers.LocalEndpointSpec(network=mode)
+        self.parts.records.reserve(id_)  # if this process is killed, the next one clears an unfinished container
+        try:
+            attached = await networks.attach(id_, name=f"build-{id_[:12]}", hostname="", endpoints=[endpoint])
+            yield attached.network.namespace or HOST_NETWORK
+        finally:
+            await asyncio.shield(self._clear(id_))
+
+    def _new_id(self) -> str:
+        return f"{self.parts.rng.getrandbits(4 * LOCAL_ID_LENGTH):0{LOCAL_ID_LENGTH}x}"
 
     async def _clear(self, container_id: str) -> None:
         """Removes what is left of a container that was never finished, or removed in part."""
@@ -114,6 +134,16 @@ class Engine:
         life.note(name=name)
         await self.parts.networks.rename(life.id, name)
         life.tell("rename", {"oldName": f"/{before}"})
+        return life.record
+
+    def unlink(self, reference: str) -> LocalContainer:
+        """Removes the link CONTAINER/ALIAS, from the container's next start on. Raises NotFound, InvalidArgument."""
+        name, _, alias = reference.removeprefix("/").partition("/")
+        if not alias:
+            raise InvalidArgument(f"{reference} is not a link; write CONTAINER/ALIAS")
+        life = self.find(name)
+        changed = links.without(life.record, alias)
+        life.note(spec=changed.spec, environment=list(changed.environment))
         return life.record
 
     # ------------------------------------------------------------------------------------------------------- creating
@@ -165,7 +195,7 @@ class Engine:
         box = spec.task.container
         image = await parts.images.inspect(box.image)
         record = LocalContainer(
-            id=f"{parts.rng.getrandbits(4 * LOCAL_ID_LENGTH):0{LOCAL_ID_LENGTH}x}",
+            id=self._new_id(),
             name=name,
             created_at=timestamp(parts.clock.wall()),
             image_id=image.image.id,

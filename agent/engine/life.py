@@ -404,6 +404,6 @@ class Life:
 def _without_address(endpoint: containers.LocalEndpoint) -> containers.LocalEndpoint:
     kept = containers.LocalEndpoint()
     kept.CopyFrom(endpoint)
-    for name in ("address", "prefix_length", "gateway", "mac", "endpoint_id"):
+    for name in ("address", "prefix_length", "gateway", "mac", "endpoint_id", "cidr6", "gateway6"):
         kept.ClearField(name)
     return kept

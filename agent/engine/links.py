@@ -4,18 +4,37 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from swarm.errors import NotFound
 from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 
 from agent.network.local_store import DEFAULT
+from agent.network.wiring import split_link
 
 
 def variables(name: str, spec: LocalContainerSpec, find: Callable[[str], LocalContainer]) -> Iterator[str]:
     """ALIAS_NAME and ALIAS_ENV_…. Addresses change, so only /etc/hosts has them."""
     for link in (link for endpoint in spec.endpoints if endpoint.network == DEFAULT for link in endpoint.links):
-        target, _, alias = link.partition(":")
-        alias = (alias or target).rpartition("/")[2]
-        prefix = alias.upper().replace("-", "_")
+        target, alias = split_link(link)
+        prefix = _prefix(alias)
         yield f"{prefix}_NAME=/{name}/{alias}"
         for text in find(target).environment:
             if text.partition("=")[0] not in ("HOME", "HOSTNAME", "PATH"):
                 yield f"{prefix}_ENV_{text}"
+
+
+def without(record: LocalContainer, alias: str) -> LocalContainer:
+    """The record without a link and its variables. Raises NotFound."""
+    changed = LocalContainer()
+    changed.CopyFrom(record)
+    for endpoint in changed.spec.endpoints:
+        endpoint.links[:] = [link for link in endpoint.links if split_link(link)[1] != alias]
+    if changed == record:
+        raise NotFound(f"container {record.name} has no link {alias}")
+    own = f"{_prefix(alias)}_NAME=/", f"{_prefix(alias)}_ENV_"
+    for texts in (changed.spec.task.container.env, changed.environment):
+        texts[:] = [text for text in texts if not text.startswith(own)]
+    return changed
+
+
+def _prefix(alias: str) -> str:
+    return alias.upper().replace("-", "_")

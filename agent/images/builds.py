@@ -15,8 +15,8 @@ from swarm.errors import InvalidArgument, SwarmError
 from agent.images import confined
 from agent.images.build_arguments import build_arguments, with_cache_keys, without_cache_keys
 from agent.images.commands import BUILD_TIMEOUT
-from agent.images.complaints import explain_build
-from agent.images.interface import NO_INPUTS, BuildInputs
+from agent.images.complaints import PULLED, explain_build
+from agent.images.interface import NO_INPUTS, BuildInputs, ErrorLine
 from agent.images.layers import Layers
 from agent.images.reference import Reference
 from agent.images.steps import Steps
@@ -98,7 +98,7 @@ class Builds:
                 self._running += 1
             try:
                 async with self._steps.contained(
-                    scratch, context, self._storage.directory, layers.driver
+                    scratch, context, self._storage.directory, layers.driver, inputs.network
                 ) as containers:
                     said = self._storage.moving(
                         [*words, *logins, *secrets, *containers, str(context)],
@@ -112,7 +112,7 @@ class Builds:
                             if _SET.fullmatch(line):
                                 continue
                             if line.removeprefix(_TAGGED) == line or line.removeprefix(_TAGGED) in names:
-                                yield without_cache_keys(line)
+                                yield _shown(line)
             finally:
                 self._running -= 1
                 await asyncio.shield(self._remove_unfinished(layers))
@@ -157,6 +157,12 @@ class Builds:
             async for line in lines:
                 last = line
             return last
+
+
+def _shown(line: str) -> str:
+    """buildah also reports its progress on standard error. That is no error output."""
+    is_error = isinstance(line, ErrorLine) and not line.startswith(("Trying to pull ", *PULLED))
+    return (ErrorLine if is_error else str)(without_cache_keys(line))
 
 
 def find_instructions(context: Path, file: str) -> Path:

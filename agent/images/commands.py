@@ -31,6 +31,7 @@ from swarm.identity.peers import TlsFiles, write_atomically
 from agent.host.disk import check_room, disk_error
 from agent.images import short_names
 from agent.images.complaints import explain, progress_of, separated
+from agent.images.interface import ErrorLine
 from agent.images.reference import PUBLIC_REGISTRY, Reference
 from agent.images.sources import HOST_CONFIGURATION, configuration_files
 
@@ -217,7 +218,7 @@ class Buildah:
                     if stream is process.stderr:
                         complaints.append(part)
                         del complaints[:-_COMPLAINT_LINES]
-                    shown = progress_of(part) if stream is process.stderr else part
+                    shown = ErrorLine(progress_of(part)) if stream is process.stderr else part
                     if show and shown:
                         await queue.put(shown)
             await queue.put(None)

@@ -202,6 +202,7 @@ def image_document(
         "architecture": below.architecture,
         "os": below.system,
         **{key: below.document[key] for key in ("variant", "os.version") if key in below.document},
+        "parent": below.image.id,
         "created": created,
         "author": author,
         "comment": message,

@@ -101,9 +101,15 @@ class BuildInputs:
     logins: Sequence[LoginSpec] = ()  # for base images
     filtered: bool = False  # the context has exactly the files that steps may copy
     images: Mapping[str, str] = field(default_factory=dict)  # further names of images
+    network: Path | None = None  # the network namespace of the steps, or HOST_NETWORK; None: one of their own
 
 
 NO_INPUTS = BuildInputs()
+HOST_NETWORK = Path("host")
+
+
+class ErrorLine(str):
+    """A line of progress that came from standard error."""
 
 
 class ImageStore(Protocol):

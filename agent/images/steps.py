@@ -23,6 +23,7 @@ from swarm.errors import InternalError, SwarmError
 
 from agent.images import build_network, step_runtime
 from agent.images.build_network import BuildNetworks
+from agent.images.interface import HOST_NETWORK
 from agent.runtime import cgroups, host
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec import HostFacts, specification
@@ -36,7 +37,7 @@ _GROUP_WAIT = 0.02  # seconds
 _OF_THE_STEP = ("args", "env", "cwd", "user", "terminal")
 
 
-def confinement(facts: HostFacts, network_namespace: Path, cgroup_path: str) -> dict[str, Any]:
+def confinement(facts: HostFacts, network_namespace: Path | None, cgroup_path: str) -> dict[str, Any]:
     """Returns the parts of the OCI specification that a step's container shares with a task with default settings."""
     settings = ContainerSettings(
         id="",
@@ -68,14 +69,18 @@ class Steps:
         self._apparmor_profile = apparmor_profile
 
     @contextlib.asynccontextmanager
-    async def contained(self, scratch: Path, context: Path, store: Path, driver: str) -> AsyncIterator[list[str]]:
+    async def contained(
+        self, scratch: Path, context: Path, store: Path, driver: str, network: Path | None = None
+    ) -> AsyncIterator[list[str]]:
         """Yields the options that make `buildah build` run its steps in restricted containers.
 
-        `scratch` is an empty directory for this build. `store` is the root of the image store.
+        `scratch` is an empty directory for this build. `store` is the root of the image store. `network`: see `BuildInputs`.
         """
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        async with self._networks.open(scratch) as namespace:
-            group = _group(namespace)
+        async with self._networks.open(scratch) as own:
+            group = _group(own)  # so `clear` finds it, whichever network the steps use
+            namespace = None if network == HOST_NETWORK else network or own
+            joining = (f"ns:{namespace}", "--dns", build_network.NAMESERVER) if namespace else ("host",)
             runtime = [str(host.choose_runtime(None)), "--root", str(scratch / "runtime-state")]
             described = confinement(
                 host.facts(self._apparmor_profile), namespace, f"/{self._cgroup_parent.strip('/')}/{group}"
@@ -91,7 +96,7 @@ class Steps:
             try:
                 yield [
                     *("--isolation", "oci", "--runtime", str(_script(scratch, runtime, file))),
-                    *("--network", f"ns:{namespace}", "--dns", build_network.NAMESERVER),
+                    *("--network", *joining),
                 ]
             finally:
                 await asyncio.shield(self._end(group))

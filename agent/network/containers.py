@@ -101,6 +101,7 @@ class Containers:
             "nameservers": list(wiring.nameservers),
             "outside": wiring.reaches_outside,
             "stack": wiring.stack,
+            "links": wiring.linked(),
         }
 
     def interfaces(self) -> list[Interface]:

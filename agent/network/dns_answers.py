@@ -13,7 +13,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from dnslib import EDNS0, PTR, QTYPE, RCODE, RR, A, DNSError, DNSRecord
+from dnslib import AAAA, EDNS0, PTR, QTYPE, RCODE, RR, A, DNSError, DNSRecord
 
 TIME_TO_LIVE = 1  # seconds; short, because the addresses of tasks change with every update
 PLAIN_UDP_BYTES = 512  # RFC 1035: the limit for clients that announce no size
@@ -99,11 +99,18 @@ def _parsed(query: bytes) -> DNSRecord | None:
 
 
 def answer(
-    query: bytes, networks: Sequence[NetworkNames], rng: random.Random, *, stream: bool, stack: str = ""
+    query: bytes,
+    networks: Sequence[NetworkNames],
+    rng: random.Random,
+    *,
+    stream: bool,
+    stack: str = "",
+    links: Mapping[str, Sequence[str]] | None = None,
 ) -> bytes | None:
     """Returns the reply; None if an upstream server must answer; b"" if the query is invalid.
 
-    `stream`: whether the query came over TCP. `stack`: that of the container that asks.
+    `stream`: whether the query came over TCP. `stack`: that of the container that asks. `links`: its own aliases
+    for other names.
     """
     request = _parsed(query)
     if request is None:
@@ -120,13 +127,17 @@ def answer(
         else:
             reply.header.rcode = RCODE.NXDOMAIN
     else:
-        addresses = lookup(name, networks, stack)
+        targets = (links or {}).get(name.rstrip(".").lower(), ())
+        linked = [address for target in targets for address in lookup(target, networks) or ()]
+        addresses = linked or lookup(name, networks, stack)
         if addresses is None:
             return None
-        if kind in ("A", "ANY"):
+        if kind in ("A", "AAAA", "ANY"):
+            type_, data = (QTYPE.AAAA, AAAA) if kind == "AAAA" else (QTYPE.A, A)
+            fitting = [one for one in addresses if (":" in one) == (kind == "AAAA")]
             limit = MAX_ADDRESSES if stream else MAX_UDP_ADDRESSES
-            for one in rng.sample(list(addresses), min(len(addresses), limit)):
-                reply.add_answer(RR(request.q.qname, QTYPE.A, ttl=TIME_TO_LIVE, rdata=A(one)))
+            for one in rng.sample(fitting, min(len(fitting), limit)):
+                reply.add_answer(RR(request.q.qname, type_, ttl=TIME_TO_LIVE, rdata=data(one)))
     return _pack(request, reply, stream=stream)
 
 

@@ -190,6 +190,12 @@ def _realise(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, Link]) -
     netlink.execute([rtnetlink.set_learning(socket.if_nametoindex(tunnel), tunnel, False)])
 
 
+def enable_ipv6(interface: str) -> None:
+    """Its addresses work at once, and no container can advertise itself as its router."""
+    for name in ("accept_ra", "accept_dad", "disable_ipv6"):
+        set_where_present(f"net.ipv6.conf.{interface}.{name}", "0")
+
+
 def set_where_present(name: str, value: str) -> None:
     with contextlib.suppress(FileNotFoundError):  # the kernel has no IPv6 or no br_netfilter
         write_sysctl(name, value)

@@ -9,16 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Protocol
 
 from swarm.clock import Clock, timestamp
 from swarm.errors import (
     AlreadyExists,
     FailedPrecondition,
     InternalError,
+    InvalidArgument,
     NotFound,
     PermissionDenied,
     ResourceExhausted,
@@ -26,7 +26,6 @@ from swarm.errors import (
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-from agent.network.attachments import SwarmAttachments
 from agent.network.interface import ContainerNetwork
 from agent.network.local_bridge import LocalBridge
 from agent.network.local_choice import (
@@ -34,68 +33,15 @@ from agent.network.local_choice import (
     check_ports,
     check_spec,
     choose_subnet,
+    choose_subnet6,
     refuse_port,
 )
 from agent.network.local_holdings import ONLY_HOST, Held, Holdings, endpoint_id, endpoint_of, names_of
+from agent.network.local_interface import EnginePlane
 from agent.network.local_store import DEFAULT, HOST, NONE, OVERLAY, PREDEFINED, LocalNetworkStore
 from agent.network.on_host import on_host
 from agent.network.overlay_plan import Overlay
-from agent.network.wiring import OpenPort, Wiring
-
-
-class EnginePlane(Protocol):
-    """What `LinuxDataPlane` does for containers that people run by hand."""
-
-    async def resume_local(self, networks: Iterable[LocalBridge]) -> Mapping[str, Wiring]:
-        """Takes over the networks of this host. Returns the containers that an earlier process attached, by id."""
-        ...
-
-    async def add_local_network(self, network: LocalBridge) -> None: ...
-
-    async def remove_local_network(self, network_id: str) -> None: ...
-
-    async def used_subnets(self) -> Collection[str]:
-        """The subnets of this host's interfaces, routes and overlays."""
-        ...
-
-    async def link_mtu(self) -> int:
-        """The MTU of the way out of this host."""
-        ...
-
-    async def port_users(self, ports: Collection[OpenPort]) -> Mapping[OpenPort, str]:
-        """Maps those of the ports that no container can get to the reason, as in `nginx (pid 812) uses it`."""
-        ...
-
-    @property
-    def attachments(self) -> SwarmAttachments: ...
-
-    def overlays(self) -> Collection[Overlay]:
-        """The networks of the swarm that are set up here."""
-        ...
-
-    async def start(self) -> None: ...
-
-    async def reserve(self, task_id: str) -> Path: ...
-
-    async def attach(
-        self,
-        task_id: str,
-        attachments: tuple[types.NetworkAttachment, ...],
-        *,
-        hostname: str,
-        extra_hosts: tuple[str, ...] = (),
-        dns: types.DnsConfig | None = None,
-        sysctls: dict[str, str] | None = None,
-        ports: tuple[OpenPort, ...] = (),
-    ) -> ContainerNetwork: ...
-
-    async def detach(self, task_id: str) -> None: ...
-
-    async def connect(self, container_id: str, attachment: types.NetworkAttachment) -> None: ...
-
-    async def disconnect(self, container_id: str, network_id: str) -> None: ...
-
-    async def rename(self, container_id: str, old: str, new: str) -> None: ...
+from agent.network.wiring import OpenPort
 
 
 @dataclass(frozen=True)
@@ -146,7 +92,15 @@ class LocalNetworks:
         mtu = min(spec.mtu or self._mtu, self._mtu)
         named = spec.name != DEFAULT
         return LocalBridge(
-            network.id, spec.name, spec.subnet, f"{spec.gateway}/{length}", mtu, internal=spec.internal, named=named
+            network.id,
+            spec.name,
+            spec.subnet,
+            f"{spec.gateway}/{length}",
+            mtu,
+            internal=spec.internal,
+            named=named,
+            subnet6=spec.ipv6.subnet,
+            host6=spec.ipv6.subnet and f"{spec.ipv6.gateway}/{spec.ipv6.subnet.partition('/')[2]}",
         )
 
     # ------------------------------------------------------------------------------------------------------ networks
@@ -204,6 +158,11 @@ class LocalNetworks:
                 network.spec.driver = DEFAULT
                 network.spec.subnet = str(subnet)
                 network.spec.gateway = spec.gateway or str(subnet[1])
+                if spec.HasField("ipv6"):
+                    others = [other.spec.ipv6.subnet for other in self._store if other.spec.ipv6.subnet]
+                    subnet6 = choose_subnet6(spec.ipv6.subnet, network.id, others)
+                    network.spec.ipv6.subnet = str(subnet6)
+                    network.spec.ipv6.gateway = spec.ipv6.gateway or str(subnet6[1])
                 await self._plane.add_local_network(self._bridge(network))
             try:
                 self._store.put(network)
@@ -291,6 +250,7 @@ class LocalNetworks:
                 dns=dns,
                 sysctls=sysctls,
                 ports=held.ports,
+                endpoints=held.endpoints.values(),
             )
         except BaseException:
             self._free(container_id)
@@ -321,7 +281,7 @@ class LocalNetworks:
             raise FailedPrecondition(f"container {container_id[:12]} is not running")
         endpoint = await self._join(container_id, wanted)
         try:
-            await self._plane.connect(container_id, _attachment(endpoint, self._held[container_id].name))
+            await self._plane.connect(container_id, _attachment(endpoint, self._held[container_id].name), endpoint)
         except BaseException:
             self._leave(container_id, endpoint.network_id, endpoint.network)
             raise
@@ -360,6 +320,10 @@ class LocalNetworks:
         try:
             return self._holdings.hold(container_id, wanted, before)
         except NotFound:
+            if wanted.address6 or wanted.link_local:
+                raise InvalidArgument(
+                    f"network {wanted.network}: only bridge networks have IPv6 and link-local addresses"
+                ) from None
             held = self._held[container_id]
             known = names_of(container_id, held, wanted)
             given = await self._plane.attachments.obtain(container_id, wanted.network, known, address=wanted.address)
@@ -376,6 +340,7 @@ class LocalNetworks:
                 aliases=wanted.aliases,
                 names=known,
                 asked_address=wanted.address,
+                links=wanted.links,
             )
             held.endpoints[overlay.network_id] = endpoint
             return endpoint

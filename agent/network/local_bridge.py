@@ -20,6 +20,8 @@ class LocalBridge:
     named: bool = True  # whether the names of its containers resolve
     vni: int = 0
     ingress: bool = False
+    subnet6: str = ""  # empty without IPv6
+    host6: str = ""
 
     @property
     def bridge(self) -> str:

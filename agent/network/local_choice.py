@@ -5,21 +5,25 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Collection, Iterable, Iterator
-from ipaddress import IPv4Address, IPv4Network
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
 from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.wiring import OpenPort
 
+Pool = containers.LocalNetworkSpec | containers.AddressPool
+
 # The subnets that Docker chooses, in its order.
 POOLS = (
     *(IPv4Network(f"172.{number}.0.0/16") for number in range(17, 32)),
     *IPv4Network("192.168.0.0/16").subnets(new_prefix=20),
 )
-SMALLEST_SUBNET = 30  # network, gateway, container, broadcast
+SMALLEST_SUBNET = 4  # addresses: network, gateway, container, broadcast
 CHOSEN_PORTS = range(32768, 61000)
 EVERYWHERE = ("", "0.0.0.0", "::")
+_EXAMPLES = {4: "172.30.0.0/16", 6: "fd00:1::/64"}
 _MAC = re.compile("([0-9a-f]{2}:){5}[0-9a-f]{2}")
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*( [a-zA-Z0-9_.-]+)*")
 
@@ -32,37 +36,66 @@ def check_spec(spec: containers.LocalNetworkSpec) -> None:
         )
     if spec.driver not in ("", "bridge"):
         raise NotFound(f'plugin "{spec.driver}" not found')
-    if not spec.subnet:
-        if spec.gateway or spec.ip_range or spec.reserved:
+    _check_pool(spec, 4)
+    _check_pool(spec.ipv6, 6)
+
+
+def _check_pool(pool: Pool, version: int) -> None:
+    if not pool.subnet:
+        if pool.gateway or pool.ip_range or pool.reserved:
             raise InvalidArgument("an auxiliary address, a gateway or an IP range needs a subnet")
         return
-    subnet = _subnet(spec.subnet, "subnet")
-    if subnet.prefixlen > SMALLEST_SUBNET:
+    subnet = _subnet(pool.subnet, "subnet", version)
+    if subnet.num_addresses < SMALLEST_SUBNET:
         raise InvalidArgument(f"invalid subnet {subnet}: it has no room for containers")
-    if spec.ip_range and not _subnet(spec.ip_range, "ip-range").subnet_of(subnet):
-        raise InvalidArgument(f"invalid ip-range {spec.ip_range}: it is not in subnet {subnet}")
-    for address in spec.reserved.values():
-        if _address(address) not in subnet:
+    part = _subnet(pool.ip_range or pool.subnet, "ip-range", version)
+    if part[0] not in subnet or part[-1] not in subnet:
+        raise InvalidArgument(f"invalid ip-range {pool.ip_range}: it is not in subnet {subnet}")
+    for address in pool.reserved.values():
+        if _address(address, version) not in subnet:
             raise InvalidArgument(f"invalid auxiliary address {address}: it is not in subnet {subnet}")
-    if spec.gateway and _address(spec.gateway) not in subnet:
-        raise InvalidArgument(f"invalid gateway {spec.gateway}: it is not in subnet {subnet}")
+    if pool.gateway and _address(pool.gateway, version) not in subnet:
+        raise InvalidArgument(f"invalid gateway {pool.gateway}: it is not in subnet {subnet}")
 
 
-def _subnet(text: str, what: str) -> IPv4Network:
-    try:
-        interface = ipaddress.IPv4Interface(text)
-    except ValueError as error:
-        raise InvalidArgument(f"invalid {what} {text}: only IPv4 subnets such as 172.30.0.0/16 work") from error
-    if interface.ip != interface.network.network_address:
-        raise InvalidArgument(f"invalid {what} {text}: it should be {interface.network}")
-    return interface.network
+def _subnet(text: str, what: str, version: int) -> IPv4Network | IPv6Network:
+    with suppress(ValueError):
+        interface = ipaddress.ip_interface(text)
+        if interface.version == version and "%" not in text:  # Python allows any text as a zone
+            if interface.ip != interface.network.network_address:
+                raise InvalidArgument(f"invalid {what} {text}: it should be {interface.network}")
+            return interface.network
+    raise InvalidArgument(f"invalid {what} {text}: only IPv{version} subnets such as {_EXAMPLES[version]} work")
 
 
-def _address(text: str) -> IPv4Address:
-    try:
-        return IPv4Address(text)
-    except ValueError as error:
-        raise InvalidArgument(f"invalid address {text}: only IPv4 addresses work") from error
+def _address(text: str, version: int = 4) -> IPv4Address | IPv6Address:
+    with suppress(ValueError):
+        address = ip_address(text)
+        if address.version == version and "%" not in text:
+            return address
+    raise InvalidArgument(f"invalid address {text}: only IPv{version} addresses work")
+
+
+def link_local(text: str) -> str:
+    """The address with its prefix length. Raises InvalidArgument."""
+    version, length = (6, 64) if ":" in text else (4, 16)
+    if not _address(text, version).is_link_local:
+        raise InvalidArgument(f"invalid link-local address {text}: it is not in 169.254.0.0/16 or fe80::/10")
+    return f"{text}/{length}"
+
+
+def choose_subnet6(wanted: str, network_id: str, local: Iterable[str]) -> IPv6Network:
+    """By default a private subnet (RFC 4193) with the random bits of the network's id."""
+    subnet = IPv6Network(wanted or f"fd{network_id[:2]}:{network_id[2:6]}:{network_id[6:10]}::/64")
+    if any(subnet.overlaps(IPv6Network(other)) for other in local):
+        raise _overlaps(str(subnet))
+    return subnet
+
+
+def _overlaps(subnet: str) -> PermissionDenied:
+    return PermissionDenied(
+        f"invalid pool request: Pool overlaps with other one on this address space: {subnet} is used by another network"
+    )
 
 
 def choose_subnet(wanted: str, used: Iterable[str], local: Iterable[str]) -> IPv4Network:
@@ -74,9 +107,7 @@ def choose_subnet(wanted: str, used: Iterable[str], local: Iterable[str]) -> IPv
     if wanted:
         subnet = IPv4Network(wanted)
         if any(subnet.overlaps(other) for other in networks):
-            raise PermissionDenied(
-                f"invalid pool request: Pool overlaps with other one on this address space: {wanted} is used by another network"
-            )
+            raise _overlaps(wanted)
         return subnet
     networks += [IPv4Network(one, strict=False) for one in used]
     for subnet in POOLS:
@@ -88,25 +119,28 @@ def choose_subnet(wanted: str, used: Iterable[str], local: Iterable[str]) -> IPv
 
 
 def choose_address(
-    spec: containers.LocalNetworkSpec, taken: Collection[str], *, wanted: str = "", before: str = ""
+    spec: containers.LocalNetworkSpec, taken: Collection[str], *, wanted: str = "", before: str = "", ipv6: bool = False
 ) -> str:
     """An address for a container. `before`: the one that it had when it ran last; it gets that again if it is free."""
-    subnet = IPv4Network(spec.subnet)
-    unusable = {subnet.network_address, subnet.broadcast_address, IPv4Address(spec.gateway)}
-    unusable |= {IPv4Address(address) for address in (*taken, *spec.reserved.values())}
+    pool: Pool = spec.ipv6 if ipv6 else spec
+    subnet = ip_network(pool.subnet)
+    unusable = {subnet.network_address, subnet.broadcast_address, ip_address(pool.gateway)}
+    unusable |= {ip_address(address) for address in (*taken, *pool.reserved.values())}
     if wanted:
-        address = _address(wanted)
+        address = _address(wanted, subnet.version)
         if address not in subnet:
             raise InvalidArgument(f"invalid address {wanted}: It does not belong to any of this network's subnets")
         if address in unusable:
             raise PermissionDenied("Address already in use")
-        return wanted
-    candidates = IPv4Network(spec.ip_range or spec.subnet)
-    if before and IPv4Address(before) in candidates and IPv4Address(before) not in unusable:
+        return str(address)
+    candidates = ip_network(pool.ip_range or pool.subnet)
+    if before and ip_address(before) in candidates and ip_address(before) not in unusable:
         return before
     found = next((address for address in candidates if address not in unusable), None)
     if found is None:
-        raise ResourceExhausted(f"no available IPv4 addresses on this network's address pools: {spec.name}")
+        raise ResourceExhausted(
+            f"no available IPv{subnet.version} addresses on this network's address pools: {spec.name}"
+        )
     return str(found)
 
 

@@ -13,9 +13,9 @@ from swarm import names
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.v1 import containers_pb2 as containers
 
-from agent.network.local_choice import check_mac, choose_address, collide
+from agent.network.local_choice import check_mac, choose_address, collide, link_local
 from agent.network.local_store import DEFAULT, HOST, NONE, LocalNetworkStore
-from agent.network.wiring import Interface, OpenPort
+from agent.network.wiring import Interface, OpenPort, split_link
 
 ONLY_HOST = "container cannot be disconnected from host network or connected to host network"
 
@@ -72,17 +72,32 @@ class Holdings:
             endpoint.aliases.extend(wanted.aliases)
             if spec.name != DEFAULT:
                 endpoint.names.extend(names_of(container_id, held, wanted))
+                endpoint.links.extend(wanted.links)
+            endpoint.link_local.extend(map(link_local, wanted.link_local))
+            self._add_ipv6(endpoint, spec, wanted.address6)
         held.endpoints[network.id] = endpoint
         return endpoint
+
+    def _add_ipv6(self, endpoint: containers.LocalEndpoint, spec: containers.LocalNetworkSpec, wanted: str) -> None:
+        if spec.ipv6.subnet:
+            others = (held.endpoints.get(endpoint.network_id) for held in self.containers.values())
+            taken = [one.cidr6.partition("/")[0] for one in others if one is not None and one.cidr6]
+            address = choose_address(spec, taken, wanted=wanted, ipv6=True)
+            endpoint.cidr6 = f"{address}/{spec.ipv6.subnet.partition('/')[2]}"
+            endpoint.gateway6 = "" if spec.internal else spec.ipv6.gateway
+        elif wanted:
+            raise InvalidArgument(f"invalid address {wanted}: network {spec.name} was created without --ipv6")
 
     def has_port(self, port: OpenPort) -> bool:
         return any(collide(port, other) for held in self.containers.values() for other in held.ports)
 
     def links(self, endpoints: Sequence[containers.LocalEndpointSpec], own: Held) -> Iterator[str]:
-        """Lines for /etc/hosts with the addresses of the containers that this one links to."""
+        """Lines for /etc/hosts with the addresses of the containers that this one links to in `bridge`.
+
+        In other networks, the resolver follows links."""
         for wanted, network in zip(endpoints, own.endpoints.values(), strict=True):
-            for link in wanted.links:
-                target, _, alias = link.partition(":")
+            for link in wanted.links if network.network == DEFAULT else ():
+                target, alias = split_link(link)
                 found = next(
                     (
                         held.endpoints[network.network_id]
@@ -91,10 +106,9 @@ class Holdings:
                     ),
                     None,
                 )
-                if found is not None:
-                    yield f"{found.address} {' '.join(dict.fromkeys((alias or target, target, *found.names)))}"
-                elif network.network == DEFAULT:
-                    raise FailedPrecondition(f"Cannot link to a non running container: /{target} AS {alias or target}")
+                if found is None:
+                    raise FailedPrecondition(f"Cannot link to a non running container: /{target} AS {alias}")
+                yield f"{found.address} {' '.join(dict.fromkeys((alias, target, *found.names)))}"
 
 
 def names_of(container_id: str, held: Held, wanted: containers.LocalEndpointSpec) -> list[str]:
@@ -116,4 +130,5 @@ def endpoint_of(container_id: str, interface: Interface) -> containers.LocalEndp
         gateway=interface.gateway,
         mac=interface.mac,
         names=interface.names,
+        cidr6=interface.cidr6,
     )

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
 
 from swarm import names
 
 from agent.network import rtnetlink
-from agent.network.host_kernel import remove_links, set_where_present
+from agent.network.host_kernel import enable_ipv6, remove_links, set_where_present
 from agent.network.layout import local_bridge_name, local_network_alias
 from agent.network.listeners import can_listen, find_programs
 from agent.network.local_bridge import LocalBridge
@@ -34,7 +36,13 @@ def provide(network: LocalBridge) -> None:
             ]
         )
         index = socket.if_nametoindex(bridge)
-        set_where_present(f"net.ipv6.conf.{bridge}.disable_ipv6", "1")
+        if network.host6:
+            enable_ipv6(bridge)
+            netlink.execute([rtnetlink.add_address(index, network.host6, bridge)])
+            if not network.internal:
+                _forward_ipv6()
+        else:
+            set_where_present(f"net.ipv6.conf.{bridge}.disable_ipv6", "1")
         if network.gateway:
             # Lets clients on the host reach published ports at 127.0.0.1. local_rules blocks containers from using this.
             set_where_present(f"net.ipv4.conf.{bridge}.route_localnet", "1")
@@ -44,6 +52,16 @@ def provide(network: LocalBridge) -> None:
                 rtnetlink.set_link(index, f"start the bridge {bridge}", up=True),
             ]
         )
+
+
+def _forward_ipv6() -> None:
+    """A host that forwards ignores its routers and loses its default route, unless `accept_ra` is 2."""
+    settings = Path("/proc/sys/net/ipv6/conf")
+    for _, name in socket.if_nameindex():
+        with suppress(FileNotFoundError):  # the interface has just gone
+            if [int((settings / name / key).read_text()) for key in ("accept_ra", "forwarding")] == [1, 0]:
+                (settings / name / "accept_ra").write_text("2")
+    (settings / "all" / "forwarding").write_text("1")
 
 
 def remove(network_id: str) -> None:

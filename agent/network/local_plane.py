@@ -15,9 +15,9 @@ from agent.network import connections, local_kernel, task_kernel
 from agent.network.containers import Containers, as_swarm_error, verify_table
 from agent.network.layout import LOCAL_TABLE
 from agent.network.local_bridge import LocalBridge
-from agent.network.local_rules import local_records, local_table
+from agent.network.local_rules import local_records, local_table, local_table6
 from agent.network.resolver_client import ResolverClient
-from agent.network.ruleset import Table, difference
+from agent.network.ruleset import Table, difference, removal
 from agent.network.task_kernel import Tools
 from agent.network.wiring import OpenPort
 
@@ -31,6 +31,7 @@ class LocalPlane:
         self._containers = containers
         self._resolver = resolver
         self._table: Table | None = None  # None: unknown, write all of it
+        self._table6: Table | None = None  # None: there is none; its content is known only if `_table` is
         self._published: dict[OpenPort, str] = {}  # published ports, and the addresses that they lead to
         self._refreshing = asyncio.Lock()
 
@@ -55,11 +56,16 @@ class LocalPlane:
             wirings = self._containers.local_wirings().values()
             table = local_table(self.networks.values(), wirings)
             commands = difference(self._table, table)
+            table6 = local_table6(self.networks.values())
+            if table6 is not None:
+                commands += difference(None if self._table is None else self._table6, table6)
+            elif self._table6 is not None:
+                commands += removal(self._table6)
             if commands:
                 self._table = None
                 with as_swarm_error("the local networks of this host cannot be programmed"):
                     await self._tools.threads.run(task_kernel.program_host, self._tools, commands)
-                self._table = table
+                self._table, self._table6 = table, table6
             await self._forget_flows({port: wiring.host_port_address for wiring in wirings for port in wiring.ports})
             await self._resolver.set_local_networks(local_records(self.networks.values(), wirings))
 
@@ -84,6 +90,8 @@ class LocalPlane:
         if self._table is None:
             return []
         parts = await self._tools.threads.run(verify_table, self._tools, None, self._table)
+        if self._table6 is not None:
+            parts += await self._tools.threads.run(verify_table, self._tools, None, self._table6)
         return [f"{part} of the host's nftables table {LOCAL_TABLE} was changed" for part in parts]
 
     def ports(self) -> Mapping[PortKey, str]:

@@ -18,6 +18,8 @@ from agent.network.local_bridge import LocalBridge
 from agent.network.ruleset import Chain, ElementSet, Table
 from agent.network.wiring import Wiring
 
+_POSTROUTING = "type nat hook postrouting priority 100; policy accept;"
+
 
 def local_table(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> Table:
     """The whole table. `wirings`: the containers that people run by hand."""
@@ -36,11 +38,7 @@ def local_table(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> T
         LOCAL_TABLE,
         sets={
             "ports": opened.ports,
-            "bridges": _bridges(bridges),
-            "closed_bridges": _bridges([network for network in bridges if network.internal]),
-            "passages": ElementSet(
-                "set", "ifname . ifname", {f'"{one.bridge}" . "{one.bridge}"': "" for one in bridges}
-            ),
+            **_bridge_sets(bridges),
         },
         chains={
             **opened.chains,
@@ -52,19 +50,39 @@ def local_table(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> T
                 ),
                 "type filter hook prerouting priority -300; policy accept;",
             ),
-            "forwarding": Chain(
-                (
-                    "iifname . oifname @passages accept",
-                    "iifname @closed_bridges drop",
-                    "ct state established,related accept",
-                    "oifname @bridges ct status dnat accept",
-                    "oifname @bridges reject with icmp admin-prohibited",
-                ),
-                "type filter hook forward priority 0; policy accept;",
-            ),
+            "forwarding": _forwarding("icmp"),
             "source_nat": _source_nat(bridges),
         },
     )
+
+
+def local_table6(networks: Iterable[LocalBridge]) -> Table | None:
+    """The same for IPv6, but without published ports. None if no network has IPv6."""
+    bridges = sorted((one for one in networks if one.subnet6), key=lambda network: network.bridge)
+    outside = tuple(f'oifname != "{one.bridge}" ip6 saddr {one.subnet6} masquerade' for one in bridges if one.gateway)
+    chains = {"forwarding": _forwarding("icmpv6"), "source_nat": Chain(outside, _POSTROUTING)}
+    return Table("ip6", LOCAL_TABLE, sets=_bridge_sets(bridges), chains=chains) if bridges else None
+
+
+def _forwarding(icmp: str) -> Chain:
+    return Chain(
+        (
+            "iifname . oifname @passages accept",
+            "iifname @closed_bridges drop",
+            "ct state established,related accept",
+            "oifname @bridges ct status dnat accept",
+            f"oifname @bridges reject with {icmp} admin-prohibited",
+        ),
+        "type filter hook forward priority 0; policy accept;",
+    )
+
+
+def _bridge_sets(bridges: list[LocalBridge]) -> dict[str, ElementSet]:
+    return {
+        "bridges": _bridges(bridges),
+        "closed_bridges": _bridges([network for network in bridges if network.internal]),
+        "passages": ElementSet("set", "ifname . ifname", {f'"{one.bridge}" . "{one.bridge}"': "" for one in bridges}),
+    }
 
 
 def _bridges(networks: Iterable[LocalBridge]) -> ElementSet:
@@ -77,7 +95,7 @@ def _source_nat(networks: Iterable[LocalBridge]) -> Chain:
     rules += [
         f'oifname != "{network.bridge}" ip saddr {network.subnet} masquerade' for network in networks if network.gateway
     ]
-    return Chain(tuple(rules), "type nat hook postrouting priority 100; policy accept;")
+    return Chain(tuple(rules), _POSTROUTING)
 
 
 def local_records(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> dict[str, dict[str, Any]]:
@@ -95,4 +113,6 @@ def local_records(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) ->
             record["reverse"][interface.address] = interface.names[0]
             for name in dict.fromkeys(name.lower() for name in interface.names):
                 record["names"].setdefault(name, []).append(interface.address)
+                if interface.cidr6:
+                    record["names"][name].append(interface.cidr6.partition("/")[0])
     return found

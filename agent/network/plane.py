@@ -25,6 +25,7 @@ from swarm.errors import FailedPrecondition, SwarmError
 from swarm.names import HOST_GATEWAY
 from swarm.specs.ports import PortKey
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import LocalEndpoint
 
 from agent.host.layout import is_local
 from agent.network import connections, host_kernel, local_kernel, task_kernel, usage, verification
@@ -268,6 +269,7 @@ class LinuxDataPlane:
         dns: types.DnsConfig | None = None,
         sysctls: dict[str, str] | None = None,
         ports: tuple[OpenPort, ...] = (),
+        endpoints: Iterable[LocalEndpoint] = (),
     ) -> ContainerNetwork:
         """See `DataPlane`. Returns the existing network if the container is already attached."""
         if task_id not in self._containers.attached:
@@ -284,7 +286,7 @@ class LinuxDataPlane:
                     stack=stack,
                     nameservers=nameservers,
                     ports=ports,
-                )
+                ).completed(endpoints)
                 self._containers.building[task_id] = wiring
             try:
                 await self._build(wiring, {k: v for k, v in (sysctls or {}).items() if k.startswith("net.")})
@@ -363,14 +365,14 @@ class LinuxDataPlane:
     async def rename(self, container_id: str, old: str, new: str) -> None:
         await self._rewire(container_id, lambda wiring: wiring.renamed(old, new))
 
-    async def connect(self, container_id: str, attachment: types.NetworkAttachment) -> None:
+    async def connect(self, container_id: str, attachment: types.NetworkAttachment, endpoint: LocalEndpoint) -> None:
         """Connects a container of people, which may run, to one more network."""
         await self.local.provide({attachment.network_id})
         networks: Networks = {**self._swarm.overlays, **self.local.networks}
 
         def extended(wiring: Wiring) -> Wiring:
             added = connect(container_id, wiring.free_number, attachment, networks)
-            return replace(wiring, interfaces=(*wiring.interfaces, added))
+            return replace(wiring, interfaces=(*wiring.interfaces, added)).completed([endpoint])
 
         await self._rewire(container_id, extended)
 

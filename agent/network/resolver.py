@@ -178,7 +178,7 @@ class Resolver:
         large = large_services(query, networks, stack)
         if self._demand.ask(large) and may_wait:
             return None
-        reply = answer(query, networks, self._rng, stream=stream, stack=stack)
+        reply = answer(query, networks, self._rng, stream=stream, stack=stack, links=container.get("links"))
         return failure(query) if reply is None and large & self._demand.sampled else reply
 
     def _scope(self, container: Message) -> tuple[list[NetworkNames], str]:

@@ -15,7 +15,7 @@ from typing import Any
 SOCKET = "resolver.sock"
 STATE = "resolver.json"
 PID = "resolver.pid"
-VERSION = 4  # the agent replaces a resolver of another version
+VERSION = 5  # the agent replaces a resolver of another version
 MAX_MESSAGE_BYTES = 64 << 20
 
 Message = dict[str, Any]

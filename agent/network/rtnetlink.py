@@ -47,6 +47,7 @@ NUD_REACHABLE, NUD_NOARP, NUD_PERMANENT = 0x02, 0x40, 0x80
 NTF_SELF, NTF_MASTER = 0x02, 0x04
 
 IFA_ADDRESS, IFA_LOCAL, IFA_FLAGS, IFA_F_NOPREFIXROUTE = 1, 2, 8, 0x200
+IFA_F_NODAD = 2  # an IPv6 address works at once, without a search for duplicates
 RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PRIORITY, RTA_PREFSRC, RTA_TABLE = 1, 4, 5, 6, 7, 15
 RT_TABLE_MAIN, RTPROT_STATIC, RTN_UNICAST = 254, 4, 1
 FRA_PRIORITY, FRA_FWMARK, FRA_TABLE, FRA_FWMASK = 6, 10, 15, 16
@@ -171,10 +172,14 @@ def delete_group(group: int) -> Request:
     return Request(RTM_DELLINK, 0, _link() + u32(IFLA_GROUP, group), "remove interfaces", GONE)
 
 
+def _family(address: str) -> int:
+    return socket.AF_INET6 if ":" in address else socket.AF_INET
+
+
 def _address(index: int, cidr: str) -> bytes:
-    interface = ipaddress.IPv4Interface(cidr)
+    interface = ipaddress.ip_interface(cidr)
     packed = interface.ip.packed
-    head = _IFADDR.pack(socket.AF_INET, interface.network.prefixlen, 0, 0, index)
+    head = _IFADDR.pack(_family(cidr), interface.network.prefixlen, IFA_F_NODAD if ":" in cidr else 0, 0, index)
     return head + attribute(IFA_LOCAL, packed) + attribute(IFA_ADDRESS, packed)
 
 
@@ -206,14 +211,14 @@ def add_route(
         length = network.prefixlen
         tail = attribute(RTA_DST, network.network_address.packed)
     if gateway:
-        tail += attribute(RTA_GATEWAY, socket.inet_aton(gateway))
+        tail += attribute(RTA_GATEWAY, socket.inet_pton(_family(gateway), gateway))
     if source:
         tail += attribute(RTA_PREFSRC, socket.inet_aton(source))
     tail += u32(RTA_OIF, index) + u32(RTA_TABLE, table)
     if priority:
         tail += u32(RTA_PRIORITY, priority)
     scope = 0 if gateway else 253
-    head = _ROUTE.pack(socket.AF_INET, length, 0, 0, _short_table(table), RTPROT_STATIC, scope, RTN_UNICAST, 0)
+    head = _ROUTE.pack(_family(gateway), length, 0, 0, _short_table(table), RTPROT_STATIC, scope, RTN_UNICAST, 0)
     what = f"add the route to {destination or 'default'} via {gateway or 'the link'}"
     return Request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, head + tail, what)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from swarm.errors import InvalidArgument
 
 from agent.network import namespaces, rtnetlink
-from agent.network.host_kernel import remove_links
+from agent.network.host_kernel import enable_ipv6, remove_links
 from agent.network.layout import (
     INGRESS_ROUTES,
     INGRESS_RULE_PRIORITY,
@@ -86,7 +86,7 @@ def build(tools: Tools, path: Path, wiring: Wiring, sysctls: Mapping[str, str], 
             with tools.threads.inside(path):
                 inner = sockets.enter_context(NetlinkSocket())
                 nft = sockets.enter_context(tools.contexts.open())
-            _join(path, wiring.interfaces)
+            _join(tools, path, wiring.interfaces)
             links = {link.name: link.index for link in rtnetlink.list_links(inner)}
             inner.execute(_inner_requests(wiring, links))
             nft.run(rules)
@@ -107,7 +107,7 @@ def _set_asked(name: str, value: str) -> None:
         raise InvalidArgument(f'sysctl "{name}" cannot be set to "{value}": {error.strerror}') from error
 
 
-def _join(path: Path, interfaces: Iterable[Interface]) -> None:
+def _join(tools: Tools, path: Path, interfaces: Iterable[Interface]) -> None:
     """Creates the veth pairs, each with one end in the namespace."""
     namespace = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -125,6 +125,9 @@ def _join(path: Path, interfaces: Iterable[Interface]) -> None:
         for interface in interfaces:
             with contextlib.suppress(FileNotFoundError):
                 write_sysctl(f"net.ipv6.conf.{interface.port}.disable_ipv6", "1")
+            if any(":" in cidr for cidr in (interface.cidr6, *interface.link_local)):
+                with tools.threads.inside(path):
+                    enable_ipv6(interface.name)
     finally:
         os.close(namespace)
 
@@ -159,7 +162,7 @@ def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:
     with inner:
         remove_ports(removed)
         try:
-            _join(path, added)
+            _join(tools, path, added)
             links = {link.name: link.index for link in rtnetlink.list_links(inner)}
             requests = [request for one in added for request in _address_requests(one, links[one.name])]
             leading, earlier = new.default_route, old.default_route
@@ -173,7 +176,10 @@ def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:
 
 def _address_requests(interface: Interface, index: int) -> Iterable[Request]:
     yield rtnetlink.set_link(index, f"start {interface.name}", up=True)
-    yield rtnetlink.add_address(index, interface.cidr, interface.name)
+    for cidr in filter(None, (interface.cidr, interface.cidr6, *interface.link_local)):
+        yield rtnetlink.add_address(index, cidr, interface.name)
+    if interface.gateway6:  # each network has a default route, and the oldest interface wins
+        yield rtnetlink.add_route("", gateway=interface.gateway6, index=index, priority=index)
 
 
 def program(tools: Tools, path: Path, commands: str) -> None:

@@ -15,6 +15,7 @@ from dataclasses import asdict, dataclass, replace
 from swarm import names
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import LocalEndpoint
 
 from agent.host.layout import is_local
 from agent.network.layout import port_name
@@ -22,6 +23,7 @@ from agent.network.local_bridge import LocalBridge
 from agent.network.overlay_plan import Overlay
 
 Networks = Mapping[str, Overlay | LocalBridge]  # by id
+_LISTS = ("names", "links", "link_local")  # optional fields of an interface
 
 
 @dataclass(frozen=True, order=True)
@@ -48,7 +50,12 @@ class Interface:
     mtu: int
     gateway: str  # without a prefix length; empty on internal networks
     ingress: bool
+    # Only containers of people have the rest.
     names: tuple[str, ...] = ()  # in a local network
+    links: tuple[str, ...] = ()  # CONTAINER:ALIAS
+    link_local: tuple[str, ...] = ()  # CIDRs
+    cidr6: str = ""
+    gateway6: str = ""
 
     @property
     def address(self) -> str:
@@ -115,6 +122,27 @@ class Wiring:
         )
         return replace(self, interfaces=tuple(interfaces))
 
+    def completed(self, endpoints: Iterable[LocalEndpoint]) -> Wiring:
+        """Adds the links and further addresses that a container of people has in these networks."""
+        interfaces = list(self.interfaces)
+        for endpoint, (number, one) in itertools.product(endpoints, enumerate(self.interfaces)):
+            if endpoint.network_id == one.network_id:
+                interfaces[number] = replace(
+                    one,
+                    links=tuple(endpoint.links),
+                    link_local=tuple(endpoint.link_local),
+                    cidr6=endpoint.cidr6,
+                    gateway6=endpoint.gateway6,
+                )
+        return replace(self, interfaces=tuple(interfaces))
+
+    def linked(self) -> dict[str, list[str]]:
+        """The DNS names that each alias of a link stands for."""
+        found: dict[str, list[str]] = {}
+        for target, alias in (split_link(link.lower()) for one in self.interfaces for link in one.links):
+            found.setdefault(alias, []).append(target[:12] if is_local(target) else target)
+        return found
+
     def without(self, removed: Callable[[Interface], bool]) -> Wiring:
         return replace(self, interfaces=tuple(one for one in self.interfaces if not removed(one)))
 
@@ -122,7 +150,7 @@ class Wiring:
         """Leaves out what only containers of people have: earlier releases read the wirings of tasks."""
         fields = asdict(self)
         for optional in (fields, *fields["interfaces"]):
-            for name in ("names", "ports"):
+            for name in ("ports", "cidr6", "gateway6", *_LISTS):
                 if not optional.get(name, True):
                     del optional[name]
         return json.dumps(fields)
@@ -132,7 +160,8 @@ class Wiring:
         """Raises ValueError, KeyError or TypeError if the text is not a wiring."""
         fields = json.loads(text)
         interfaces = tuple(
-            Interface(**{**interface, "names": tuple(interface.get("names", ()))}) for interface in fields["interfaces"]
+            Interface(**(interface | {name: tuple(interface.get(name, ())) for name in _LISTS}))
+            for interface in fields["interfaces"]
         )
         return Wiring(
             fields["task_id"],
@@ -142,6 +171,12 @@ class Wiring:
             fields.get("stack", ""),
             tuple(OpenPort(**port) for port in fields.get("ports", ())),
         )
+
+
+def split_link(link: str) -> tuple[str, str]:
+    """The target and the alias of `db`, `db:alias` or `/db:/web/alias`."""
+    target, _, alias = link.removeprefix("/").partition(":")
+    return target, (alias or target).rpartition("/")[2]
 
 
 def wire(

@@ -104,12 +104,6 @@ class Daemon:
             manager_program=manager_program,
         )
         self.membership = Membership(parts, self._add_services)
-        self._images = ImagesService(
-            parts.images,
-            options.state,
-            self._containers_of,
-            lambda action, subject, name: feed.tell("image", action, subject, {"name": name}),
-        )
         self._engine = Engine(
             Parts(
                 runtime=local_runtime,
@@ -122,6 +116,13 @@ class Daemon:
                 clock=clock,
                 rng=parts.new_rng(),
             )
+        )
+        self._images = ImagesService(
+            parts.images,
+            options.state,
+            self._containers_of,
+            lambda action, subject, name: feed.tell("image", action, subject, {"name": name}),
+            self._engine.build_network,
         )
         self._containers = NodeContainersService(self._engine, self._worker)
         self._logs = NodeAgentService(self._worker, directories.log, clock, self._engine.lives.get)

@@ -99,6 +99,8 @@ class NodeContainersService(NodeContainersServicer):
         )
 
     async def Remove(self, request: containers.RemoveContainerRequest, context: Any) -> LocalContainer:
+        if request.link:
+            return self._engine.unlink(request.reference)
         if task := self._task(request.reference):
             if not request.force:
                 raise FailedPrecondition(f"container {task.name} is running: scale its service down, or force remove")

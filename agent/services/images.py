@@ -6,6 +6,7 @@ import asyncio
 import json
 import math
 from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +22,7 @@ from swarm.v1.types_pb2 import LoginSpec
 from agent.host.disk import scratch
 from agent.images import confined
 from agent.images.confined import MAX_CONTEXT_BYTES
-from agent.images.interface import BuildInputs, ImageStore, StoredImage
+from agent.images.interface import BuildInputs, ErrorLine, ImageStore, StoredImage
 from agent.images.reference import is_image_id
 from agent.services import archives
 
@@ -30,7 +31,7 @@ CHUNK_BYTES = 1 << 20
 
 class ImagesService(ImagesServicer):
     """`containers_of` returns how many containers use an image. `tell` gets the events of images: an action, an id or
-    reference, and a name."""
+    reference, and a name. `network` provides the network that a build asks for."""
 
     def __init__(
         self,
@@ -38,7 +39,9 @@ class ImagesService(ImagesServicer):
         state: Path,
         containers_of: Callable[[StoredImage], int],
         tell: Callable[[str, str, str], None] = lambda _action, _subject, _name: None,
+        network: Callable[[str], AbstractAsyncContextManager[Path | None]] = lambda _: nullcontext(),
     ) -> None:
+        self._network = network
         self._tell = tell
         self._images = images
         self._uploads = state / "uploads"
@@ -56,7 +59,8 @@ class ImagesService(ImagesServicer):
             root.mkdir()
             unpacked = await confined.unpack_context(archive, root)
             archive.unlink()
-            async with self._images.holding():
+            joined = self._network(options.network) if options.network else nullcontext()
+            async with joined as network, self._images.holding():
                 last = ""
                 async for line in self._images.build(
                     unpacked,
@@ -74,11 +78,12 @@ class ImagesService(ImagesServicer):
                         logins=list(options.logins),
                         filtered=options.filtered,
                         images=dict(options.images),
+                        network=network,
                     ),
                 ):
                     last = line
                     if not is_image_id(line):  # the last message contains the id
-                        yield node.ImageProgress(line=line)
+                        yield node.ImageProgress(line=line, stderr=isinstance(line, ErrorLine))
                 for tag in options.tags:
                     self._tell("tag", last, tag)
                 async for message in self._pushed_and_named(

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import suppress
 
 from swarm.docker.images import as_typed, build_failure, build_step, line_of
 from swarm.docker.loose import parse
 from swarm.docker.parts import Json, understood
-from swarm.errors import InvalidArgument, SwarmError
+from swarm.errors import InvalidArgument, NotFound, SwarmError
 from swarm.host.http_messages import Document
 from swarm.v1 import node_pb2 as node
 
@@ -26,8 +27,7 @@ async def build(call: Call) -> Document:
         return await buildkit.build_with_session(call)
     if call.query.get("remote"):
         raise InvalidArgument("this host fetches no build contexts; send the directory with the request")
-    if call.query.get("networkmode") not in (None, "", "default", "bridge"):
-        raise InvalidArgument("the steps of a build have a network of their own; leave out --network")
+    network = call.query.get("networkmode", "")
     tags = [as_typed(tag) for tag in call.query.every("t") if tag]
     with understood("the build"):
         options = node.BuildRequest.Options(
@@ -38,12 +38,24 @@ async def build(call: Call) -> Document:
             no_cache=call.says("nocache"),
             labels=_object(call, "labels"),
             nameless=True,
+            network="" if network in ("default", "bridge") else network,
             pull=call.says("pull"),
             filtered=True,  # by the client
             logins=logins_in(call.request.headers.get("x-registry-config", "")),
             hosts=[host for text in call.query.every("extrahosts") for host in text.split(",") if host],
         )
+        sources = [as_typed(name) for name in parse((call.query.get("cachefrom") or "[]").encode()) or ()]
+    if sources and not await _has_any(call, sources):  # buildah uses all of its cache or nothing
+        options.no_cache = True
     return await streamed(_built(call, options))
+
+
+async def _has_any(call: Call, images: list[str]) -> bool:
+    for image in images:
+        with suppress(NotFound, InvalidArgument):
+            await call.node.images.Inspect(node.InspectImageRequest(reference=image))
+            return True
+    return False
 
 
 def _object(call: Call, key: str) -> Json:
@@ -60,7 +72,7 @@ async def _built(call: Call, options: node.BuildRequest.Options) -> AsyncGenerat
     quiet, begun, last = call.says("q"), False, node.ImageProgress()
     try:
         async for last in call.node.images.Build(requests()):
-            text = build_step(last.line)
+            text = build_step(last.line, stderr=last.stderr)
             if text and not quiet:
                 begun = True
                 yield line_of({"stream": text})

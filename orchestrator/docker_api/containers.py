@@ -128,11 +128,11 @@ async def update(call: Call) -> Json:
     return {"Warnings": list((await call.node.containers.Update(request)).warnings) or None}
 
 
-@routes.add("DELETE", "/containers/{name}", status=204)
+@routes.add("DELETE", "/containers/{image}", status=204)  # names of links have slashes, too
 async def remove(call: Call) -> None:
-    if call.says("link"):
-        raise InvalidArgument("links cannot be removed from a container that exists")
-    request = containers.RemoveContainerRequest(reference=call.name, force=call.says("force"), volumes=call.says("v"))
+    request = containers.RemoveContainerRequest(
+        reference=call.name, force=call.says("force"), volumes=call.says("v"), link=call.says("link")
+    )
     await call.node.containers.Remove(request, timeout=CREATING)
 
 

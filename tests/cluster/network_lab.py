@@ -379,7 +379,7 @@ class Lab:
         """Opens a connection from inside a namespace."""
 
         def job() -> socket.socket:
-            opened = socket.socket()
+            opened = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             opened.settimeout(WAIT)
             try:

@@ -183,3 +183,20 @@ def test_the_docker_command_has_a_terminal(lab: TestLab, client: Any, tmp_path: 
     assert done.returncode == 4 and "33 99" in done.stdout, done.stdout
     again = run("start", "-ai", "shell", typed="echo again; exit 5\n")
     assert again.returncode == 5 and "again" in again.stdout, again.stdout
+
+
+def test_a_build_joins_a_network_and_shows_error_output(client: Any) -> None:
+    def build(command: str, **options: Any) -> str:
+        file = io.BytesIO(f"FROM {IMAGE}\nRUN {command}".encode())
+        return "".join(part.get("stream", "") for part in client.images.build(fileobj=file, **options)[1])
+
+    network = client.networks.create("building")
+    server = client.containers.run(IMAGE, detach=True, name="server", network="building")
+    command = "wget -q -O /page http://server/cgi-bin/whoami && echo fetched >&2"
+    assert "\x1b[91mfetched\n" in build(command, tag="made:1", network_mode="building")
+    with pytest.raises(docker.errors.BuildError):  # the cache would have the step
+        build(command, network_mode="none", cache_from=["missing"])
+    assert f"swl{network.id[:12]}" in build("cat /proc/net/dev", tag="made:2", network_mode="host")
+    assert server.commit("made", "3").attrs["Parent"] == server.image.id
+    server.remove(force=True)
+    network.remove()

@@ -36,9 +36,9 @@ async def start(
     return attached
 
 
-async def resolve(lab: Lab, host: Host, name: str, wanted: str) -> set[str]:
+async def resolve(lab: Lab, host: Host, name: str, wanted: str, kind: str = "A") -> set[str]:
     path = host.namespace_of(container_id(name))
-    reply = DNSRecord.parse(await lab.ask_udp(path, "127.0.0.11", data=DNSRecord.question(wanted).pack()))
+    reply = DNSRecord.parse(await lab.ask_udp(path, "127.0.0.11", data=DNSRecord.question(wanted, kind).pack()))
     return {str(record.rdata) for record in reply.rr}
 
 
@@ -87,6 +87,33 @@ async def test_a_client_follows_a_udp_port_to_its_next_container() -> None:
             await start(host, f"after-{name}")  # has its address now
             with refused():
                 await lab.ask_udp(lab.outside, host.address, 5353, source=("192.0.2.200", 45000))
+
+
+async def test_a_network_with_ipv6_has_names_links_and_the_same_isolation() -> None:
+    async with laboratory(1, swarm=False) as lab:
+        (host,) = lab.hosts
+        await host.call("local.start")
+        for name, subnet in (("six", "fd00:6::/64"), ("other", "")):
+            pool = containers.AddressPool(subnet=subnet)
+            await host.call("local.create", containers.LocalNetworkSpec(name=name, ipv6=pool))
+        for path, address in ((host.path, "2001:db8::1/64"), (lab.outside, "2001:db8::2/64")):
+            run("ip", "address", "add", address, "dev", "uplink", "nodad", namespace=path.name)
+        await start(host, "web")
+        endpoint = containers.LocalEndpointSpec(network="six", links=["db:store"], link_local=["fe80::8"])
+        await host.call("local.connect", container_id("web"), endpoint)
+        await start(host, "db", "six")
+        await start(host, "stranger", "other")
+        assert await resolve(lab, host, "web", "store") == {"172.18.0.3"}
+        assert await resolve(lab, host, "web", "store", "AAAA") == {"fd00:6::3"}
+        assert not await resolve(lab, host, "db", "store")
+        web, stranger = (host.namespace_of(container_id(name)) for name in ("web", "stranger"))
+        assert "fe80::8/64" in run("nsenter", f"--net={web}", "ip", "address")
+        for address in ("fd00:6::3", "2001:db8::2"):  # they answer, but nothing listens
+            with pytest.raises(ConnectionRefusedError):
+                await lab.connect(web, address)
+        with pytest.raises(PermissionError):
+            await lab.connect(stranger, "fd00:6::3")
+        assert await host.call("verify", repair=False) == []
 
 
 async def test_names_resolve_in_networks_that_people_make() -> None:

@@ -75,8 +75,6 @@ def options_of(attributes: Mapping[str, str], names: str) -> BuildRequest.Option
             raise FailedPrecondition(f"this host builds images for {here} only, not for {platform}")
     if attributes.get("requestid"):
         raise FailedPrecondition("this host only builds; it cannot check or describe the instructions")
-    if attributes.get("force-network-mode"):
-        raise FailedPrecondition("the steps of a build have a network of their own; leave out --network")
     others = _with_prefix(attributes, "context:")
     for name, place in others.items():
         if not place.startswith(IMAGE):
@@ -88,6 +86,7 @@ def options_of(attributes: Mapping[str, str], names: str) -> BuildRequest.Option
         tags=[as_typed(name) for name in names.split(",") if name],
         nameless=True,
         filtered=True,
+        network=attributes.get("force-network-mode", ""),
         target=attributes.get("target", ""),
         build_args={key: value for key, value in arguments.items() if not key.startswith(_OF_BUILDKIT)},
         labels=_with_prefix(attributes, "label:"),

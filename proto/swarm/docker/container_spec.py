@@ -174,6 +174,8 @@ def read_endpoint(network: str, settings: Loose) -> containers.LocalEndpointSpec
             aliases=rest.pop("Aliases") or (),
             links=rest.pop("Links") or (),
             address=taken(rest, "IPAMConfig.IPv4Address") or "",
+            address6=taken(rest, "IPAMConfig.IPv6Address") or "",
+            link_local=taken(rest, "IPAMConfig.LinkLocalIPs") or (),
             mac=rest.pop("MacAddress") or "",
         )
         rest.pop("DriverOpts")  # there are no options that the driver would know
@@ -235,9 +237,15 @@ def shown_container(spec: containers.LocalContainerSpec) -> Json:
 def _endpoints(spec: containers.LocalContainerSpec) -> Iterator[tuple[str, Json]]:
     for one in spec.endpoints:
         settings: dict[str, Any] = {"Aliases": list(one.aliases), "Links": list(one.links), "MacAddress": one.mac}
-        if one.address:
-            settings["IPAMConfig"] = {"IPv4Address": one.address}
+        if addresses := asked_addresses(one):
+            settings["IPAMConfig"] = addresses
         yield one.network, settings
+
+
+def asked_addresses(one: containers.LocalEndpointSpec) -> Json:
+    """Docker's `IPAMConfig`."""
+    found = {"IPv4Address": one.address, "IPv6Address": one.address6, "LinkLocalIPs": list(one.link_local)}
+    return {key: value for key, value in found.items() if value}
 
 
 def changed_container(spec: containers.LocalContainerSpec, changes: Loose) -> containers.LocalContainerSpec:

@@ -14,7 +14,7 @@ from typing import Any
 from swarm.clock import seconds_of
 from swarm.docker import mount_words
 from swarm.docker.container_parts import port_of
-from swarm.docker.container_spec import BRIDGE, sent_document
+from swarm.docker.container_spec import BRIDGE, asked_addresses, sent_document
 from swarm.docker.filters import Filters, is_true, matches, named
 from swarm.docker.loose import Loose, taken
 from swarm.docker.parts import Json, understood
@@ -231,7 +231,7 @@ def inspected(each: containers.LocalContainer, *, sizes: bool = False) -> Json:
         "ProcessLabel": "",
         "AppArmorProfile": "",
         "ExecIDs": None,
-        "HostConfig": _host_config(document),
+        "HostConfig": _host_config(each.spec, document),
         "GraphDriver": {"Data": {"MergedDir": each.rootfs} if each.rootfs else None, "Name": "overlay"},
         **({"SizeRw": each.rewritten_bytes, "SizeRootFs": each.root_bytes} if sizes else {}),
         "Mounts": _mounts(each),
@@ -251,8 +251,10 @@ def _completed(document: Mapping[str, Any], defaults: Json, if_set: Iterable[str
     return found | {key: value for key in if_set if (value := document.get(key)) is not None}
 
 
-def _host_config(document: Loose) -> Json:
+def _host_config(spec: containers.LocalContainerSpec, document: Loose) -> Json:
     found = _completed(document.get("HostConfig") or Loose(), HOST_CONFIG, HOST_CONFIG_IF_SET)
+    if found["Links"]:  # somebody may have removed one
+        found["Links"] = [link for link in found["Links"] if any(link in one.links for one in spec.endpoints)] or None
     found["ShmSize"] = found["ShmSize"] or HOST_CONFIG["ShmSize"]
     found["NetworkMode"] = BRIDGE if found["NetworkMode"] == "default" else found["NetworkMode"]
     return found
@@ -354,16 +356,19 @@ def _networks(each: containers.LocalContainer) -> Json:
     coming = [containers.LocalEndpoint(network=name) for name in dict.fromkeys(wanted) if name not in known]
     sent = taken(sent_document(each.spec), "NetworkingConfig.EndpointsConfig") or {}
     return {
-        one.network: _endpoint(one, asked.get(one.network) or containers.LocalEndpointSpec())
+        one.network: _endpoint(
+            one, asked.get(one.network) or asked.get(one.network_id) or containers.LocalEndpointSpec()
+        )
         | {"DriverOpts": (sent.get(one.network) or Loose()).get("DriverOpts")}
         for one in (*each.endpoints, *coming)
     }
 
 
 def _endpoint(one: containers.LocalEndpoint, asked: containers.LocalEndpointSpec) -> Json:
-    address = one.asked_address or asked.address
+    addresses = asked_addresses(asked) | ({"IPv4Address": one.asked_address} if one.asked_address else {})
+    address6, _, length6 = one.cidr6.partition("/")
     return {
-        "IPAMConfig": {"IPv4Address": address} if address else None,
+        "IPAMConfig": addresses or None,
         "Links": list(asked.links) or None,
         "Aliases": list(one.aliases or asked.aliases) or None,
         "MacAddress": one.mac or asked.mac,
@@ -372,6 +377,8 @@ def _endpoint(one: containers.LocalEndpoint, asked: containers.LocalEndpointSpec
         "Gateway": one.gateway,
         "IPAddress": one.address,
         "IPPrefixLen": one.prefix_length,
-        **_UNADDRESSED,
+        "IPv6Gateway": one.gateway6,
+        "GlobalIPv6Address": address6,
+        "GlobalIPv6PrefixLen": int(length6 or 0),
         "DNSNames": list(one.names) or None,
     }

@@ -78,7 +78,7 @@ def inspected(found: node.InspectImageResponse, default_registry: str, version: 
         "Id": image.id,
         "RepoTags": tags,
         "RepoDigests": digests,
-        "Parent": "",
+        "Parent": document.get("parent") or "",
         "Comment": document.get("comment") or "",
         "Created": document.get("created") or when(image.created_at),
         "DockerVersion": document.get("docker_version") or "",
@@ -200,9 +200,9 @@ def transferred(lines: Iterable[str], *, push: bool = False) -> Iterator[Json]:
             yield {"status": line}
 
 
-def build_step(line: str) -> str:
+def build_step(line: str, *, stderr: bool = False) -> str:
     """What a client reads instead of a line of the node: `STEP 1/3: FROM alpine` → `Step 1/3 : FROM alpine`. Empty if it
-    reads nothing."""
+    reads nothing. Error output is red."""
     found = _STEP.fullmatch(line)
     if found is not None:
         return f"Step {found[1]}/{found[2] or found[1]} : {found[3]}\n"
@@ -210,7 +210,9 @@ def build_step(line: str) -> str:
         return ""
     if line.startswith(_CACHED):
         return f" ---> Using cache\n ---> {line.removeprefix(_CACHED)[:12]}\n"
-    return f" -{line}\n" if line.startswith("--> ") else f"{line}\n"
+    if line.startswith("--> "):
+        return f" -{line}\n"
+    return f"\x1b[91m{line}\n\x1b[0m" if stderr else f"{line}\n"
 
 
 def build_failure(sentence: str) -> bytes:

@@ -17,6 +17,7 @@ from swarm.v1 import containers_pb2 as containers
 FILTERS = ("name", "id", "label", "driver", "scope", "type", "dangling")
 BUILTIN = ("bridge", "host", "none")
 MTU = "com.docker.network.driver.mtu"
+_POOL = {"Subnet": "subnet", "Gateway": "gateway", "IPRange": "ip_range", "AuxiliaryAddresses": "reserved"}
 _IGNORED = ("checkduplicate", "scope", "ingress", "configonly", "ipam.driver", "enableipv4")
 
 
@@ -24,17 +25,14 @@ def read_network(document: Loose) -> containers.LocalNetworkSpec:
     """Raises InvalidArgument."""
     with understood("the network"):
         rest = copy.deepcopy(document)
-        ranges = taken(rest, "IPAM.Config") or [Loose()]
-        if len(ranges) > 1:
-            raise InvalidArgument("it has one subnet")
+        ranges = taken(rest, "IPAM.Config") or ()
+        ipv6 = [one for one in ranges if ":" in (one.get("Subnet") or "")]
+        ipv4 = [one for one in ranges if one not in ipv6]
         options = rest.pop("Options") or {}
         spec = containers.LocalNetworkSpec(
             name=rest.pop("Name") or "",
             driver=rest.pop("Driver") or "bridge",
-            subnet=ranges[0].pop("Subnet") or "",
-            gateway=ranges[0].pop("Gateway") or "",
-            ip_range=ranges[0].pop("IPRange") or "",
-            reserved=ranges[0].pop("AuxiliaryAddresses") or {},
+            **_read_pool(ipv4),
             internal=bool(rest.pop("Internal")),
             attachable=bool(rest.pop("Attachable")),
             labels=rest.pop("Labels") or {},
@@ -43,24 +41,35 @@ def read_network(document: Loose) -> containers.LocalNetworkSpec:
             document=json.dumps(document),
         )
         if rest.pop("EnableIPv6"):
-            raise InvalidArgument("it has addresses of IPv4 only")
+            spec.ipv6.CopyFrom(containers.AddressPool(**_read_pool(ipv6)))
+        elif ipv6:
+            raise InvalidArgument("an IPv6 subnet needs --ipv6")
         if taken(rest, "IPAM.Driver") not in (None, "", "default"):
             raise InvalidArgument("addresses are managed by the driver default")
-        refuse_unknown({**rest, "IPAM.Config": ranges[0]}, _IGNORED)
+        refuse_unknown(rest, _IGNORED)
     if not spec.name:
         raise InvalidArgument("a network needs a name")
     return spec
 
 
+def _read_pool(ranges: list[Loose]) -> Json:
+    """The fields for the addresses of one IP version."""
+    if len(ranges) > 1:
+        raise InvalidArgument("it has one subnet of each IP version")
+    rest = ranges[0] if ranges else Loose()
+    fields = {name: rest.pop(key) or None for key, name in _POOL.items()}
+    refuse_unknown({"IPAM.Config": rest})
+    return fields
+
+
+def _shown_pool(pool: containers.LocalNetworkSpec | containers.AddressPool) -> Json:
+    values = {key: getattr(pool, name) for key, name in _POOL.items()}
+    return {key: value if isinstance(value, str) else dict(value) for key, value in values.items() if value}
+
+
 def shown_network(each: containers.LocalNetwork, users: Mapping[str, containers.LocalContainer] | None = None) -> Json:
     """`users`: the containers of the node, by id; lists go without them."""
     spec = each.spec
-    addresses = {
-        "Subnet": spec.subnet,
-        "Gateway": spec.gateway,
-        "IPRange": spec.ip_range,
-        "AuxiliaryAddresses": dict(spec.reserved),
-    }
     return {
         "Name": spec.name,
         "Id": each.id,
@@ -68,11 +77,11 @@ def shown_network(each: containers.LocalNetwork, users: Mapping[str, containers.
         "Scope": "swarm" if spec.driver == "overlay" else "local",
         "Driver": "null" if spec.driver == "none" else spec.driver or "bridge",
         "EnableIPv4": True,
-        "EnableIPv6": False,
+        "EnableIPv6": spec.HasField("ipv6"),
         "IPAM": {
             "Driver": "default",
             "Options": None,
-            "Config": [{key: value for key, value in addresses.items() if value}] if spec.subnet else [],
+            "Config": [pool for pool in (_shown_pool(spec), _shown_pool(spec.ipv6)) if pool],
         },
         "Internal": spec.internal,
         "Attachable": spec.attachable,
@@ -92,7 +101,7 @@ def _endpoint(network: containers.LocalNetwork, container: containers.LocalConta
         "EndpointID": found.endpoint_id,
         "MacAddress": found.mac,
         "IPv4Address": f"{found.address}/{found.prefix_length}" if found.address else "",
-        "IPv6Address": "",
+        "IPv6Address": found.cidr6,
     }
 
 

@@ -62,7 +62,7 @@ def test_a_network_is_shown_as_it_was_asked_for() -> None:
     ("change", "complaint"),
     [
         ({"Name": ""}, "needs a name"),
-        ({"EnableIPv6": True}, "IPv4 only"),
+        ({"IPAM": {"Config": [{"Subnet": "fd00::/64"}]}}, "needs --ipv6"),
         ({"IPAM": {"Config": [{}, {}]}}, "one subnet"),
         ({"IPAM": {"Driver": "dhcp"}}, "driver default"),
         ({"ConfigFrom": {"Network": "x"}}, "ConfigFrom.Network"),

@@ -156,7 +156,6 @@ async def test_a_missing_file_with_instructions(images: Images, tmp_path: Path) 
     [
         ({"platform": "linux/s390x"}, "only, not for linux/s390x"),
         ({"requestid": "frontend.lint"}, "cannot check"),
-        ({"force-network-mode": "host"}, "leave out --network"),
         ({"context:base": "local:base"}, "'base'"),
     ],
 )

@@ -271,3 +271,16 @@ async def test_a_link_passes_variables_on(host: Host) -> None:
     await started(engine, "postgres", task={"container": {"env": ["USER=ann"]}})
     await started(engine, endpoints=[{"network": "bridge", "links": ["postgres:my-db"]}])
     assert {"MY_DB_NAME=/web/my-db", "MY_DB_ENV_USER=ann"} <= set(engine.find("web").record.environment)
+
+
+async def test_a_link_is_removed_with_its_variables(host: Host) -> None:
+    engine = await host.engine()
+    await started(engine, "db")
+    await started(engine, endpoints=[containers.LocalEndpointSpec(network="bridge", links=["db:one", "/db:/web/two"])])
+    record = engine.unlink("/web/two")
+    assert record.spec.endpoints[0].links == ["db:one"]
+    assert [text for text in record.spec.task.container.env if "_NAME=" in text] == ["ONE_NAME=/web/one"]
+    with pytest.raises(NotFound, match="has no link two"):
+        engine.unlink("web/two")
+    with pytest.raises(InvalidArgument, match="write CONTAINER/ALIAS"):
+        engine.unlink("web")

@@ -103,3 +103,9 @@ def test_ports_that_nobody_can_open_are_refused() -> None:
     for port in ({"protocol": "sctp", "container_port": 1}, {}, {"container_port": 1, "host_ip": "::1"}):
         with pytest.raises(InvalidArgument):
             list(check_ports([containers.LocalPort(**port)]))
+
+
+@pytest.mark.parametrize("subnet", ["10.0.0.0/8", "fd00::1/64", "fd00::/127", "fd00::%eth0/64"])
+def test_a_bad_ipv6_subnet_is_refused(subnet: str) -> None:
+    with pytest.raises(InvalidArgument, match="invalid subnet"):
+        check_spec(containers.LocalNetworkSpec(name="six", ipv6=containers.AddressPool(subnet=subnet)))
