@@ -133,15 +133,20 @@ def print_json(value: Any) -> None:
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[str | Cell]], *, whole: bool = False) -> None:
     """Prints a table with its headings, even if it has no rows. With `whole`, a narrow terminal does not shorten it."""
-    cells = [[_visible(cell if isinstance(cell, Cell) else Cell(cell)) for cell in row] for row in rows]
     if is_terminal():
         from orchestrator.cli.fitting import terminal_table
 
+        cells = [[_visible(cell if isinstance(cell, Cell) else Cell(cell)) for cell in row] for row in rows]
         lines = terminal_table(columns, cells, None if whole else shutil.get_terminal_size().columns)
     else:
-        lines = plain_table(columns, cells)
+        lines = _aligned([columns, *map(_visible_texts, rows)])
     for text in lines:
         finished_line(text)
+
+
+def _visible_texts(row: Sequence[str | Cell]) -> list[str]:
+    texts = [cell if isinstance(cell, str) else cell.text for cell in row]
+    return texts if "".join(texts).isprintable() else [_visible(Cell(text)).text for text in texts]
 
 
 def _visible(cell: Cell) -> Cell:
@@ -156,11 +161,12 @@ def _for_reader(text: str) -> str:
 
 def plain_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[str]:
     """The lines of an aligned table. Each column is as wide as its widest cell."""
-    widths = column_widths(columns, rows)
-    texts = [list(columns), *([cell.text for cell in row] for row in rows)]
-    return [
-        (" " * GAP).join(text.ljust(width) for text, width in zip(row, widths, strict=True)).rstrip() for row in texts
-    ]
+    return _aligned([columns, *([cell.text for cell in row] for row in rows)])
+
+
+def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return [(" " * GAP).join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
 def column_widths(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -47,14 +48,12 @@ class Line:
 
 def print_tasks(managers: Caller[ControlStub], wanted: list[control.Filter], options: TaskListOptions) -> None:
     """Fetches the matching tasks and prints them."""
-    found: list[tuple[types.Task, control.TaskNames]] = []
-    for page in pages(
-        lambda token: managers.call(
-            lambda stub: stub.ListTasks,
-            control.ListTasksRequest(filters=wanted, page_size=PAGE_SIZE, page_token=token),
-        )
-    ):
-        found.extend(zip(page.tasks, page.names, strict=True))
+
+    def fetch(token: str) -> control.ListTasksResponse:
+        request = control.ListTasksRequest(filters=wanted, page_size=PAGE_SIZE, page_token=token)
+        return managers.call(lambda stub: stub.ListTasks, request)
+
+    found = [pair for page in pages(fetch) for pair in zip(page.tasks, page.names, strict=True)]
     now = time.time()
     output.print_list(
         options,
@@ -75,13 +74,11 @@ def _ids(task: types.Task, names: control.TaskNames) -> control.TaskNames:
 def in_order(found: Iterable[tuple[types.Task, control.TaskNames]]) -> list[Line]:
     """Sorts by service and slot (or node). Within a slot, tasks that should run come first, then prepared replacements,
     then ended tasks; newer tasks come before older ones. All but the first task of a slot are history."""
-    ordered = sorted(found, key=lambda pair: _created(pair[0]), reverse=True)
-    ordered.sort(key=lambda pair: (_place(pair[0]), _standing(pair[0])))
+    keyed = [(_place(task), _standing(task), _age(task), task, names) for task, names in found]
     lines = []
     before: tuple[Any, ...] | None = None
-    for task, names in ordered:
-        place = _place(task)
-        lines.append(Line(task, names, history=place == before and _standing(task) == _GONE))
+    for place, standing, _, task, names in sorted(keyed, key=itemgetter(0, 1, 2)):
+        lines.append(Line(task, names, history=place == before and standing == _GONE))
         before = place
     return lines
 
@@ -101,9 +98,9 @@ def _place(task: types.Task) -> tuple[str, int, str]:
     return task.service_name or task.service_id, task.slot, "" if task.slot else task.node_id
 
 
-def _created(task: types.Task) -> tuple[int, float]:
+def _age(task: types.Task) -> tuple[int, float]:
     meta = task.meta
-    return meta.created_index, seconds_of(meta.created_at)
+    return -meta.created_index, -seconds_of(meta.created_at)
 
 
 def task_row(line: Line, whole: bool, now: float) -> list[str | Cell]:
