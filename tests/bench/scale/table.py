@@ -17,6 +17,7 @@ from tests.bench.scale.swarm import LIMIT, cpu_of, large_swarm, until
 
 SIZES = ((100, 1_000), (1_000, 10_000), (3_000, 15_000), (3_000, 100_000))  # hosts and tasks
 ON_OVERLAY = 1_000  # tasks
+LARGEST = 20_000  # replicas that a service may have
 IDLE = 8.0  # seconds
 FAILURES = 40
 
@@ -89,7 +90,8 @@ def deploy(swarm, tasks):
 
     asking = threading.Thread(target=ask, daemon=True)
     asking.start()
-    swarm.create("web", tasks)
+    for first in range(0, tasks, LARGEST):
+        swarm.create(f"web{first or ''}", min(LARGEST, tasks - first))
     until("assignments", lambda: meter.count("assigned") >= tasks)
     yield "tasks assigned per second", tasks / meter.seconds()
     meter.until_running(tasks)
@@ -123,7 +125,7 @@ def commands(swarm, tasks):
         times = []
         for _ in range(3):
             began = time.monotonic()
-            subprocess.run([*command, *words], check=True, stdout=subprocess.DEVNULL, timeout=LIMIT)
+            subprocess.run([*command, *words], check=True, stdout=subprocess.PIPE, timeout=LIMIT)
             times.append(time.monotonic() - began)
         yield f"service {words[0]}, s", statistics.median(times)
 
