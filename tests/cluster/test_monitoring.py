@@ -67,7 +67,7 @@ def test_prometheus_finds_everything_and_alerts_fire_and_clear(lab: TestLab, tmp
         assert not expected & firing(lab)
         (tmp_path / "vault").write_text("RESTIC_PASSWORD=open sesame\n")
         lab.swarmctl("secret", "create", "vault", str(tmp_path / "vault"))
-        lab.swarmctl("volume", "update", "--backup-to", "/not/there", "--backup-secret", "vault", "monitoring_data")
+        lab.swarmctl("volume", "create", "--backup-to", "/not/there", "--backup-secret", "vault", "monitoring_data")
         lab.cut("w2")
         lab.swarmctl("service", "update", "--detach", "--args", "false", "web")
         eventually(lambda: expected <= firing(lab), timeout=60)
