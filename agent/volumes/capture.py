@@ -17,7 +17,7 @@ import fcntl
 import os
 import stat
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass
@@ -45,7 +45,7 @@ class Moment:
     """When the files were still."""
 
     at: float  # seconds since the epoch
-    thawed: float  # monotonic
+    froze: float  # seconds
 
 
 async def settle(source: Path, clock: Clock) -> float:
@@ -64,8 +64,10 @@ def has_reflinks(source: Path, directory: Path) -> bool:
         return False
 
 
-async def capture(source: Path, target: Path, still: Still, clock: Clock) -> Moment:
-    """Creates `target` with the contents that `source` has in the context `still()`.
+async def capture(
+    source: Path, target: Path, still: Still, clock: Clock, while_still: Callable[[], Awaitable[None]] | None = None
+) -> Moment:
+    """Creates `target` with the contents that `source` has in the context `still()`. `while_still` runs in it too.
 
     The parent of `target` is a scratch directory that the caller removes. Raises ResourceExhausted if there is no room,
     DeadlineExceeded after MAX_FROZEN, or another SwarmError."""
@@ -82,8 +84,11 @@ async def capture(source: Path, target: Path, still: Still, clock: Clock) -> Mom
                 break
         at = clock.wall()
         async with still(), asyncio.timeout(MAX_FROZEN):
+            began = clock.monotonic()
+            if while_still is not None:
+                await while_still()
             await in_thread(thread, pool.add_rest)
-        moment = Moment(at, clock.monotonic())
+        moment = Moment(at, clock.monotonic() - began)
         await in_thread(thread, pool.build, target)
     except TimeoutError as error:
         raise DeadlineExceeded(

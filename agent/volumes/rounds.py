@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import tempfile
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -54,21 +54,16 @@ async def copy_round(
 
     `start` names the volume. `changing`: files change even then, because a command prepared the containers instead.
     `scratch` makes a directory for a capture. Raises SwarmError if the files cannot be kept still or captured."""
-    took, began, settled_at = float("inf"), 0.0, 0.0
+    took, settled_at = float("inf"), 0.0
 
-    @asynccontextmanager
-    async def still_and_listed() -> AsyncIterator[None]:
-        nonlocal began
-        async with still():
-            began = clock.monotonic()
-            try:
-                async with asyncio.timeout(None if changing else MAX_FROZEN):
-                    await write_list(source, settled_at, passes.listing, changing=changing)
-            except TimeoutError as error:
-                raise DeadlineExceeded(
-                    f"the files of the volume {start.volume} cannot be listed within {MAX_FROZEN:g} s"
-                ) from error
-            yield
+    async def list_still_files() -> None:
+        try:
+            async with asyncio.timeout(None if changing else MAX_FROZEN):
+                await write_list(source, settled_at, passes.listing, changing=changing)
+        except TimeoutError as error:
+            raise DeadlineExceeded(
+                f"the files of the volume {start.volume} cannot be listed within {MAX_FROZEN:g} s"
+            ) from error
 
     passes = _Passes(targets)
     try:
@@ -86,17 +81,19 @@ async def copy_round(
             try:
                 async with scratch() as directory:
                     if took > SLOW or await asyncio.to_thread(has_reflinks, source, directory):
-                        moment = await capture(source, directory / "content", still_and_listed, clock)
+                        moment = await capture(source, directory / "content", still, clock, list_still_files)
                         start.contents_at.CopyFrom(timestamp(moment.at))
                         await passes.send(start, directory / "content", changing=False)
-                        return Round(moment.at, moment.thawed - began, passes.sent, passes.problems, ahead)
+                        return Round(moment.at, moment.froze, passes.sent, passes.problems, ahead)
             except ResourceExhausted as error:
                 log.info("the rest of the volume %s is sent while its containers are frozen: %s", start.volume, error)
         at = clock.wall()
         start.contents_at.CopyFrom(timestamp(at))
         passes.begin(start, source, changing=changing)
         await passes.ready()
-        async with still_and_listed():
+        async with still():
+            began = clock.monotonic()
+            await list_still_files()
             passes.go()
             await passes.read(SYNC_TIMEOUT if changing else MAX_FROZEN, spent=clock.monotonic() - began)
         froze = clock.monotonic() - began

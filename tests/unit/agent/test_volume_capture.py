@@ -177,3 +177,17 @@ async def test_a_capture_that_takes_too_long_leaves_nothing(
         await copy(copying, nullcontext)
     assert not copying.copies.held()
     assert not list((disk / "scratch").iterdir())
+
+
+async def test_listing_the_files_counts_towards_the_longest_freeze(
+    copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_list = rounds.write_list
+
+    async def hang_while_frozen(*arguments, changing):
+        await (write_list(*arguments, changing=True) if changing else asyncio.Event().wait())
+
+    monkeypatch.setattr(rounds, "write_list", hang_while_frozen)
+    monkeypatch.setattr(capture, "MAX_FROZEN", 0.1)
+    with pytest.raises(DeadlineExceeded, match=r"longer than 0\.1 s"):
+        await copy(copying, nullcontext)
