@@ -57,7 +57,7 @@ class Outbox:
         self._held = False  # all queued changes wait until the pause is over
 
     def defer(self) -> None:
-        """Until `resume`, only urgent news cause a message (see `turns`). The others then go along."""
+        """Until `resume`, only an urgent change causes a message (see `turns`). That message carries all that waits."""
         self._deferred = True
 
     def resume(self) -> None:
@@ -86,7 +86,7 @@ class Outbox:
             self._wake_in_turn()
         elif not may_wait:
             self._release()
-        elif not self._changes:
+        elif not self._changes or (self._deferred and self._same_endpoints):  # nothing else will cause a message
             self._send_or_hold()
         self._position = (epoch, index)
         self._same_endpoints &= same_endpoints

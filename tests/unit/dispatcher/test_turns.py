@@ -66,3 +66,11 @@ def test_a_set_with_any_changed_endpoint_wants_an_answer():
     tell(outbox, 2, same_endpoints=False)
     tell(outbox, 3)
     assert not said(outbox)[0].assignments.same_endpoints
+
+
+async def test_a_new_endpoint_does_not_wait_behind_tasks():
+    outbox = started()
+    outbox.defer()
+    tell(outbox, 2)
+    outbox.add(1, 3, {wire.peer_key("n3"): peer("n3")}, may_wait=True)
+    assert await asyncio.wait_for(outbox.next(), 10)
