@@ -117,7 +117,8 @@ async def test_a_file_that_changed_without_a_new_time_is_copied(copying: Copying
         mapped[:] = b"one"
         await copying.send(complete=False, settled=False)
         mapped[:] = b"two"
-        await copying.send(complete=False, settled=False)
+        await copying.send(settled=False)
+        assert (copying.copied / "mapped").read_text() == "two"
         mapped[:] = b"six"
         await copying.send()
     assert (copying.copied / "mapped").read_text() == "six"
