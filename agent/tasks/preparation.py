@@ -14,6 +14,7 @@ from pathlib import Path
 
 from swarm.errors import InUse, first_error
 from swarm.names import HOST_GATEWAY, STACK_LABEL
+from swarm.specs.networks import partner_of
 from swarm.specs.ports import port_key
 from swarm.specs.templates import expand_container, has_placeholders, values_of
 from swarm.v1 import types_pb2 as types
@@ -58,7 +59,7 @@ async def prepare(
         await host.runtime.delete(task.id)  # an earlier agent process did not finish it
     if settings.uses_host_network(spec.task):
         namespace, connecting = None, _host_network(task, container, host)
-    elif name := sidecars.wanted(spec.task):
+    elif name := partner_of(spec.task):
         await _rootfs(task, container, host, progress)  # first, because the partner may end during a long pull
         partner = await sidecars.join(task, name, host, progress)
         namespace, connecting = partner.namespace, sidecars.network_of(partner, host.directories)

@@ -38,11 +38,6 @@ class Partner:
         return Path(f"/proc/{self.pid}/ns/net")
 
 
-def wanted(spec: types.TaskSpec) -> str:
-    """The name of the partner. Empty if the task is no sidecar."""
-    return spec.networks[0].container if spec.networks else ""
-
-
 async def join(task: types.Task, name: str, host: TaskHost, progress: Callable[[str, str], None]) -> Partner:
     """Chooses the partner, and notes it. Raises NotFound if none runs in time, and OSError."""
     for attempt in range(int(TIMEOUT / POLL)):

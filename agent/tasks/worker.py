@@ -21,6 +21,7 @@ from swarm.ids import container_id
 from swarm.names import STACK_LABEL, task_name
 from swarm.rpc.retry import Backoff, keep_trying
 from swarm.specs.log_drivers import file_limit
+from swarm.specs.networks import partner_of
 from swarm.v1 import types_pb2 as types
 
 from agent.engine import health, settings
@@ -228,7 +229,7 @@ class TaskWorker:
         self.tell(events.Exited(exit_code, last_line, state.out_of_memory, state.reason))
 
     async def _watch_partner(self) -> None:
-        if self._spec is not None and (name := sidecars.wanted(self._spec.task)):
+        if self._spec is not None and (name := partner_of(self._spec.task)):
             await sidecars.partner_ended(self.task_id, self._host.directories)
             self.tell(events.BecameUnhealthy(f"it used the network of {name}, which has ended"))
 

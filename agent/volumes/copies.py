@@ -63,11 +63,11 @@ class CopyStore:
             lock.release()
 
     async def begin(self, start: About) -> Path:
-        """Prepares for a pass. Returns where its files go. The caller holds the volume. Raises ResourceExhausted."""
+        """Prepares for a pass. Returns the target directory. The caller holds the volume. Raises ResourceExhausted."""
         incoming = self._directory / start.volume / "incoming"
         before = read_about(incoming / _ABOUT)
         if before is None or before.HasField("contents_at"):
-            await remove_tree(incoming)  # its filling was interrupted, or the removal of an older copy
+            await remove_tree(incoming)  # a pass stopped while it linked the files or removed an older copy
         try:
             (incoming / _CONTENT).mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:

@@ -8,6 +8,7 @@ from swarm.names import DEFAULT_NETWORK
 from swarm.v1 import types_pb2
 
 from orchestrator.allocator.hosts import node_within
+from orchestrator.allocator.ports import has_ingress_ports
 from orchestrator.api.usage import check_unused
 from orchestrator.api.validation.networks import overlapping, parse_subnet
 from orchestrator.store import Change, Create, Remove, Snapshot, kinds
@@ -48,7 +49,7 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
     if name == DEFAULT_NETWORK or (network.spec.ingress and not force):
         raise FailedPrecondition(f'network "{name}" belongs to the swarm itself and cannot be removed')
     for service in snapshot.services if network.spec.ingress else ():
-        if not service.removing and any(port.mode != types_pb2.PUBLISH_MODE_HOST for port in service.spec.ports):
+        if not service.removing and has_ingress_ports(service):
             raise FailedPrecondition(
                 f'network "{name}" carries the published ports of service "{service.spec.name}"; remove them first'
             )

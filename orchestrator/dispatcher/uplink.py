@@ -1,4 +1,4 @@
-"""Where the reports of a manager's sessions go, and how that follows the leadership."""
+"""An uplink takes the reports of a manager's sessions. The dispatcher replaces it if the leader changes."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Uplink(Protocol):
 async def for_leadership(
     known: Leadership, work: Coroutine[Any, Any, None] | None, current: Callable[[], Leadership], changed: asyncio.Event
 ) -> None:
-    """Runs `work` until there is another leadership than the `known` one. Returns after a pause if the work fails."""
+    """Runs `work` until the leadership differs from `known`. Returns after a pause if the work fails."""
     another = asyncio.create_task(_another_leadership(known, current, changed))
     running = [asyncio.create_task(work)] if work is not None else []
     try:

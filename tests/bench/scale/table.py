@@ -11,13 +11,13 @@ import time
 from pathlib import Path
 
 import grpc
+from swarm.specs.modes import MAX_REPLICAS
 
 from tests.bench.scale.placing import decide_alone
 from tests.bench.scale.swarm import LIMIT, cpu_of, large_swarm, until
 
 SIZES = ((100, 1_000), (1_000, 10_000), (3_000, 15_000), (3_000, 100_000))  # hosts and tasks
 ON_OVERLAY = 1_000  # tasks
-LARGEST = 20_000  # replicas that a service may have
 IDLE = 8.0  # seconds
 FAILURES = 40
 
@@ -90,8 +90,8 @@ def deploy(swarm, tasks):
 
     asking = threading.Thread(target=ask, daemon=True)
     asking.start()
-    for first in range(0, tasks, LARGEST):
-        swarm.create(f"web{first or ''}", min(LARGEST, tasks - first))
+    for first in range(0, tasks, MAX_REPLICAS):
+        swarm.create(f"web{first or ''}", min(MAX_REPLICAS, tasks - first))
     until("assignments", lambda: meter.count("assigned") >= tasks)
     yield "tasks assigned per second", tasks / meter.seconds()
     meter.until_running(tasks)
