@@ -6,6 +6,7 @@ all is there, commands end it themselves (and say what goes on in the background
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -13,6 +14,7 @@ import sys
 
 def main() -> None:
     """Entry point."""
+    gc.disable()  # commands end too soon to need garbage collection
     # A caller may have closed these (`swarmctl … >&-`). In this order, each gets its own number back.
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:

@@ -25,7 +25,6 @@ from agent.network import host_kernel, namespaces, rtnetlink, task_kernel
 from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, DEFAULT_MTU, RESOLVER_ADDRESS
 from agent.network.netlink import NetlinkSocket
 from agent.network.nft import NftContexts
-from agent.network.resolver import Resolver
 from agent.network.ruleset import Chain, Table, removal, replacement
 from agent.network.task_kernel import Tools
 from agent.network.task_rules import task_tables
@@ -108,6 +107,8 @@ class BuildNetworks:
         """Yields the namespace for one build and removes it afterwards. Raises InternalError and ResourceExhausted."""
         threads = namespaces.NamespaceThreads(1)
         tools = Tools(threads, NftContexts(2))
+        from agent.network.resolver import Resolver  # with dnslib 1 MB, and most hosts never build
+
         resolver = Resolver(scratch, self._resolv_conf, random.Random())
         try:
             number = self._free_number(await threads.run(_interfaces))

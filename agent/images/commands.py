@@ -11,9 +11,9 @@ import contextlib
 import json
 import os
 import re
+import secrets
 import shutil
 import signal
-import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -141,7 +141,7 @@ class Buildah:
     @contextlib.contextmanager
     def _private_file(self, content: bytes) -> Iterator[Path]:
         """A temporary file in memory. Every user of the host can read command lines, but only root can read this file."""
-        path = self._configuration / f"auth-{uuid.uuid4().hex}.json"
+        path = self._configuration / f"auth-{secrets.token_hex(16)}.json"
         with _as_swarm_error(path):
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             write_atomically(path, content)
@@ -187,7 +187,7 @@ class Buildah:
         """
         arguments = ["buildah", *self._global_options(driver), *words]
         # Each run has its own temporary directory, so that we can clean up after a killed buildah.
-        temporary = self.temporary / uuid.uuid4().hex
+        temporary = self.temporary / secrets.token_hex(16)
         settings = {"TMPDIR": str(temporary), "BUILDAH_ISOLATION": "chroot", "LC_ALL": "C", **(environment or {})}
         with _as_swarm_error(temporary):
             temporary.mkdir(mode=0o700)

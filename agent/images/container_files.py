@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import uuid
+import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from hashlib import sha256
@@ -128,7 +128,7 @@ class ContainerFiles:
         details = await self.image_of(container_id)
         with self._storage.scratch() as scratch:
             # buildah names an image after the path of the directory that it comes from.
-            made = scratch / NAMELESS / uuid.uuid4().hex
+            made = scratch / NAMELESS / secrets.token_hex(16)
             blobs = made / "blobs" / "sha256"
             blobs.mkdir(parents=True)
             layer = await self._compared(container_id, "layer", archive=str(blobs / "layer"))

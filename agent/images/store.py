@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
-import uuid
+import secrets
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import replace
@@ -212,7 +212,7 @@ class BuildahImages:
         layers, _ = await self.storage.open()
         if lookup.by_reference(layers, wanted) is None:
             raise NotFound(f"image {wanted} is not on this node; build or pull it first")
-        digest_file = self._buildah.temporary / f"digest-{uuid.uuid4().hex}"
+        digest_file = self._buildah.temporary / f"digest-{secrets.token_hex(16)}"
         try:
             with self._buildah.auth_file(await self.logins.file(wanted.registry, auth)) as credentials:
                 words = ["push", "--digestfile", str(digest_file), *RETRY_OPTIONS, *self._buildah.policy_options()]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import platform
+import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing
@@ -41,7 +41,7 @@ def finding(check: str, problem: str, advice: str) -> Finding:
 async def check_host(managers: Iterable[str]) -> list[Finding]:
     """All checks of this host itself. `managers`: HOST:PORT of the managers' cluster ports."""
     found = [*missing_programs(), *missing_controllers()]
-    found += old_kernel(platform.release())
+    found += old_kernel(os.uname().release)
     results = await asyncio.gather(_devices(), _firewalls(), *(_manager_port(address) for address in managers))
     return found + [each for result in results for each in result]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ipaddress
 import os
-import platform
 import re
 import socket
 import struct
@@ -29,12 +28,12 @@ def describe(
     return types.NodeDescription(
         hostname=hostname,
         os="linux",
-        architecture=architecture_of(platform.machine()),
+        architecture=architecture_of(os.uname().machine),
         resources=types.Resources(
             nano_cpus=len(os.sched_getaffinity(0)) * 10**9, memory_bytes=_memory_bytes(), generic=generic
         ),
         engine_version=VERSION,
-        kernel=platform.release(),
+        kernel=os.uname().release,
         address=address,
         agent_port=agent_port,
         engine_labels=dict(labels),

@@ -309,7 +309,7 @@ class Member:
 
     def _apply_tasks(self, mirror: Mirror) -> None:
         self.tasks.apply(mirror)
-        self.homes.changed()
+        self.homes.assigned()
 
     def watermark(self, index: int) -> None:
         self.assigned.watermark.advance(index)

@@ -17,9 +17,9 @@ from __future__ import annotations
 import errno
 import functools
 import json
-import platform
+import os
 from collections.abc import Collection, Iterable, Iterator
-from importlib import resources
+from pathlib import Path
 from typing import Any
 
 from swarm.errors import InvalidArgument
@@ -34,7 +34,7 @@ _INT = 0xFFFFFFFF  # the kernel ignores the upper half of a register that holds 
 
 @functools.lru_cache(maxsize=1)
 def _tables() -> dict[str, Any]:
-    tables: dict[str, Any] = json.loads(resources.files(__package__).joinpath("seccomp.json").read_text())
+    tables: dict[str, Any] = json.loads(Path(__file__).with_name("seccomp.json").read_text())
     return tables
 
 
@@ -43,7 +43,7 @@ def profile(capabilities: Iterable[str], machine: str | None = None) -> dict[str
 
     `machine` is the architecture as uname reports it. The default is this host's.
     """
-    return _profile(frozenset(capabilities), machine if machine is not None else platform.machine())
+    return _profile(frozenset(capabilities), machine if machine is not None else os.uname().machine)
 
 
 @functools.lru_cache(maxsize=64)
@@ -95,7 +95,7 @@ def from_docker(text: str, capabilities: Collection[str], machine: str | None = 
 
     Raises InvalidArgument if the text is no such profile.
     """
-    machine = machine if machine is not None else platform.machine()
+    machine = machine if machine is not None else os.uname().machine
     own = {machine, _GO_NAMES.get(machine, machine)}
     try:
         document = json.loads(text)

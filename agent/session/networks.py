@@ -5,8 +5,8 @@ everything up to it. That is immediate if nothing changed for the data plane. Ot
 this acknowledgement.
 
 Applying a view touches every container on the node, and each task status of a starting service makes a new view. So
-after each view the loop pauses for twice the time it took. A single change is applied at once, and a burst uses at most
-a third of a core.
+after each view the loop pauses for four times as long as it took. A single change is applied at once, and a burst uses at most
+a fifth of a core.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from agent.session.gates import Gate
 log = logging.getLogger(__name__)
 
 _BACKOFF = Backoff(first=0.1, maximum=5.0)
-_LONGEST_PAUSE = 0.1  # seconds between two views, at most
+_LONGEST_PAUSE = 0.25  # seconds between two views, at most
 
 
 class NetworkApplier:
@@ -102,7 +102,7 @@ class NetworkApplier:
             elif history == self._history:
                 self._in_force(view.index)
             self._rounds.advance(self._rounds.value + 1)
-            rest_until = now() + min(2 * (now() - began), _LONGEST_PAUSE)
+            rest_until = now() + min(4 * (now() - began), _LONGEST_PAUSE)
 
     def _in_force(self, index: int) -> None:
         if index > self.applied_index:

@@ -97,8 +97,13 @@ class Homes:
         self._told_at = -NEVER
         self.used = store.used()  # as the managers were told
 
+    def assigned(self) -> None:
+        """Call this after new assignments. It costs nothing on a node without volumes."""
+        if self.used or self._told or self._progress or self._mirror().every(types.Volume):
+            self.changed()
+
     def changed(self) -> None:
-        """Call this after new assignments, and when a copy has arrived."""
+        """Call this when a volume has changed, or a copy has arrived."""
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 

@@ -82,13 +82,14 @@ def sender(source: Path) -> contextlib.AbstractAsyncContextManager[End]:
     return _started(*_WITH_CONNECTION, *_SENDER, f"{source}/", "other:.")
 
 
-@contextlib.asynccontextmanager
-async def receiver(target: Path) -> AsyncIterator[End]:
+async def has_huge_file(directory: Path) -> bool:
+    return bool((await run(["find", directory, "-size", _HUGE, "-print", "-quit"], timeout=600, check=False)).stdout)
+
+
+def receiver(target: Path, *, huge: bool = False) -> contextlib.AbstractAsyncContextManager[End]:
     """Makes the directory `target` equal to the sender's. It replaces files and never writes into them."""
-    huge = await run(["find", target, "-size", _HUGE, "-print", "-quit"], timeout=600, check=False)
-    blocks = () if huge.stdout else (f"--block-size={_PAGE_BYTES}",)
-    async with _started("rsync", *_RECEIVER, *blocks, ".", ".", directory=target, answers=True) as end:
-        yield end
+    blocks = () if huge else (f"--block-size={_PAGE_BYTES}",)
+    return _started("rsync", *_RECEIVER, *blocks, ".", ".", directory=target, answers=True)
 
 
 @contextlib.asynccontextmanager

@@ -153,9 +153,10 @@ async def receive(
     SwarmError."""
     async with copies.hold(start.volume):
         target = await copies.begin(start)
+        huge = await rsync.has_huge_file(target)  # before the answer, upon which the sender may freeze containers
         yield CopyTransfer(start=start)
         await copies.compare(start.volume, _versions(requests))
-        async with rsync.receiver(target) as end:
+        async with rsync.receiver(target, huge=huge) as end:
             feeding = asyncio.create_task(_feed(requests, end))
             try:
                 while data := await end.read():

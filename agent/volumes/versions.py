@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import secrets
 import stat
-import uuid
 import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -32,7 +32,7 @@ _NEW_RECORDS = 'sort -z -S 64M -T . -o "$2" "$2" && touch "$1" && comm -z -13 "$
 async def write_list(source: Path, settled_at: float, listing: IO[bytes], *, changing: bool) -> None:
     """Fills `listing` with records `VERSION MTIME PATH`. `changing`: files may vanish meanwhile. Raises SwarmError."""
     to = "-fprintf", f"/proc/self/fd/{listing.fileno()}"
-    unsettled = "-newerct", f"@{settled_at:.6f}", *to, rf"{uuid.uuid4().hex} %T@ %P\0"
+    unsettled = "-newerct", f"@{settled_at:.6f}", *to, rf"{secrets.token_hex(16)} %T@ %P\0"
     words = "find", f"{source}/", "-type", "f", "(", *unsettled, "-o", *to, r"%i:%C@ %T@ %P\0", ")"
     await run(words, timeout=TIMEOUT, check=not changing, pass_fds=[listing.fileno()])
 

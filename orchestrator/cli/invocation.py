@@ -7,8 +7,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
+from swarm.host.footprint import postponed
 
-from orchestrator.cli import completion
+from orchestrator.cli import RARELY_USED, completion
 from orchestrator.cli.target import Target
 
 if TYPE_CHECKING:
@@ -60,7 +61,8 @@ def session(context: typer.Context) -> Session:
 
 def new_session(context: typer.Context) -> Session:
     """As `session`, but the caller closes it."""
-    from orchestrator.cli.session import Session
+    with postponed(*RARELY_USED):
+        from orchestrator.cli.session import Session
 
     target = context.find_root().obj
     return Session((target if isinstance(target, Target) else Target()).find())

@@ -9,7 +9,6 @@ the traceback.
 
 from __future__ import annotations
 
-import gc
 import io
 import os
 import sys
@@ -409,7 +408,6 @@ def _complain(sentence: str, exit_code: int) -> int:
 
 def main() -> None:
     """Entry point of the program."""
-    gc.disable()  # commands end too soon to need garbage collection
     code = run(sys.argv[1:])
     try:
         sys.stdout.flush()

@@ -49,6 +49,8 @@ from orchestrator.store.changes import key_of_change
 from orchestrator.store.snapshot import apply_changes
 from orchestrator.store.task_table import SlotKey, slot_key
 
+MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
+
 
 @dataclass
 class ControlCore:
@@ -224,9 +226,15 @@ class ControlCore:
             decision = orphan_tasks(snapshot, (node_id,), now)
             changes += decision.changes
             _remember(self._node_wakes, node_id, decision.wake_at)
-        for service_id in sorted(services):
+        room = MAX_ADDED
+        for service_id in sorted(services, key=lambda id_: (_is_large(snapshot, id_), id_)):
+            if not room:
+                self._services.add(service_id)  # it may lack replicas, and no event would say so
             agenda = self._agendas.pop(service_id, None) or Agenda()
-            decision = reconcile_service(snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget)
+            decision = reconcile_service(
+                snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
+            )
+            room = max(0, room - sum(isinstance(change, Create) for change in decision.changes))
             changes += decision.changes
             _remember(self._service_wakes, service_id, decision.wake_at)
             service = snapshot.services.get(service_id)
@@ -234,6 +242,12 @@ class ControlCore:
                 self._agendas[service_id] = agenda
             (self._dependent.add if service is not None and service.waiting else self._dependent.discard)(service_id)
         return changes
+
+
+def _is_large(snapshot: Snapshot, service_id: str) -> bool:
+    """Large services come last in a round, so that small ones do not wait for them."""
+    service = snapshot.services.get(service_id)
+    return service is not None and service.spec.mode.replicated.replicas > MAX_ADDED
 
 
 def _turn(change: Change) -> int:

@@ -219,6 +219,7 @@ class ServiceView(ServiceState):
     budget: ReplacementBudget
     keys: Collection[SlotKey] | None = None  # the slots that this round looks at; None means all
     resting: Collection[SlotKey] = ()  # the other slots that the service keeps; they only count (see `agenda`)
+    room: int = 0  # how many replicas this round may still add
 
     def new_task(
         self,

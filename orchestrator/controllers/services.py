@@ -25,6 +25,7 @@ def reconcile_service(
     *,
     new_id: Callable[[], str],
     budget: ReplacementBudget,
+    room: int,
 ) -> Decision:
     """Decides the changes for one service, and when to look at it again. `now` is the wall-clock time."""
     keys = agenda.take(snapshot, service_id)
@@ -33,7 +34,8 @@ def reconcile_service(
     reaped = reap_service(snapshot, service_id, keys)
     if service is None or service.removing or revision is None:
         return reaped
-    decision = _reconcile(ServiceView(snapshot, service, revision, now, new_id, budget, keys, agenda.resting), agenda)
+    view = ServiceView(snapshot, service, revision, now, new_id, budget, keys, agenda.resting, room)
+    decision = _reconcile(view, agenda)
     return Decision(decision.changes + reaped.changes, decision.wake_at)
 
 

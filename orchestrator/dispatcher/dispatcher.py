@@ -334,6 +334,8 @@ class Dispatcher:
                 session.outbox.add(
                     epoch, diff.index, changes, may_wait=diff.may_wait(changes), same_endpoints=not programs
                 )
+                if session.node_id in diff.replacing:
+                    session.outbox.resume()
                 if self._watermark and self._mirrors.is_stopping(session.node_id):
                     session.outbox.watermark(self._watermark)
 

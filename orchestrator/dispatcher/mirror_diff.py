@@ -22,6 +22,7 @@ class MirrorDiff:
     readers: dict[Reader, Fragments] = field(default_factory=dict)  # what each session gets of large services
     sampled: bool = False  # a large service changed
     programs_all: bool = False  # the endpoint table of the ingress network changes
+    replacing: set[str] = field(default_factory=set)  # nodes with news of a task that replaces another
     joined: set[str] = field(default_factory=set)  # nodes that were added to a network
     begin_serving: dict[wire.Key, str] = field(default_factory=dict)  # known endpoints that now serve → service
 

@@ -108,6 +108,8 @@ class TaskRecords:
             new = _Record(sys.intern(node_id), signature, phase, self._uses_of(snapshot, task, phase))
             if diff is not None:
                 diff.nodes.setdefault(node_id, {})[wire.task_key(task_id)] = wire.changed_task(task)
+                if not task.opens_slot:
+                    diff.replacing.add(node_id)
         elif old.phase != phase:
             new = _Record(old.node_id, signature, phase, old.uses)
         else:

@@ -2,7 +2,7 @@
 
 A message costs a manager far more than a task in it. So while a large deployment goes on, few sessions a second get their
 news, and each message carries many tasks. When it is over, the others follow quickly, but a few at a time, so that heartbeats
-and the API get through. Changes of endpoints, leases and settings never wait for a turn.
+and the API get through. Replacements of tasks, changes of endpoints, leases and settings never wait for a turn.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from orchestrator.dispatcher.outbox import Outbox
 MANY = 30  # sessions with news at once
 AT_ONCE = 10  # sessions in one turn
 PAUSE = 0.1  # seconds between two turns while more news keep coming
-OVER_AFTER = 0.25  # seconds without news for many
-LONGEST_WAIT = 4.0  # seconds
+OVER_AFTER = 0.4  # seconds without news for many
+LONGEST_WAIT = 10.0  # seconds
 
 
 class Turns:
@@ -32,9 +32,9 @@ class Turns:
 
     def line_up(self, outboxes: Collection[Outbox], *, more_follows: bool) -> None:
         """Call this before these outboxes get news."""
-        if len(outboxes) < MANY:
-            return
         now = self._now()
+        if len(outboxes) < MANY and (more_follows or now >= self._news_at + OVER_AFTER):
+            return
         if more_follows:
             self._news_at = now
         for outbox in outboxes:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from google.protobuf.json_format import MessageToDict
+from google.protobuf import json_format
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Notice
 
@@ -49,4 +49,4 @@ def _harmless(text: str) -> str:
 
 
 def _fields(found: Finding | Notice) -> dict[str, Any]:
-    return MessageToDict(found)
+    return json_format.MessageToDict(found)

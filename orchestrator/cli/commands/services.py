@@ -13,7 +13,6 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import output, words
-from orchestrator.cli.commands.volumes import of_service, remove_everywhere
 from orchestrator.cli.invocation import (
     PAGE_SIZE,
     FilterFlag,
@@ -164,6 +163,8 @@ def rm(
 
     def remove(reference: str) -> None:
         if volumes:
+            from orchestrator.cli.commands.volumes import of_service
+
             found = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference))
             left.extend(of_service(managers, found.summary.service.spec.name))
         answer = managers.call(lambda stub: stub.RemoveService, control.RemoveRequest(reference=reference))
@@ -172,6 +173,8 @@ def rm(
             wait_until_gone(managers, answer.id)
 
     def remove_volume(name: str) -> None:
+        from orchestrator.cli.commands.volumes import remove_everywhere
+
         remove_everywhere(managers, name)
         output.line(name)
 

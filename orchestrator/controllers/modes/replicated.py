@@ -16,8 +16,6 @@ from orchestrator.controllers.service_view import ServiceView, Slot, stop
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.states import is_ended, is_healthy
 
-MAX_CREATED_AT_ONCE = 200  # tasks of a service in one round; all other writes wait while its entry is applied
-
 
 class Replicated(Mode):
     name = "replicated"
@@ -36,7 +34,7 @@ class Replicated(Mode):
             return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])
         busy = {slot.key for slot in slots if slot.current or slot.leaving}
         free = (number for number in filterfalse(view.resting.__contains__, count(1)) if number not in busy)
-        numbers = islice(free, min(-surplus, MAX_CREATED_AT_ONCE))  # the next round creates the rest
+        numbers = islice(free, min(-surplus, view.room))  # the next round creates the rest
         created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]
         return Arrangement(created, claimed)
 

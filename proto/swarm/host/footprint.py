@@ -21,8 +21,11 @@ if TYPE_CHECKING:
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _KEPT_BYTES = 1 << 20  # free memory that stays at the end of the heap
 _MAPPED_BYTES = 1 << 20  # allocations of at least this size are mapped, and returned to the system when freed
-# Daemons load these at their first use (see `postponed`), which saves each of them 2 MB.
-_RARELY_USED = frozenset(("google.protobuf.internal.python_message", "bz2", "calendar", "h11", "lzma", "pickle"))
+# Daemons load these at their first use (see `postponed`), which saves each of them up to 4 MB.
+_RARELY_USED = frozenset((
+    "google.protobuf.internal.python_message", "google.protobuf.json_format", "ast", "bz2", "calendar", "csv", "decimal",
+    "gzip", "h11", "lzma", "pickle", "shutil", "tarfile", "tempfile", "textwrap", "tokenize", "zoneinfo",
+))  # fmt: skip
 
 
 @contextlib.contextmanager

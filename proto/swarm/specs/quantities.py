@@ -5,8 +5,8 @@
 
 from __future__ import annotations
 
+import decimal
 import re
-from decimal import Decimal, InvalidOperation
 
 from google.protobuf.duration_pb2 import Duration
 
@@ -39,7 +39,7 @@ def duration(text: str, where: str) -> Duration:
         for term in _TERM.finditer(word):
             if term.start() != position:
                 break
-            nanos += int(Decimal(term[1]) * _NANOS[term[2]])
+            nanos += int(decimal.Decimal(term[1]) * _NANOS[term[2]])
             position = term.end()
         if not word or position != len(word):
             hint = f"; {word} seconds are written {word}s" if _is_number(word) else ""
@@ -54,7 +54,7 @@ def byte_count(text: str, where: str) -> int:
     match = _SIZE.fullmatch(text.strip())
     if match is None:
         raise InvalidArgument(f"{where} {text!r} is not a size: write it in bytes or as 64k, 512m or 2g")
-    count = int(Decimal(match[1]) * _BYTES[match[2].lower()])
+    count = int(decimal.Decimal(match[1]) * _BYTES[match[2].lower()])
     if count > _MAX_INT64:
         raise InvalidArgument(f"{where} {text!r} is more than fits into 63 bits")
     return count
@@ -63,9 +63,9 @@ def byte_count(text: str, where: str) -> int:
 def nano_cpus(text: str, where: str) -> int:
     """Parses `0.5` or `2` into billionths of a CPU."""
     try:
-        value = Decimal(text.strip())
-    except InvalidOperation:
-        value = Decimal("NaN")
+        value = decimal.Decimal(text.strip())
+    except decimal.InvalidOperation:
+        value = decimal.Decimal("NaN")
     if not value.is_finite() or value < 0:
         raise InvalidArgument(f"{where} {text!r} is not a number of CPUs: write it as 0.5 or 2")
     if value > _MAX_INT64 // 10**9:

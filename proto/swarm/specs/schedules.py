@@ -7,10 +7,10 @@ as usual.
 
 from __future__ import annotations
 
+import zoneinfo
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
-from zoneinfo import ZoneInfo
 
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
@@ -64,9 +64,9 @@ def show_time(at: float, time_zone: str) -> str:
     return datetime.fromtimestamp(at, _zone(time_zone)).strftime("%Y-%m-%d %H:%M %Z")
 
 
-def _zone(name: str) -> ZoneInfo:
+def _zone(name: str) -> zoneinfo.ZoneInfo:
     try:
-        return ZoneInfo(name or "UTC")
+        return zoneinfo.ZoneInfo(name or "UTC")
     except (LookupError, ValueError, OSError):  # unknown zone, a name with `..`, or a directory
         raise InvalidArgument(f"{name!r} is not a time zone; write one as Europe/Berlin or UTC") from None
 

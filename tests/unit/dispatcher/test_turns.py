@@ -23,7 +23,7 @@ def tell(outbox, index, *, same_endpoints=True):
 
 async def test_all_get_their_turn_although_news_keep_coming(monkeypatch):
     now, sleep = 0.0, asyncio.sleep
-    line, outboxes = turns.Turns(lambda: now), [started() for _ in range(1000)]
+    line, outboxes = turns.Turns(lambda: now), [started() for _ in range(3000)]
 
     async def deploy_meanwhile(seconds):
         nonlocal now

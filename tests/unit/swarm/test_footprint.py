@@ -62,7 +62,11 @@ import sys
 from swarm.host.footprint import is_loaded
 from orchestrator.cli.lazy import Entry, load
 load("create", Entry("service_create:create", ""))
-assert "google.protobuf" in sys.modules
+from types import SimpleNamespace
+from orchestrator.cli.invocation import new_session
+from orchestrator.cli.target import Target
+new_session(SimpleNamespace(find_root=lambda: SimpleNamespace(obj=Target(host="unix:///nowhere/control.sock"))))
+assert is_loaded("google.protobuf") and is_loaded("grpc")
 heavy = ("ssl", "rich", "pydantic", "cryptography", "prometheus_client", "asyncio", "grpc.aio")
 print(*filter(is_loaded, heavy))
 """
