@@ -26,7 +26,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
     # Children start through vfork and exec, so gRPC's fork handlers would only slow them down and log about it.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-    os.environ.setdefault("PYTHONNODEBUGRANGES", "1")  # for the children: columns for tracebacks take 1 MB
     logs.set_up(options.log_level.upper(), options.log_file)
     from swarm.errors import SwarmError
     from swarm.rpc import loop

@@ -361,7 +361,8 @@ async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -
         resolver = Resolver(run_dir, resolv_conf, random.Random())
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, resolver.stopping.set)
+            # asyncio's own handlers would load `inspect`, which takes 1 MB.
+            signal.signal(number, lambda *_: loop.call_soon_threadsafe(resolver.stopping.set))
         await resolver.restore()
         path = socket_path(run_dir)
         path.unlink(missing_ok=True)

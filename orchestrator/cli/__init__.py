@@ -5,8 +5,8 @@ from swarm.host.footprint import postponed
 # Libraries import these modules, but commands rarely use them. Postponing the imports saves 25 ms.
 RARELY_USED = (
     "asyncio", "grpc.aio", "google.protobuf.internal.python_message",  # commands use blocking calls and protobuf's C code
-    "ast", "bz2", "calendar", "csv", "decimal", "hashlib", "hmac", "ipaddress", "locale", "lzma", "pkgutil",
-    "shellingham", "subprocess", "textwrap", "tokenize", "traceback", "zoneinfo",
+    "bz2", "calendar", "csv", "decimal", "hashlib", "hmac", "ipaddress", "locale", "lzma", "pkgutil",
+    "shellingham", "subprocess", "textwrap", "tokenize", "zoneinfo",
 )  # fmt: skip
 
 with postponed(*RARELY_USED):

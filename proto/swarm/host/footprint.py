@@ -23,8 +23,8 @@ _KEPT_BYTES = 1 << 20  # free memory that stays at the end of the heap
 _MAPPED_BYTES = 1 << 20  # allocations of at least this size are mapped, and returned to the system when freed
 # Daemons load these at their first use (see `postponed`), which saves each of them up to 4 MB.
 _RARELY_USED = frozenset((
-    "google.protobuf.internal.python_message", "google.protobuf.json_format", "ast", "bz2", "calendar", "csv", "decimal",
-    "gzip", "h11", "lzma", "pickle", "shutil", "tarfile", "tempfile", "textwrap", "tokenize", "zoneinfo",
+    "google.protobuf.internal.python_message", "google.protobuf.json_format", "bz2", "calendar", "csv", "decimal",
+    "gzip", "h11", "inspect", "lzma", "pickle", "shutil", "tarfile", "tempfile", "textwrap", "tokenize", "zoneinfo",
 ))  # fmt: skip
 
 
