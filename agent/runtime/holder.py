@@ -29,53 +29,19 @@ import sys
 import termios
 import time
 from collections import deque
-from typing import NamedTuple
 
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import MAX_CONTENT, BrokenConversation, Conversation, Frame
 
 from agent.runtime.attached import Attached
+from agent.runtime.orders import LISTENER, MONITOR, Orders
 
-LISTENER = 3  # file descriptor of the socket
-MONITOR = 4  # that of the connection with a container's monitor
 PATIENCE = 60.0  # seconds without a connection after which the command gets SIGHUP
 START_TIMEOUT = 60.0  # seconds for the OCI runtime
 AFTER_EXIT = 0.5  # seconds without output after the command's exit; background processes may keep its output open
 MAX_COMPLAINT = 4096  # bytes of the runtime's error message
 CANNOT_RUN, NOT_FOUND = 126, 127  # exit codes
 _PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
-
-
-class Orders(NamedTuple):
-    """What to start. The paths of all files of this holder begin with `place`. The holder removes them when it ends."""
-
-    place: str
-    command: list[str]
-    in_container: bool  # `command` is the OCI runtime, which starts the real command in a container
-    terminal: bool
-    stdin: bool
-    rows: int = 24
-    columns: int = 80
-    control: str = ""  # see `Attached`, which there is instead of a command if this is set
-    first_process: int = 0
-
-    @property
-    def socket(self) -> str:
-        return self.place
-
-    @property
-    def process(self) -> str:
-        """The file that describes the process to the OCI runtime."""
-        return f"{self.place}.json"
-
-    @property
-    def pid(self) -> str:
-        return f"{self.place}.pid"
-
-    @property
-    def console(self) -> str:
-        """The socket on which the OCI runtime sends the terminal's descriptor."""
-        return f"{self.place}.tty"
 
 
 class CannotStart(Exception):

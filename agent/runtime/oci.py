@@ -1,12 +1,5 @@
 """The embedded container runtime. It uses conmon and an OCI runtime: crun, or runc if crun is missing.
 
-This process keeps no state about containers in memory. A restarted agent finds everything on disk and in the kernel:
-
-* STATE/containers/ID/bundle: the container's configuration, and its exit code after it has ended
-* RUN/containers/ID: pid files
-* RUN/runc: the OCI runtime's own state
-* the container's control groups
-
 Signals, waiting and removal use pidfds and files, because starting the OCI runtime for each of them would be slow.
 """
 
@@ -14,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import json
 import logging
 import os
@@ -37,25 +29,23 @@ from swarm.v1.containers_pb2 import HostAccess
 
 from agent.host import mounting, processes
 from agent.host.disk import disk_error
-from agent.runtime import cgroups, host, monitor, usage
+from agent.runtime import cgroups, host, monitor
 from agent.runtime.access import Neighbour, grant_all, neighbours_of, updated_limits, with_access
 from agent.runtime.compiled_filters import CompiledFilters
 from agent.runtime.devices import all_devices
 from agent.runtime.execution import execute
 from agent.runtime.interface import (
     ContainerPhase,
-    ContainerProcess,
     ContainerSettings,
     ContainerState,
-    ContainerStats,
     ExecResult,
     ExecSettings,
-    Paused,
     Program,
     Streams,
     own_program,
 )
 from agent.runtime.monitor import MonitorFiles
+from agent.runtime.observation import KILLED, MONITOR_LOST, Observation
 from agent.runtime.release import made_by_crun, release
 from agent.runtime.spec import HostFacts, Specification, further_process, specification
 from agent.runtime.users import Identity, identity
@@ -64,14 +54,12 @@ log = logging.getLogger(__name__)
 
 START_TIMEOUT = 30.0
 KILL_TIMEOUT = 20.0  # seconds from SIGKILL to the end; only a process that hangs in the kernel takes longer
-KILLED = 128 + signal.SIGKILL
 SHARED_MEMORY_BYTES = 64 << 20  # Docker's default
 _CGROUP_ATTEMPTS = 50
 _CGROUP_WAIT = 0.02
-MONITOR_LOST = "the container's monitor ended without recording an exit code (killed, or the host restarted)"
 
 
-class OciRuntime:
+class OciRuntime(Observation):
     """A `Runtime` that manages the containers of one state directory.
 
     `cgroup_parent` is the path below which containers get their control groups, for example `/swarm/NODE`. `runtime` is
@@ -87,17 +75,13 @@ class OciRuntime:
         *,
         apparmor_profile: str = "",
     ) -> None:
-        self._state = state_dir / "containers"
-        self._run = run_dir / "containers"
-        self._runtime_root = run_dir / "runc"
-        self._cgroup_parent = "/" + cgroup_parent.strip("/")
+        super().__init__(state_dir, run_dir, cgroup_parent)
         self._wanted_runtime = runtime
         self._apparmor_profile = apparmor_profile
         self._runtime: Path | None = None
         self._conmon: Path | None = None
         self._facts: HostFacts | None = None
         self._filters = CompiledFilters()
-        self._files = functools.lru_cache(maxsize=32)(self._files_of)  # paths are slow to build
 
     # ------------------------------------------------------------------------------------------------------- creation
 
@@ -216,16 +200,7 @@ class OciRuntime:
                 raise FailedPrecondition(f"container {container_id} ended before its command was executed")
         return ContainerState(container_id, ContainerPhase.RUNNING, state.pid)
 
-    # ----------------------------------------------------------------------------------------------------- observation
-
-    async def state(self, container_id: str) -> ContainerState | None:
-        return self._state_of(container_id)
-
-    async def containers(self) -> list[ContainerState]:
-        if not self._state.is_dir():
-            return []
-        names = sorted(path.parent.parent.name for path in self._state.glob("*/bundle/config.json"))
-        return [state for name in names if (state := self._state_of(name)) is not None]
+    # ----------------------------------------------------------------------------------------------------------- action
 
     async def wait(self, container_id: str) -> ContainerState:
         """See `Runtime`. If the monitor was killed, this kills the container, because nothing reads its output."""
@@ -259,69 +234,6 @@ class OciRuntime:
             log.debug("container %s was deleted meanwhile", container_id)
         except OSError as error:  # for example a full disk; the next `wait` comes to the same result
             log.warning("container %s: its end cannot be recorded: %s", container_id, error)
-
-    def _state_of(self, container_id: str) -> ContainerState | None:
-        files = self._files(container_id)
-        if not files.configuration.exists():
-            return None
-        ended = self._ended(container_id)
-        if ended is not None:
-            return ended
-        with self._container(container_id) or contextlib.nullcontext() as found:
-            if found is not None:
-                waiting = self._fifo(container_id).exists()
-                phase = ContainerPhase.CREATED if waiting else ContainerPhase.RUNNING
-                paused = cgroups.is_frozen(cgroups.hierarchies(), self._cgroup_parent, container_id)
-                return ContainerState(container_id, phase, found.pid, paused=paused)
-        with self._monitor(container_id) or contextlib.nullcontext() as watched:
-            if watched is not None:
-                # The monitor is still creating the container, or is about to write the exit code.
-                created = files.container_pid.exists()
-                return ContainerState(container_id, ContainerPhase.RUNNING if created else ContainerPhase.CREATED)
-        return self._ended(container_id) or ContainerState(
-            container_id, ContainerPhase.EXITED, exit_code=KILLED, reason=MONITOR_LOST
-        )
-
-    def _ended(self, container_id: str) -> ContainerState | None:
-        """Returns the final state if an exit code is recorded, else None. Raises InternalError if it cannot be read."""
-        files = self._files(container_id)
-        try:
-            path = files.exit_code_in_memory if files.exit_code_in_memory.exists() else files.exit_code(container_id)
-            ended_at, text = path.stat().st_mtime, path.read_text().strip()
-            memory = (files.bundle / "oom").exists() or cgroups.killed_for_memory(
-                cgroups.hierarchies(), self._cgroup_parent, container_id
-            )
-        except FileNotFoundError:
-            return None
-        except OSError as error:
-            raise InternalError(f"how container {container_id} ended cannot be read: {error.strerror}") from error
-        code = int(text) if text.removeprefix("-").isdigit() else KILLED
-        reason = ""
-        if memory and code == KILLED:
-            reason = "a process was killed because the memory limit was reached"
-        elif (files.bundle / "lost").exists():
-            reason = MONITOR_LOST
-        # The monitor records a negative code if it lost track of the container.
-        return ContainerState(
-            container_id,
-            ContainerPhase.EXITED,
-            exit_code=code if code >= 0 else KILLED,
-            out_of_memory=memory and code != 0,
-            reason=reason,
-            ended_at=ended_at,
-        )
-
-    async def stats(self, container_id: str) -> ContainerStats:
-        pid = processes.read_pid(self._files(container_id).container_pid)
-        used = usage.stats(cgroups.hierarchies(), self._cgroup_parent, container_id, pid)
-        if used is None:
-            raise NotFound(f"there is no container {container_id} on this node")
-        return used
-
-    async def running_processes(self, container_id: str) -> list[ContainerProcess]:
-        return usage.processes(cgroups.processes(cgroups.hierarchies(), self._cgroup_parent, container_id))
-
-    # ----------------------------------------------------------------------------------------------------------- action
 
     async def signal(self, container_id: str, signal_number: int) -> None:
         """See `Runtime`. When the first process ends, the kernel kills all others in its pid namespace."""
@@ -413,17 +325,6 @@ class OciRuntime:
         process = json.loads(self._files(container_id).configuration.read_text())["process"]
         return "CAP_SYS_PTRACE" in process["capabilities"]["bounding"] and not process.get("apparmorProfile")
 
-    def _check_running(self, container_id: str) -> None:
-        state = self._state_of(container_id)
-        if state is None:
-            raise NotFound(f"there is no container {container_id} on this node")
-        if state.phase is not ContainerPhase.RUNNING:
-            raise FailedPrecondition(
-                f"container {container_id} is {state.phase.value}, not running; nothing can be executed"
-            )
-        if state.paused:
-            raise Paused(f"container {container_id} is paused; unpause it first")
-
     async def delete(self, container_id: str) -> None:
         """See `Runtime`. An interrupted call can be repeated, because the bundle is removed last."""
         files = self._files(container_id)
@@ -492,28 +393,6 @@ class OciRuntime:
         for directory in (self._run, self._runtime_root):
             with contextlib.suppress(OSError):  # missing or not empty
                 directory.rmdir()
-
-    # ---------------------------------------------------------------------------------------------------------- places
-
-    def _files_of(self, container_id: str) -> MonitorFiles:
-        if not container_id or "/" in container_id or container_id.startswith("."):
-            raise InternalError(f"{container_id!r} is not a container id")
-        return MonitorFiles(self._state / container_id / "bundle", self._run / container_id)
-
-    def _fifo(self, container_id: str) -> Path:
-        return self._runtime_root / container_id / "exec.fifo"
-
-    def _container(self, container_id: str) -> processes.Handle | None:
-        """Returns the container's first process, or None if it has ended."""
-        group = f"{self._cgroup_parent}/{container_id}"
-        pid = processes.read_pid(self._files(container_id).container_pid)
-        return processes.find(pid, lambda number: processes.in_group(number, group))
-
-    def _monitor(self, container_id: str) -> processes.Handle | None:
-        files = self._files(container_id)
-        bundle = str(files.bundle)
-        pid = processes.read_pid(files.monitor_pid)
-        return processes.find(pid, lambda number: bundle in processes.command_line(number))
 
 
 def _prepare_access(access: HostAccess, files: MonitorFiles) -> None:

@@ -23,8 +23,8 @@ import swarm
 from swarm.errors import InvalidArgument, NotFound, ResourceExhausted
 
 from agent.host import processes
-from agent.runtime.holder import LISTENER, MONITOR, Orders
 from agent.runtime.interface import Program, Terminal
+from agent.runtime.orders import LISTENER, MONITOR, Orders
 
 _ID = re.compile(r"[0-9a-f]{16,32}")
 _ROOTS = (Path(__file__).parents[2], Path(swarm.__file__).parents[1])  # import path of a holder

@@ -22,30 +22,26 @@ from __future__ import annotations
 import asyncio
 import enum
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from contextlib import aclosing, contextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Any
 
 import grpc
 from swarm.errors import (
-    KIND_METADATA_KEY,
-    ManagerDemoted,
     NotFound,
     NotLeader,
-    NotManager,
     OutcomeUnknown,
     SwarmError,
     Unavailable,
-    from_rpc,
 )
 from swarm.identity.peers import Role
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
-from swarm.rpc.retry import Backoff
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
 from swarm.rpc.streams import Pumped
 from swarm.since import check_managers
 
+from orchestrator.api.leader_search import Lost, Search, in_the_end, lost_or_refused
 from orchestrator.api.request_ids import remembered_id
 from orchestrator.api.viewers import for_viewers
 from orchestrator.consensus import Consensus, Leadership, Member
@@ -54,8 +50,6 @@ from orchestrator.store import features
 ELECTION_TIMEOUT = 3.0  # seconds to find a leader; long enough for several elections
 CALL_TIMEOUT = 60.0  # seconds for a unary call if the caller set no deadline
 CONNECT_TIMEOUT = 2.0  # seconds to connect to the leader before the search for a leader begins again
-_BACKOFF = Backoff(first=0.02, maximum=0.25)
-_NO_MANAGER = "this host is no manager any more; ask another one"
 _Context = grpc.aio.ServicerContext[Any, Any]
 Admit = Callable[[Any], Awaitable[None]]  # raises an error for invalid requests, before they reach the leader
 
@@ -67,15 +61,6 @@ class Place(enum.Enum):
     LEADER_RESUMED = "leader, resumed"  # a stream that continues with the next leader
     ANYWHERE = "anywhere"
     ANYWHERE_IF_FOUND = "anywhere if found"  # asks the leader after NotFound, because a follower may be outdated
-
-
-class _Lost(Exception):
-    """The call did not reach a leader, or the leader was lost. If `written` is set, the call may have taken effect."""
-
-    def __init__(self, error: SwarmError, *, written: bool) -> None:
-        super().__init__(str(error))
-        self.error = error
-        self.written = written
 
 
 @dataclass(frozen=True)
@@ -173,7 +158,7 @@ class Forwarder:
             await method.admit(request)
         if is_stale(request):
             return await self._answer(method, data, context)
-        search, written = _Search(self), False
+        search, written = self._search(), False
         while True:
             try:
                 leader = await search.leader()
@@ -185,7 +170,7 @@ class Forwarder:
                     return await self._forward(
                         method, data, leader, channel, context, repeatable=is_repeatable(request)
                     )
-            except _Lost as lost:
+            except Lost as lost:
                 written |= lost.written and may_write(request)
                 if written and not is_repeatable(request):
                     raise OutcomeUnknown(
@@ -193,23 +178,13 @@ class Forwarder:
                     ) from lost
                 await self._search_again(search, lost, written=written)
             except Unavailable as error:
-                raise self._in_the_end(error, written=written) from error
+                raise in_the_end(error, written=written) from error
 
-    async def _search_again(self, search: _Search, lost: _Lost, *, written: bool) -> None:
+    async def _search_again(self, search: Search, lost: Lost, *, written: bool) -> None:
         try:
             await search.again(lost)
         except SwarmError as error:
-            raise self._in_the_end(error, written=written) from lost
-
-    @staticmethod
-    def _in_the_end(error: SwarmError, *, written: bool) -> SwarmError:
-        """The error if no leader was found. If `written` is set, an earlier attempt may have taken effect."""
-        if not written or not isinstance(error, Unavailable):
-            return error
-        return OutcomeUnknown(
-            f"the leader was lost while it served this call, and no other one was found ({error}); it may have taken effect "
-            "or not. Repeat it with the same request id"
-        )
+            raise in_the_end(error, written=written) from lost
 
     async def _answer(self, method: _Method, data: bytes, context: _Context) -> bytes:
         answer = await method.handler.unary_unary(method.handler.request_deserializer(data), context)
@@ -223,13 +198,13 @@ class Forwarder:
         try:
             return _written(method, await method.handler.unary_unary(request, context))
         except OutcomeUnknown as error:
-            raise _Lost(error, written=True) from error
+            raise Lost(error, written=True) from error
         except NotLeader as error:
-            raise _Lost(error, written=False) from error
+            raise Lost(error, written=False) from error
         except Unavailable as error:
             if self._leads(term):
                 raise  # something else is unavailable, for example an agent
-            raise _Lost(error, written=False) from error
+            raise Lost(error, written=False) from error
 
     async def _forward(
         self,
@@ -249,21 +224,21 @@ class Forwarder:
                 await self._done_or_deposed(call, leader)
             return bytes(await call)
         except grpc.aio.AioRpcError as error:
-            raise _lost(error, leader) from error
+            raise lost_or_refused(error, leader) from error
         except asyncio.CancelledError:
             raise_if_cancelled()
-            raise _Lost(_replaced(leader), written=True) from None
+            raise Lost(_replaced(leader), written=True) from None
         finally:
             call.cancel()
 
     async def _done_or_deposed(self, call: Any, leader: Member) -> None:
-        """Waits until the call has ended. Raises `_Lost` if this member stops following the leader before that."""
+        """Waits until the call has ended. Raises `Lost` if this member stops following the leader before that."""
         finished = asyncio.ensure_future(call.code())
         deposed = asyncio.ensure_future(self._until_deposed(leader))
         try:
             await asyncio.wait((finished, deposed), return_when=asyncio.FIRST_COMPLETED)
             if not finished.done():
-                raise _Lost(NotLeader(f"manager {leader.node_id} does not lead any more"), written=True)
+                raise Lost(NotLeader(f"manager {leader.node_id} does not lead any more"), written=True)
         finally:
             finished.cancel()
             await cancelled(deposed)
@@ -282,7 +257,7 @@ class Forwarder:
             except NotFound:
                 if begun or method.place is Place.ANYWHERE or self._settled_here():
                     raise
-        search = _Search(self)
+        search = self._search()
         while True:
             leader = await search.leader()
             try:
@@ -297,7 +272,7 @@ class Forwarder:
                             search.restart()
                             yield answer
                 return
-            except _Lost as lost:
+            except Lost as lost:
                 if begun and method.place is not Place.LEADER_RESUMED:
                     raise Unavailable(f"the leader was lost: {lost.error}; repeat to go on") from lost
                 await search.again(lost)
@@ -329,7 +304,7 @@ class Forwarder:
                 except (Unavailable, OutcomeUnknown) as error:
                     if self._leads(term):
                         raise
-                    raise _Lost(error, written=False) from error
+                    raise Lost(error, written=False) from error
                 finally:
                     await cancelled(waiting)
                 yield answer
@@ -339,7 +314,7 @@ class Forwarder:
             deposed = asyncio.ensure_future(self._changed.wait())
             try:
                 if not self._leads(term):
-                    raise _Lost(NotLeader("this manager does not lead any more"), written=False)
+                    raise Lost(NotLeader("this manager does not lead any more"), written=False)
                 await asyncio.wait((waiting, deposed), return_when=asyncio.FIRST_COMPLETED)
             finally:
                 deposed.cancel()
@@ -355,12 +330,12 @@ class Forwarder:
                 yield bytes(answer)
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
-            raise _lost(error, leader) from error
+            raise lost_or_refused(error, leader) from error
         except asyncio.CancelledError:
             raise_if_cancelled()
             if watch.done() and not watch.cancelled():
-                raise _Lost(NotLeader(f"manager {leader.node_id} does not lead any more"), written=False) from None
-            raise _Lost(_replaced(leader), written=False) from None
+                raise Lost(NotLeader(f"manager {leader.node_id} does not lead any more"), written=False) from None
+            raise Lost(_replaced(leader), written=False) from None
         finally:
             call.cancel()
             await cancelled(watch)
@@ -372,6 +347,9 @@ class Forwarder:
         call.cancel()
 
     # ------------------------------------------------------------------------------------------------ finding the leader
+
+    def _search(self) -> Search:
+        return Search(self._consensus, lambda: self._changed, self._rng, ELECTION_TIMEOUT)
 
     def _leads(self, term: int) -> bool:
         leadership = self._consensus.leadership()
@@ -385,7 +363,7 @@ class Forwarder:
         try:
             await asyncio.wait((ready, deposed), timeout=CONNECT_TIMEOUT, return_when=asyncio.FIRST_COMPLETED)
             if not ready.done():
-                raise _Lost(
+                raise Lost(
                     Unavailable(f"the leader {leader.node_id} at {leader.address} is not reachable"), written=False
                 )
         finally:
@@ -397,78 +375,6 @@ class Forwarder:
         """Waits until this member learns of another leader, or that there is none."""
         while self._consensus.leadership().leader_id == leader.node_id:
             await self._changed.wait()
-
-    def no_leader(self) -> Unavailable:
-        """The error that explains why there is no leader."""
-        members = self._consensus.status().members
-        if not members:
-            return Unavailable(
-                "this manager is not a member of the cluster yet; ask another one, or repeat in a moment"
-            )
-        reachable = sum(member.reachable for member in members)
-        voters = sum(not member.learner for member in members) or len(members)
-        return Unavailable(
-            f"no leader: {reachable} of {len(members)} managers reachable, a quorum needs {voters // 2 + 1}; "
-            "bring managers back, or repeat in a moment"
-        )
-
-
-class _Search:
-    """The search for a leader during one call, with its deadline and retries.
-
-    While a leader serves the call, the search is paused. So a call may lose its leader late, and still find the next one.
-    """
-
-    def __init__(self, forwarder: Forwarder) -> None:
-        self._forwarder = forwarder
-        self.restart()
-
-    def restart(self) -> None:
-        """Resets the deadline and the retries. Called when the call makes progress."""
-        self._left = ELECTION_TIMEOUT  # seconds, counted from `_since`
-        self._since = asyncio.get_running_loop().time()
-        self._delays = _BACKOFF.delays(self._forwarder._rng)
-
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """The time in this block does not count."""
-        clock = asyncio.get_running_loop().time
-        self._left -= clock() - self._since
-        try:
-            yield
-        finally:
-            self._since = clock()
-
-    async def leader(self) -> Member | None:
-        consensus = self._forwarder._consensus
-        while True:
-            changed = self._forwarder._changed
-            leadership = consensus.leadership()
-            if leadership.is_leader and leadership.ready:
-                return None
-            if leadership.removed:
-                raise NotManager(_NO_MANAGER)
-            if not leadership.is_leader:
-                if is_forwarded():
-                    raise NotLeader("this manager does not lead")
-                for status in consensus.status().members:
-                    if leadership.leader_id and status.member.node_id == leadership.leader_id:
-                        return status.member
-            await self._wait(changed, self._forwarder.no_leader())
-
-    async def again(self, lost: _Lost) -> None:
-        """Waits before the next attempt. Raises the error in `lost` if the deadline has passed."""
-        error = self._forwarder.no_leader() if isinstance(lost.error, NotLeader) else lost.error
-        await self._wait(self._forwarder._changed, error)
-
-    async def _wait(self, changed: asyncio.Event, error: SwarmError) -> None:
-        """Waits until leadership changes or the retry delay has passed. Raises `error` after the deadline."""
-        now, deadline = asyncio.get_running_loop().time(), self._since + self._left
-        if now >= deadline:
-            raise error
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(min(deadline, now + next(self._delays))):
-                await changed.wait()
 
 
 def is_repeatable(request: Any) -> bool:
@@ -486,32 +392,17 @@ def is_stale(request: Any) -> bool:
     return "stale" in request.DESCRIPTOR.fields_by_name and bool(request.stale)
 
 
-def _lost(error: grpc.aio.AioRpcError, leader: Member) -> Exception:
-    """Converts the error of a forwarded call: to `_Lost` if another leader may answer, else to the leader's own error."""
-    refusal = from_rpc(error, f"leader {leader.node_id}")
-    said_by_leader = any(key == KIND_METADATA_KEY for key, _ in error.trailing_metadata() or ())
-    if isinstance(refusal, NotLeader):
-        return _Lost(refusal, written=False)
-    if isinstance(refusal, ManagerDemoted):  # the leader refused this host, not the caller
-        return NotManager(_NO_MANAGER)
-    if said_by_leader:
-        return _Lost(refusal, written=True) if isinstance(refusal, OutcomeUnknown) else refusal
-    if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED):
-        return _Lost(refusal, written=True)
-    return refusal
-
-
 def _replaced(leader: Member) -> Unavailable:
     """The error if this manager closed the connection during the call, for example after its certificate was renewed."""
     return Unavailable(f"the connection to the leader {leader.node_id} was replaced")
 
 
 def _begun(method: Callable[..., Any], leader: Member, data: bytes, timeout: float | None) -> Any:
-    """Starts the call. Raises `_Lost` if the connection is being replaced and accepts no new calls."""
+    """Starts the call. Raises `Lost` if the connection is being replaced and accepts no new calls."""
     try:
         return method(data, metadata=forwarded_peer_metadata(current_peer()), timeout=timeout)
     except grpc.aio.UsageError as error:
-        raise _Lost(_replaced(leader), written=False) from error
+        raise Lost(_replaced(leader), written=False) from error
 
 
 async def _next(answers: AsyncIterator[bytes]) -> bytes:

@@ -134,9 +134,12 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
         request.page_size,
         request.page_token,
     )
-    return control_pb2.ListTasksResponse(
-        tasks=shown, names=[names_of(snapshot, task, now) for task in shown], next_page_token=token
-    )
+    page = control_pb2.ListTasksResponse(next_page_token=token)
+    add_task, add_names = page.tasks.add, page.names.add
+    for task in shown:  # the constructor would serialize and parse each one
+        add_task().CopyFrom(task)
+        add_names().CopyFrom(names_of(snapshot, task, now))
+    return page
 
 
 def _candidates(
@@ -172,13 +175,12 @@ def names_of(snapshot: Snapshot, task: types_pb2.Task, now: float) -> control_pb
     """The names of the task, its node and its image, and what keeps it from running."""
     node = snapshot.nodes.get(task.node_id)
     revision = snapshot.revisions.get(task.revision_id)
-    return control_pb2.TaskNames(
-        task=name_of_task(task),
-        node=snapshot.nodes.name_of(task.node_id),
-        image="" if revision is None else revision.spec.task.container.image,
-        node_problem="" if is_ended(task) else _problem_of(node),
-        held_up="" if is_ended(task) else reason_of(snapshot, task, now),
-    )
+    names = control_pb2.TaskNames(task=name_of_task(task), node=snapshot.nodes.name_of(task.node_id))
+    if revision is not None:
+        names.image = revision.spec.task.container.image
+    if not is_ended(task):
+        names.node_problem, names.held_up = _problem_of(node), reason_of(snapshot, task, now)
+    return names
 
 
 def _problem_of(node: types_pb2.Node | None) -> str:

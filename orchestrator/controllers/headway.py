@@ -73,12 +73,15 @@ def _reason(snapshot: Snapshot, task: Task, slot: Sequence[Task], now: float) ->
         return status.error
     if state <= TASK_STATE_PENDING:
         return status.message
-    is_slow = now - seconds_of(status.recorded_at) >= SLOW
-    if state == TASK_STATE_RUNNING and is_slow:
+    if state == TASK_STATE_RUNNING and (not task.consecutive_failures or _is_slow(task, now)):
         return ""
     if task.consecutive_failures:
         return next((other.status.error for other in reversed(slot) if other.id != task.id and other.status.error), "")
-    return _slow_step(snapshot, task, slot) if is_slow else ""
+    return _slow_step(snapshot, task, slot) if _is_slow(task, now) else ""
+
+
+def _is_slow(task: Task, now: float) -> bool:
+    return now - seconds_of(task.status.recorded_at) >= SLOW
 
 
 def _slow_step(snapshot: Snapshot, task: Task, slot: Sequence[Task]) -> str:

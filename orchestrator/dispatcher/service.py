@@ -13,7 +13,6 @@ from swarm.ids import IdSource
 from swarm.rpc.channels import open_channel
 from swarm.rpc.probe import Probe
 from swarm.rpc.servers import RpcServer
-from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2_grpc import add_DispatcherRelayServicer_to_server
 
@@ -62,10 +61,12 @@ class DispatcherService:
             clock=clock,
             ids=ids,
         )
+        self._sessions = SessionServicer(self.hub)
+        self.shut_down = self._sessions.shut_down
         consensus.on_leadership(self.hub.leadership_changed)
 
     def register(self, server: RpcServer) -> None:
-        SessionServicer(self.hub).add_to(server.server)
+        self._sessions.add_to(server.server)
         add_DispatcherRelayServicer_to_server(RelayServicer(self.hub, self._leading), server.server)
 
     async def run(self) -> None:
@@ -76,10 +77,6 @@ class DispatcherService:
     def session_count(self) -> int:
         """The number of agents with a session at this manager."""
         return self.hub.session_count
-
-    def shut_down(self) -> None:
-        """Ends all sessions, so that the agents move to other managers."""
-        self.hub.end_all(dispatcher.SESSION_END_REASON_SHUTTING_DOWN, "this manager shuts down; try another one")
 
     def _leading(self) -> LeaderSide | None:
         leadership = self._consensus.leadership()

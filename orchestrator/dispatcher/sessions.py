@@ -73,6 +73,12 @@ class SessionServicer:
         self._beginnings = RateLimit(*BEGINNINGS)
         self._messages = RateLimit(*MESSAGES)
         self._sendings = SharedRate(*SENDINGS)
+        self._closed: Refusal | None = None
+
+    def shut_down(self) -> None:
+        """Ends all sessions and refuses new ones, so that the agents move to other managers."""
+        self._closed = Refusal(dispatcher.SESSION_END_REASON_SHUTTING_DOWN, "this manager shuts down; try another one")
+        self._hub.end_all(self._closed.reason, self._closed.message)
 
     def add_to(self, server: grpc.aio.Server) -> None:
         handler = grpc.stream_stream_rpc_method_handler(
@@ -92,7 +98,7 @@ class SessionServicer:
     ) -> None:
         node_id = current_peer().name
         hello = await self._hello(requests)
-        refusal = await self._refusal(node_id, hello)
+        refusal = self._closed or await self._refusal(node_id, hello) or self._closed
         if refusal is not None:
             end = dispatcher.SessionEnd(reason=refusal.reason, message=refusal.message)
             await _written(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])

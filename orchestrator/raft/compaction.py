@@ -25,6 +25,8 @@ from orchestrator.raft.surroundings import Background
 log = logging.getLogger(__name__)
 
 _RETRY = 30.0  # seconds until the next attempt after a snapshot could not be stored
+_CALM = 1.0, 32 << 10  # the log is calm if it has grown, in so many seconds, by fewer bytes
+_CALM_REST = 30  # after a snapshot, calm causes no other one for so many times as long as it took
 
 
 class Compaction(Configurations):
@@ -39,6 +41,7 @@ class Compaction(Configurations):
         self._snapshot_busy = False
         self._snapshot_not_before = float("-inf")
         self._kept_bytes = 0  # size of the log after the last compaction
+        self._looked = float("-inf"), 0  # when `_is_calm` last looked, and the size of the log then
         self._installing: pb.RaftSnapshotOffer | None = None
         super().__init__(*arguments)
 
@@ -64,13 +67,23 @@ class Compaction(Configurations):
             return
         covered = self.snapshot.index if self.snapshot else self.base_index
         grown = self.applied_index() - covered
-        if grown > 0 and self.compaction.is_due(grown, self.journal.bytes_in_memory - self._kept_bytes):
+        added = self.journal.bytes_in_memory - self._kept_bytes
+        if grown > 0 and (
+            self.compaction.is_due(grown, added) or (added >= self.compaction.calm_bytes and self._is_calm())
+        ):
             self.take_snapshot()
+
+    def _is_calm(self) -> bool:
+        (then, before), (seconds, growth) = self._looked, _CALM
+        if self.clock() < then + seconds:
+            return False
+        self._looked = self.clock(), self.journal.bytes_in_memory
+        return self.journal.bytes_in_memory - before < growth and self.applied_index() == self.last_index
 
     def take_snapshot(self, done: Callable[[SwarmError | None], None] | None = None) -> None:
         """Stores the applied state in the background."""
         index, term, configuration, produce = self.view()
-        self._snapshot_busy = True
+        self._snapshot_busy, began = True, self.clock()
 
         def work() -> Snapshot:
             snapshot = self.snapshots.write(index, term, configuration, produce())
@@ -79,6 +92,7 @@ class Compaction(Configurations):
 
         def stored(snapshot: Any, error: Exception | None) -> None:
             self._snapshot_busy = False
+            self._looked = self.clock() + _CALM_REST * (self.clock() - began), 0
             if error is not None:
                 log.warning("the snapshot at entry %d could not be stored, it is tried again later: %s", index, error)
                 self._snapshot_not_before = self.clock() + _RETRY

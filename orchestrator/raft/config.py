@@ -57,6 +57,7 @@ class CompactionPolicy:
 
     entries: int = 40_000
     bytes: int = 16 << 20
+    calm_bytes: int = 1 << 20  # enough once the log hardly grows; a restart would have to apply them again
     keep_entries: int = 4_000
     keep_bytes: int = 4 << 20
     catch_up_entries: int = 160_000  # limits for the whole log

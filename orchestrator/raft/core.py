@@ -92,6 +92,7 @@ class Core(Commands):
         journal.sync()
         self.set_applied_index(self.snapshot.index if self.snapshot else self.base_index)
         self.set_commit_index(max(self.commit_index, self.applied_index()))
+        self._kept_bytes = sum(len(command) for command, index, _ in journal[:] if index <= self.applied_index())
         self._poller = _Wait(self)
         links.receiver = self
         self.addOnTickCallback(self._end_of_tick)

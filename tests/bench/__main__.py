@@ -13,6 +13,7 @@ import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import product
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from tests.bench import dashboard, engine, failover, raft, stack, volumes
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, usable
 from tests.bench.scale import table as scale
-from tests.bench.scenarios import Figures, plan
+from tests.bench.scenarios import Figures, create, plan
 from tests.bench.subject import Missed, Subject
 
 NETWORK = "benchnet"
@@ -35,6 +36,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="./dev bench", description=__doc__)
     parser.add_argument("--vs-docker", action="store_true", help="a real Docker Swarm beside ours, round by round")
     parser.add_argument("--engine", action="store_true", help="only `docker run` and `docker cp`, on one host")
+    parser.add_argument("--same-client", action="store_true", help="only create services, with `docker` for both")
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--sizes", default="1,10,30,100", help="replicas for the create scenario")
     parser.add_argument(
@@ -77,7 +79,7 @@ def main() -> None:
 def compare(options: argparse.Namespace) -> None:
     usable()
     hosts, managers = (1, 1) if options.engine else (5, 3)
-    ours = Ours(hosts, managers)
+    ours = Ours(hosts, managers, same_client=options.same_client)
     subjects: list[Subject] = [ours, *([DockerSwarm(hosts, managers)] if options.vs_docker else [])]
     times: dict[tuple[str, str], list[float]] = defaultdict(list)
     memory: dict[str, tuple[dict[str, int], list[int]]] = {}
@@ -101,15 +103,18 @@ def compare(options: argparse.Namespace) -> None:
             say(f"{subject.name}: building a cluster (hosts: {hosts}, managers: {managers})")
             subject.up()
             subject.create_network(NETWORK)
-        if not options.engine:
-            rounds(plan([int(size) for size in options.sizes.split(",")], NETWORK))
+        sizes = [int(size) for size in options.sizes.split(",")]
+        if options.same_client:
+            rounds([partial(create, replicas=size) for size in sizes])
+        elif not options.engine:
+            rounds(plan(sizes, NETWORK))
             for subject in subjects:
                 subject.create("memory", 10)
                 time.sleep(5)
                 memory[subject.name] = (subject.memory(), subject.monitor_memory())
                 subject.remove("memory")
         unused = ours.api_memory()
-        if options.vs_docker or options.engine:
+        if (options.vs_docker or options.engine) and not options.same_client:
             rounds([engine.runs, engine.streams])
     finally:
         for subject in subjects:

@@ -15,7 +15,8 @@ from swarm.v1 import control_pb2, control_pb2_grpc, types_pb2
 from agent.node.docker_socket import SERVER
 from orchestrator.lab import hosts
 from orchestrator.lab import lab as labs
-from tests.bench.subject import resident, wait
+from tests.bench.docker_swarm import DOCKER
+from tests.bench.subject import TIMEOUT, resident, wait
 from tests.support.lab import TestLab
 
 IMAGE = "bench"
@@ -25,7 +26,8 @@ class Ours:
     name = "swarmctl"
     image = IMAGE
 
-    def __init__(self, hosts: int = 5, managers: int = 3) -> None:
+    def __init__(self, hosts: int = 5, managers: int = 3, *, same_client: bool = False) -> None:
+        self._same_client = same_client
         self._size = (managers, hosts - managers)
         self._lab: TestLab | None = None
         self._stubs: dict[str, control_pb2_grpc.ControlStub] = {}
@@ -74,10 +76,15 @@ class Ours:
 
     def create(self, service: str, replicas: int, *, network: str = "") -> None:
         extra = ("--network", network) if network else ()
-        self.lab.swarmctl(
+        words = (
             "service", "create", "--detach", "--no-resolve-image", "--stop-signal", "KILL", "--name", service,
-            "--replicas", str(replicas), *extra, IMAGE, "/bin/sleep", "100000", node=self._node(),
+            "--replicas", str(replicas), *extra, IMAGE, "/bin/sleep", "100000",
         )  # fmt: skip
+        if self._same_client:
+            socket = f"unix://{self.lab.layout.managers[0].docker_socket}"
+            subprocess.run([DOCKER, "--host", socket, *words], check=True, stdout=subprocess.PIPE, timeout=TIMEOUT)
+        else:
+            self.lab.swarmctl(*words, node=self._node())
 
     def _tasks(self, service: str) -> list[types_pb2.Task]:
         request = control_pb2.ListTasksRequest(

@@ -20,7 +20,7 @@ from agent.host import processes
 from agent.runtime import cgroups, logs
 from agent.runtime.debugger import debugger
 from agent.runtime.interface import BindMount, ContainerPhase, Runtime, TmpfsMount
-from agent.runtime.oci import MONITOR_LOST
+from agent.runtime.observation import MONITOR_LOST
 from tests.cluster.runtime_bench import Bench, opened, printed
 
 pytestmark = [

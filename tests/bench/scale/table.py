@@ -136,13 +136,19 @@ def losses(swarm, tasks):
     yield "silent host → its tasks run again, s", meter.seconds()
     meter = Meter(swarm)
     meter.leader.stop()
-    starting = threading.Thread(target=meter.leader.start, args=[swarm.addresses])
+    serves = []
+
+    def start():
+        meter.leader.start(swarm.addresses)
+        serves.append(meter.seconds())
+
+    starting = threading.Thread(target=start)
     starting.start()
     until("new sessions", lambda: meter.count("sessions"))
     swarm.until_connected()
     yield "leader restarts → all sessions back, s", meter.seconds()
     starting.join(LIMIT)
-    yield "  the manager serves again, s", meter.seconds()
+    yield "  the manager serves again, s", serves[0]
     yield "healthy hosts declared down", swarm.verdicts() - 1
 
 

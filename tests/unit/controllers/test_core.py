@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
+from unittest import mock
 
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -96,3 +98,14 @@ def test_the_loss_of_many_nodes_looks_at_the_services_once():
         return lines_of(lambda: leader.commit([lost(leader.snapshot.nodes[f"n{each}"]) for each in range(nodes)]))
 
     assert (cost(100) - cost(1)) / 99 < cost(1) / 4
+
+
+def test_services_share_a_round_and_a_small_one_does_not_wait_for_large_ones():
+    leader, together = Leader(5), []
+    with mock.patch.object(leader, "commit", together.extend):
+        for name, replicas in (("a", 500), ("b", 500), ("small", 3), ("c", 500)):
+            leader.create(name, replicas)
+    leader.commit(together)
+    rounds = Counter(task.meta.created_index for task in leader.snapshot.tasks)
+    assert rounds.total() == 1503 and max(rounds.values()) == 200
+    assert {task.meta.created_index for task in leader.snapshot.tasks if task.service_name == "small"} == {min(rounds)}

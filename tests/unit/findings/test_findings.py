@@ -10,7 +10,7 @@ from swarm.clock import timestamp
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from agent.runtime.oci import MONITOR_LOST
+from agent.runtime.observation import MONITOR_LOST
 from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.nodes import losses

@@ -87,6 +87,18 @@ async def test_everything_is_there_after_all_stopped(lab: Lab) -> None:
     await until(lambda: all(manager.machine.commands == [*expected, b"last"] for manager in lab.managers))
 
 
+async def test_a_log_that_has_become_calm_gets_a_snapshot(lab: Lab) -> None:
+    """After a large deployment, a manager that restarted had to apply all of it again."""
+    (manager,) = await lab.grow(1)
+    expected = [b"%02d" % number * 50_000 for number in range(11)]
+    for command in expected:
+        await write(manager, command)
+    await until(lambda: any(manager.node.config.state_directory.glob("*.snapshot")))
+    await manager.stop()
+    again = await lab.restarted(manager)
+    assert again.machine.commands == expected
+
+
 async def test_who_was_away_long_gets_a_snapshot(lab: Lab) -> None:
     lab.compaction = CompactionPolicy(entries=20, keep_entries=2)
     first, _, third = await lab.grow(3)

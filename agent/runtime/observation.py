@@ -1,0 +1,148 @@
+"""Finds containers and their states.
+
+This process keeps no state about containers in memory. A restarted agent finds everything on disk and in the kernel:
+
+* STATE/containers/ID/bundle: the container's configuration, and its exit code after it has ended
+* RUN/containers/ID: pid files
+* RUN/runc: the OCI runtime's own state
+* the container's control groups
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import signal
+from pathlib import Path
+
+from swarm.errors import (
+    FailedPrecondition,
+    InternalError,
+    NotFound,
+)
+
+from agent.host import processes
+from agent.runtime import cgroups, usage
+from agent.runtime.interface import (
+    ContainerPhase,
+    ContainerProcess,
+    ContainerState,
+    ContainerStats,
+    Paused,
+)
+from agent.runtime.monitor import MonitorFiles
+
+KILLED = 128 + signal.SIGKILL
+MONITOR_LOST = "the container's monitor ended without recording an exit code (killed, or the host restarted)"
+
+
+class Observation:
+    """The half of `OciRuntime` that changes nothing."""
+
+    def __init__(self, state_dir: Path, run_dir: Path, cgroup_parent: str) -> None:
+        self._state = state_dir / "containers"
+        self._run = run_dir / "containers"
+        self._runtime_root = run_dir / "runc"
+        self._cgroup_parent = "/" + cgroup_parent.strip("/")
+        self._files = functools.lru_cache(maxsize=32)(self._files_of)  # paths are slow to build
+
+    async def state(self, container_id: str) -> ContainerState | None:
+        return self._state_of(container_id)
+
+    async def containers(self) -> list[ContainerState]:
+        if not self._state.is_dir():
+            return []
+        names = sorted(path.parent.parent.name for path in self._state.glob("*/bundle/config.json"))
+        return [state for name in names if (state := self._state_of(name)) is not None]
+
+    def _state_of(self, container_id: str) -> ContainerState | None:
+        files = self._files(container_id)
+        if not files.configuration.exists():
+            return None
+        ended = self._ended(container_id)
+        if ended is not None:
+            return ended
+        with self._container(container_id) or contextlib.nullcontext() as found:
+            if found is not None:
+                waiting = self._fifo(container_id).exists()
+                phase = ContainerPhase.CREATED if waiting else ContainerPhase.RUNNING
+                paused = cgroups.is_frozen(cgroups.hierarchies(), self._cgroup_parent, container_id)
+                return ContainerState(container_id, phase, found.pid, paused=paused)
+        with self._monitor(container_id) or contextlib.nullcontext() as watched:
+            if watched is not None:
+                # The monitor is still creating the container, or is about to write the exit code.
+                created = files.container_pid.exists()
+                return ContainerState(container_id, ContainerPhase.RUNNING if created else ContainerPhase.CREATED)
+        return self._ended(container_id) or ContainerState(
+            container_id, ContainerPhase.EXITED, exit_code=KILLED, reason=MONITOR_LOST
+        )
+
+    def _ended(self, container_id: str) -> ContainerState | None:
+        """Returns the final state if an exit code is recorded, else None. Raises InternalError if it cannot be read."""
+        files = self._files(container_id)
+        try:
+            path = files.exit_code_in_memory if files.exit_code_in_memory.exists() else files.exit_code(container_id)
+            ended_at, text = path.stat().st_mtime, path.read_text().strip()
+            memory = (files.bundle / "oom").exists() or cgroups.killed_for_memory(
+                cgroups.hierarchies(), self._cgroup_parent, container_id
+            )
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            raise InternalError(f"how container {container_id} ended cannot be read: {error.strerror}") from error
+        code = int(text) if text.removeprefix("-").isdigit() else KILLED
+        reason = ""
+        if memory and code == KILLED:
+            reason = "a process was killed because the memory limit was reached"
+        elif (files.bundle / "lost").exists():
+            reason = MONITOR_LOST
+        # The monitor records a negative code if it lost track of the container.
+        return ContainerState(
+            container_id,
+            ContainerPhase.EXITED,
+            exit_code=code if code >= 0 else KILLED,
+            out_of_memory=memory and code != 0,
+            reason=reason,
+            ended_at=ended_at,
+        )
+
+    async def stats(self, container_id: str) -> ContainerStats:
+        pid = processes.read_pid(self._files(container_id).container_pid)
+        used = usage.stats(cgroups.hierarchies(), self._cgroup_parent, container_id, pid)
+        if used is None:
+            raise NotFound(f"there is no container {container_id} on this node")
+        return used
+
+    async def running_processes(self, container_id: str) -> list[ContainerProcess]:
+        return usage.processes(cgroups.processes(cgroups.hierarchies(), self._cgroup_parent, container_id))
+
+    def _check_running(self, container_id: str) -> None:
+        state = self._state_of(container_id)
+        if state is None:
+            raise NotFound(f"there is no container {container_id} on this node")
+        if state.phase is not ContainerPhase.RUNNING:
+            raise FailedPrecondition(
+                f"container {container_id} is {state.phase.value}, not running; nothing can be executed"
+            )
+        if state.paused:
+            raise Paused(f"container {container_id} is paused; unpause it first")
+
+    def _files_of(self, container_id: str) -> MonitorFiles:
+        if not container_id or "/" in container_id or container_id.startswith("."):
+            raise InternalError(f"{container_id!r} is not a container id")
+        return MonitorFiles(self._state / container_id / "bundle", self._run / container_id)
+
+    def _fifo(self, container_id: str) -> Path:
+        return self._runtime_root / container_id / "exec.fifo"
+
+    def _container(self, container_id: str) -> processes.Handle | None:
+        """Returns the container's first process, or None if it has ended."""
+        group = f"{self._cgroup_parent}/{container_id}"
+        pid = processes.read_pid(self._files(container_id).container_pid)
+        return processes.find(pid, lambda number: processes.in_group(number, group))
+
+    def _monitor(self, container_id: str) -> processes.Handle | None:
+        files = self._files(container_id)
+        bundle = str(files.bundle)
+        pid = processes.read_pid(files.monitor_pid)
+        return processes.find(pid, lambda number: bundle in processes.command_line(number))
