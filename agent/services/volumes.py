@@ -40,7 +40,8 @@ class NodeVolumesService(NodeVolumesServicer):
         return answer
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
-        return node.RemoveNodeVolumeResponse(reclaimed_bytes=await self._volumes.remove(_checked(request.name)))
+        size = await self._volumes.remove(_checked(request.name), keep_copy=request.keep_copy)
+        return node.RemoveNodeVolumeResponse(reclaimed_bytes=size)
 
     async def Transfer(
         self, requests: AsyncIterator[control.VolumeTransfer], context: Any

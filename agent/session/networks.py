@@ -5,8 +5,7 @@ everything up to it. That is immediate if nothing changed for the data plane. Ot
 this acknowledgement.
 
 Applying a view touches every container on the node, and each task status of a starting service makes a new view. So
-after each view the loop pauses for four times as long as it took. A single change is applied at once, and a burst uses at most
-a fifth of a core.
+in a burst the loop pauses between views, and works a fifth of the time. The first few changes are applied at once.
 """
 
 from __future__ import annotations
@@ -26,6 +25,8 @@ from agent.session.gates import Gate
 log = logging.getLogger(__name__)
 
 _BACKOFF = Backoff(first=0.1, maximum=5.0)
+_SHARE = 0.2  # of the time, which views may take in a burst
+_CREDIT = 0.2  # seconds of earlier rest that count
 _LONGEST_PAUSE = 0.25  # seconds between two views, at most
 
 
@@ -64,7 +65,7 @@ class NetworkApplier:
 
     async def run(self) -> None:
         now = asyncio.get_running_loop().time
-        rest_until = 0.0
+        rest_until = now() - _CREDIT
         delays = _BACKOFF.delays(self._rng)
         while True:
             await self._wake.wait()
@@ -102,7 +103,7 @@ class NetworkApplier:
             elif history == self._history:
                 self._in_force(view.index)
             self._rounds.advance(self._rounds.value + 1)
-            rest_until = now() + min(4 * (now() - began), _LONGEST_PAUSE)
+            rest_until = min(max(rest_until, began - _CREDIT) + (now() - began) / _SHARE, now() + _LONGEST_PAUSE)
 
     def _in_force(self, index: int) -> None:
         if index > self.applied_index:

@@ -165,12 +165,14 @@ class VolumeStore:
             made.users.extend(self.users(spec.name))
             return made
 
-    async def remove(self, name: str) -> int:
-        """Removes a volume that no task uses, and this node's copy of it. Returns how many bytes the volume had. Raises
-        NotFound, InUse."""
+    async def remove(self, name: str, *, keep_copy: bool = False) -> int:
+        """Removes a volume that no task uses, and by default this node's copy of it. Returns how many bytes the volume had.
+        Raises NotFound, InUse."""
         async with self.unused(name) as path:
-            had_copy = self.copies.complete(name) is not None
-            await self.copies.remove(name)
+            had_copy = not keep_copy and self.copies.complete(name) is not None
+            if not keep_copy:
+                await self.copies.remove(name)
+                self.changed()
             if not path.exists():
                 if had_copy:
                     return 0

@@ -22,7 +22,16 @@ from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volume_homes import refuge
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
 from orchestrator.scheduler.homes import command_to_move, local_volumes
-from orchestrator.scheduler.volumes import NEEDS, begin, copies_of, is_lost, newest_copy, way_out
+from orchestrator.scheduler.volumes import (
+    NEEDS,
+    begin,
+    copies_of,
+    is_lost,
+    newest_copy,
+    to_allow,
+    to_allow_users,
+    way_out,
+)
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
@@ -60,6 +69,10 @@ def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> li
     if request.empty == any(copy.node.id == node.id for copy in copies):
         having = ", ".join(node_name(copy.node) for copy in copies) or "no node"
         raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
+    if allow := to_allow_users(snapshot, volume, node):
+        raise FailedPrecondition(
+            f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
+        )
     changed = copy_of(volume)
     changed.home.promoted_node_id = node.id
     return [Update(changed)]
@@ -77,7 +90,8 @@ def move(
         raise InvalidArgument(f'service "{service.spec.name}" is {mode_name(service.spec)}; its tasks cannot move')
     refusals, demand = Refusals(), demand_of(spec)
     if reason := demand.static_refusal(node, refusals):
-        raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}')
+        advice = f"; to allow it: {to_allow(service, node)}" if refusals.constraints else ""
+        raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}{advice}')
     answer = control_pb2.MoveServiceResponse(service=service)
     volumes = _names(snapshot, service, slot)
     if not volumes:

@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.host.restic import LOOK_TIMEOUT
 from swarm.rpc.streams import first_of, relayed
 from swarm.since import level_of_node
@@ -75,7 +75,9 @@ class NodeVolumes:
             nodes = snapshot.nodes
         for node in nodes:
             check_idle(snapshot, node, name)
-        removal = node_pb2.RemoveNodeVolumeRequest(name=name)
+        volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
+        needed = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} if request.node else ()
+        removal = node_pb2.RemoveNodeVolumeRequest(name=name, keep_copy=any(node.id in needed for node in nodes))
         answers, missing = await ask_agents(
             nodes, lambda node: self._agent(node).Remove(removal, timeout=REMOVE_TIMEOUT)
         )
@@ -86,7 +88,12 @@ class NodeVolumes:
                 response.reclaimed_bytes += answer.reclaimed_bytes
             elif not isinstance(answer, NotFound):
                 raise type(answer)(f'node "{node_name(node)}": {answer}')
-        if not response.nodes and (request.node or snapshot.table(kinds.VOLUME).by_name(name) is None):
+        if removal.keep_copy and not response.nodes and not missing:
+            raise InUse(
+                f'node "{request.node}" only keeps a copy of volume "{name}", which the swarm needs; for fewer copies: '
+                f"swarmctl volume update --copies N {name}"
+            )
+        if not response.nodes and (request.node or not volume.id):
             raise NotFound(
                 f'volume "{name}" was not found{_and_missing(missing)}; `swarmctl volume ls` lists what is there'
             )
@@ -166,6 +173,9 @@ class NodeVolumes:
                 summary = found.setdefault(name, control_pb2.VolumeSummary(spec=volume_there.spec))
                 summary.nodes.append(volume_there)
         services = services_using(snapshot)
+        for name in services.keys() - found.keys():
+            if any(node.status.state == types_pb2.NODE_STATE_DOWN for node in snapshot.nodes.with_volume(name)):
+                found[name] = control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name))
         copies = {node.id: answer.copies for node, answer in answers if not isinstance(answer, SwarmError)}
         for summary in found.values():
             for copy in summary.copies:  # the times in the nodes' reports are older

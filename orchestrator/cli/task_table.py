@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from orchestrator.cli.caller import Caller
 
 COLUMNS = ("ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS")
-MAX_ERROR = 160  # characters of an error in a table; --no-trunc shows the whole error
+MAX_ERROR = 240  # characters of an error in a table; --no-trunc shows the whole error
 _BAD = (types.TASK_STATE_FAILED, types.TASK_STATE_REJECTED, types.TASK_STATE_ORPHANED)
 
 

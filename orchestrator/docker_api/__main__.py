@@ -22,7 +22,7 @@ from swarm.host import footprint
 
 OPTIONS = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=False))  # argparse would take 400 kB
 
-footprint.begin(kept_bytes=8 << 20)  # else the kernel would take back and clear the buffers of a stream all the time
+footprint.begin(kept_bytes=3 << 20)  # else the kernel would take back and clear the buffers of a stream all the time
 
 # ruff: noqa: E402 – everything else is imported by a process that was told to stay small
 import asyncio

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
+from typing import Any
 
 from swarm.docker.images import as_typed
 from swarm.docker.parts import Json
 from swarm.docker.service_spec import as_sent_back, keep_unchanged, read_spec, shown_spec, with_defaults
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.ids import container_id
 from swarm.specs.constraints import check_key
 from swarm.specs.ports import port_key
@@ -59,7 +60,7 @@ async def create(call: Call) -> Json:
         spec=spec, no_resolve_image=bool(spec.task.container.image_digest), login=_login(call, spec)
     )
     answer = await once_stopped(
-        lambda: call.managers.control.CreateService(request, timeout=RESOLVE_TIMEOUT),
+        lambda: _also_unpushed(call.managers.control.CreateService, request),
         lambda: reading.is_removing(call.managers, spec.name),
     )
     return {"ID": answer.service.id, "Warnings": [*answer.warnings, *_ignored(spec)]}
@@ -77,8 +78,20 @@ async def update(call: Call) -> Json:
         login = _login(call, request.spec)
         if login is not None:  # otherwise the service keeps its logins, whatever `registryAuthFrom` says
             request.login.CopyFrom(login)
-    answer = await in_sequence(call.managers.control.UpdateService(request, timeout=RESOLVE_TIMEOUT))
+    answer = await in_sequence(_also_unpushed(call.managers.control.UpdateService, request))
     return {"Warnings": [*answer.warnings, *_ignored(request.spec)]}
+
+
+async def _also_unpushed(method: Any, request: control.CreateServiceRequest | control.UpdateServiceRequest) -> Any:
+    """As in Docker, an image that no registry has is only worth a warning: it may have been built on the nodes."""
+    try:
+        return await method(request, timeout=RESOLVE_TIMEOUT)
+    except NotFound:  # if something else is missing, the second call says so
+        request.no_resolve_image = True
+    answer = await method(request, timeout=RESOLVE_TIMEOUT)
+    image = request.spec.task.container.image
+    answer.warnings.append(f"image {image} is not in its registry; only nodes that have it can run its tasks")
+    return answer
 
 
 def _ignored(spec: types.ServiceSpec) -> Iterator[str]:

@@ -60,7 +60,7 @@ async def remove(call: Call) -> None:
         if each.spec.name == call.name and each.tasks:
             raise InUse(f"remove {call.name}: volume is in use - [{', '.join(each.tasks)}]")
     try:
-        await call.node.volumes.Remove(node.RemoveNodeVolumeRequest(name=call.name), timeout=CHANGING)
+        await call.node.volumes.Remove(node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True), timeout=CHANGING)
     except NotFound as error:
         if not call.says("force"):
             raise NotFound(f"get {call.name}: no such volume") from error
@@ -76,7 +76,7 @@ async def prune(call: Call) -> Json:
         if each.tasks or not is_wanted(each, filters) or not (every or ANONYMOUS in each.spec.labels):
             continue
         with suppress(NotFound, InUse, FailedPrecondition):
-            request = node.RemoveNodeVolumeRequest(name=each.spec.name)
+            request = node.RemoveNodeVolumeRequest(name=each.spec.name, keep_copy=True)
             space += (await call.node.volumes.Remove(request, timeout=CHANGING)).reclaimed_bytes
             removed.append(each.spec.name)
     return {"VolumesDeleted": removed or None, "SpaceReclaimed": space}

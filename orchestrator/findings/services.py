@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
+from swarm.since import level_of_node
 from swarm.specs.modes import is_job
 from swarm.specs.references import parse_image_reference
 from swarm.v1 import types_pb2 as types
@@ -172,7 +173,7 @@ def _left_data(
         return
     current, before = ran[-1], [task for task in ran if task.node_id != ran[-1].node_id]
     since = seconds_of(current.status.running_since)
-    if before and is_live(current) and now - since < MOVED_FOR:
+    if before and is_live(current) and now - since < MOVED_FOR and _may_have(snapshot, before[-1].node_id, named):
         here, there = (snapshot.nodes.name_of(id_) for id_ in (current.node_id, before[-1].node_id))
         volume = named[0]
         yield finding(
@@ -182,12 +183,22 @@ def _left_data(
             f"runs on {here}, but what it wrote to its volume {volume} before is on {there}",
             f"to go on with those older contents (the present ones become {volume}.before-TIME): "
             f"swarmctl volume backup --node {there} {volume} | "
-            f"swarmctl volume restore --restart --node {here} {volume}",
+            f"swarmctl volume restore --restart --node {here} {volume}. "
+            f"To give them up: swarmctl volume rm --node {there} {volume}, or if {there} is gone: swarmctl node rm {there}",
             since=since,
         )
     elif is_live(current) and now - since < MOVED_FOR:
         for volume in named:
             yield from other_contents(snapshot, volume, current.node_id)
+
+
+def _may_have(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> bool:
+    """Whether the node may still have one of these volumes. Older agents do not say."""
+    node = snapshot.nodes.get(node_id)
+    return node is not None and (
+        level_of_node(node.description) < volumes.NEEDS.level
+        or any(used.name in names for used in node.description.used_volumes)
+    )
 
 
 def _running(counts: Counts) -> str:

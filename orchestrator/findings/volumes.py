@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.clock import seconds_of
+from swarm.leases import TAKEN_AFTER
 from swarm.specs.schedules import show_time
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
-from orchestrator.scheduler.volumes import Copy, copies_of, is_lost, newest_copy, way_out
+from orchestrator.scheduler.volumes import Copy, copies_of, is_lost, newest_copy, report_of, to_allow_users, way_out
 from orchestrator.store import Snapshot, kinds
 
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
+FIRST_COPY = 30.0  # seconds in which nobody expects a copy from a new home
 MENTIONED_FOR = 86400.0  # seconds for which it is said that a copy took over
 
 
@@ -27,7 +29,7 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             continue
         if volume.home.next_node_id:
             yield _moving(snapshot, volume)
-        if volume.spec.copies.count and (found := _late(snapshot, volume, now)):
+        if volume.spec.copies.count and (found := _late(snapshot, volume, now) or _useless(snapshot, volume)):
             yield found
         if volume.home.HasField("contents_at") and now - seconds_of(volume.home.since) < MENTIONED_FOR:
             yield _replaced(snapshot, volume)
@@ -40,9 +42,12 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
     where = f"is on {snapshot.nodes.name_of(volume.home.node_id)}, which is {'gone' if home is None else 'down'}"
     advice = f"bring the node back. Or go on elsewhere: {way_out(snapshot, volume)}"
     since = seconds_of(home.status.since) if home is not None else 0.0
-    goes_on = copy is not None and volume.spec.copies.HasField("failover")
+    is_leased = home is None or report_of(home, volume).leased
+    goes_on = copy is not None and volume.spec.copies.HasField("failover") and is_leased
     if copy is not None and goes_on:
         where += f"; the copy on {_name(copy)} will take over"
+        if since:
+            where += f" at {show_time(since + max(TAKEN_AFTER, seconds_of(volume.spec.copies.failover)), '')}"
     severity = WARNING if goes_on else CRITICAL
     return finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
 
@@ -63,11 +68,10 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
 def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
     """Says that the volume has fewer recent copies than it should have."""
     patience = max(LATE, 5 * seconds_of(volume.spec.copies.every))
-    if now - seconds_of(volume.home.since) < patience:
-        return None
     wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
     recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < patience]
-    if len(recent) >= wanted:
+    age = now - seconds_of(volume.home.since)
+    if len(recent if age >= patience else copies) >= wanted or age < FIRST_COPY:
         return None
     problem = _problem(snapshot, volume)
     reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
@@ -78,7 +82,17 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
         "copies-late",
         f"has {len(recent)} of {wanted} recent copies{newest}{reason}",
         "swarmctl node ls shows which nodes are up",
+        severity=WARNING if age >= LATE else NOTE,
     )
+
+
+def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
+    """Says that the tasks could not go on with any copy."""
+    copy = newest_copy(snapshot, volume)
+    if copy is None or not (allow := to_allow_users(snapshot, volume, copy.node)):
+        return None
+    problem = f"has its copy on {_name(copy)}, where constraints forbid its tasks"
+    return finding("volume", volume.spec.name, "copies-unusable", problem, f"to allow them: {allow}", severity=NOTE)
 
 
 def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:

@@ -7,12 +7,14 @@ changes it.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import seconds_of, timestamp
 from swarm.since import Need
+from swarm.specs.constraints import parse_constraint
 from swarm.specs.schedules import show_time
 from swarm.specs.templates import in_slot
 from swarm.specs.volumes import binds, has_home
@@ -107,8 +109,22 @@ def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[Copy]:
 
 
 def newest_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
-    """The newest copy on a node that is up."""
-    return next((copy for copy in copies_of(snapshot, volume) if copy.is_reachable), None)
+    """The newest copy on a node that is up, if possible on one that the constraints of its services allow."""
+    reachable = (copy for copy in copies_of(snapshot, volume) if copy.is_reachable)
+    return min(reachable, key=lambda copy: bool(to_allow_users(snapshot, volume, copy.node)), default=None)
+
+
+def to_allow(service: Service, node: Node) -> str:
+    """The command that removes the constraints which keep a service off the node. Empty if there are none."""
+    unmet = [text for text in service.spec.task.placement.constraints if not parse_constraint(text).allows(node)]
+    flags = " ".join(f"--constraint-rm {shlex.quote(text)}" for text in unmet)
+    return flags and f"swarmctl service update --detach {flags} {service.spec.name}"
+
+
+def to_allow_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+    """The same for all services that use the volume."""
+    users = (each for each in snapshot.services if not each.removing and uses(snapshot, each, volume))
+    return " && ".join(sorted(filter(None, (to_allow(each, node) for each in users))))
 
 
 def begin(volume: Volume, node_id: str, now: float, contents_at: Timestamp | None = None) -> None:
@@ -167,7 +183,9 @@ def waits_at_home(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> s
     name, home = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     reason = f"no suitable node: its volume {name} is on {snapshot.nodes.name_of(volume.home.node_id)}, which {why}"
     if home is not None and home.status.state == NODE_STATE_READY:
-        return f"{reason}{OTHERWISE}swarmctl service move {_to_move(snapshot, task)} NODE"
+        allow = to_allow(snapshot.services.get(task.service_id) or Service(), home)
+        stay = allow and f" (or, to run there: {allow})"
+        return f"{reason}{OTHERWISE}swarmctl service move {_to_move(snapshot, task)} NODE{stay}"
     return f"{reason}{OTHERWISE}{way_out(snapshot, volume)}"
 
 
@@ -189,4 +207,5 @@ def way_out(snapshot: Snapshot, volume: Volume) -> str:
             f"swarmctl volume promote --empty --node NODE {name} (no node that is up has a copy)"
         )
     at = show_time(seconds_of(copy.held.contents_at), "")
-    return f"swarmctl volume promote {name} (continues from the copy of {at} on {node_name(copy.node)})"
+    commands = filter(None, (to_allow_users(snapshot, volume, copy.node), f"swarmctl volume promote {name}"))
+    return f"{' && '.join(commands)} (continues from the copy of {at} on {node_name(copy.node)})"

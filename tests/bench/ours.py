@@ -175,9 +175,13 @@ class Ours:
         return [resident(pid) for pid in self._monitors()]
 
     def _monitors(self) -> list[int]:
-        found = []
-        for host in self.lab.layout.hosts:
-            found += [pid for pid in hosts.processes(host).all if _program(pid) == "conmon"]
+        """One pass over the processes, because the time of each look counts towards a removal."""
+        ours, found = f"{self.lab.layout.hosts[0].run_directory.parent}/", []
+        for pid in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208
+            with contextlib.suppress(OSError):
+                command = Path(f"/proc/{pid}/cmdline").read_text(errors="replace")
+                if command.partition("\0")[0].endswith("/conmon") and ours in command:
+                    found.append(int(pid))
         return found
 
 

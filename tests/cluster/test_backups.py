@@ -73,7 +73,8 @@ def test_a_volume_comes_back_from_s3_also_without_its_node(lab: TestLab, tmp_pat
         (other,) = {"w1", "w2"} - {home}
         lab.kill(home)
         eventually(lambda: "volume restore --at latest" in lab.run("status").stdout, timeout=90, period=0.5)
-        lab.swarmctl(*restore, "latest", "--restart", "--node", other, timeout=180)
+        assert "may only be cut off" in lab.refused(*restore, "latest", "--restart", "--node", other)[1]
+        lab.swarmctl(*restore, "latest", "--restart", "--force", "--node", other, timeout=180)
         assert inside(lab, "cat /data/day") == "tuesday"
 
 

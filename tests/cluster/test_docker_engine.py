@@ -200,3 +200,16 @@ def test_a_build_joins_a_network_and_shows_error_output(client: Any) -> None:
     assert server.commit("made", "3").attrs["Parent"] == server.image.id
     server.remove(force=True)
     network.remove()
+
+
+def test_a_service_runs_an_image_that_only_its_node_has(lab: TestLab, client: Any) -> None:
+    client.images.build(fileobj=io.BytesIO(f"FROM {IMAGE}\nENV HERE=1".encode()), tag="made:here")
+    with docker.APIClient(base_url=f"unix://{lab.layout.managers[0].docker_socket}", timeout=60) as manager:
+        task = {"ContainerSpec": {"Image": "made:here"}, "Placement": {"Constraints": ["node.hostname==w1"]}}
+        made = manager.create_service(task, name="unpushed")
+        try:
+            assert "is not in its registry" in made["Warnings"][0]
+            eventually(lambda: lab.running("unpushed"), timeout=60)
+        finally:
+            manager.remove_service("unpushed")
+            eventually(lambda: not client.containers.list(filters={"name": "unpushed"}), timeout=60)

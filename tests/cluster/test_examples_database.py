@@ -118,12 +118,17 @@ def test_a_copy_takes_over_from_a_node_that_died_or_was_cut_off(lab: TestLab, sh
     eventually(lambda: f"volume promote {DATA}" in lab.run("status").stdout, timeout=90, period=0.5)
     shop.excuse_what_is_newer_than(second)
     lab.swarmctl("volume", "update", "--failover", "1s", DATA)
-    lab.swarmctl("volume", "promote", DATA)
+    assert "may only be cut off" in lab.run("volume", "promote", DATA).stderr, "it has never had a lease"
+    lab.swarmctl("volume", "promote", "--force", DATA)
     lab.start(first)
     shop.check(second)
 
     lab.wait_ready()
     shop.wait_for_copy(first)
+    lab.swarmctl("volume", "update", "--every", "1h", DATA)
+    lab.swarmctl("volume", "rm", "--node", first, DATA)
+    assert shop.copied_at(first), "only the old contents go"
+    assert "only keeps a copy" in lab.run("volume", "rm", "--node", first, DATA).stderr
     (cut_off,) = lab.running(DB)
     with unplugged(lab, second):
         shop.excuse_what_is_newer_than(first)

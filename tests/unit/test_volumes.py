@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 import tarfile
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
@@ -339,5 +340,5 @@ def test_the_list_shows_a_lost_home_a_leftover_and_the_true_age_of_a_copy(swarm:
     data = types.Volume(id="v", spec=types.VolumeSpec(name="data"), home=types.VolumeHome(node_id="w2"))
     data.copies.add(node_id="w1")
     swarm.api.run(swarm.api.api.transactions.commit([Create(lost), Update(holder), Create(data)]))
-    assert b"w2 (down), host1 (used " in swarm.run("volume", "ls").output
+    assert re.search(rb"w2 \(down\), w1 \(copy, [^)]*\), host1 \(used ", swarm.run("volume", "ls").output)
     assert b"1970-01-02" in swarm.run("volume", "inspect", "data").output

@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion, output, progress, words
 from orchestrator.cli.commands.nodes import change_node
-from orchestrator.cli.commands.volumes import all_volumes
+from orchestrator.cli.commands.volumes import all_volumes, summary_of
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.plain import PlainCommands
@@ -71,6 +71,9 @@ def move(
     moving += [f"volume {volume.spec.name}" for volume in answer.volumes]
     for name in moving:
         output.line(f"{name} → {node}")
+    for volume in answer.volumes:
+        if any(node in (each.node_id, each.node_name) for each in summary_of(managers, volume.spec.name).nodes):
+            output.note(f"The older contents on {node} become the volume {volume.spec.name}.before-TIME")
     if not moving:
         output.note(f"{service} is on {node} already, and stays there")
     if not moving or options.dry_run or options.detach:
@@ -102,6 +105,8 @@ def drain(
             moving.append(volume)
             output.line(f"volume {volume.spec.name} → {_description(managers, volume.home.next_node_id).hostname}")
         elif volume.services and volume.home.node_id in ("", drained.id) and binds(volume.spec):
+            if (users := [each.node_id for each in volume.nodes if each.tasks]) and drained.id not in users:
+                continue  # only older contents are here
             output.note(
                 f"The volume {volume.spec.name} stays on {node}; `swarmctl status` names tasks that wait for it"
             )

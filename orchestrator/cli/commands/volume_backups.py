@@ -20,7 +20,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import output, progress, words
 from orchestrator.cli.commands.service_logs import moment
-from orchestrator.cli.commands.volume_copies import promoted
+from orchestrator.cli.commands.volume_copies import confirm_off, promoted
 from orchestrator.cli.commands.volumes import Name, Node, summary_of
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
@@ -124,12 +124,16 @@ def restore(
     context: typer.Context,
     volume: Name,
     node: Node = "",
+    *,
     at: Annotated[
         str,
         typer.Option("--at", metavar="TIME|ID|latest", help="Use the newest scheduled backup up to this time or age"),
     ] = "",
     restart: Annotated[
         bool, typer.Option("--restart", help="Stop the volume's services for the exchange, and start them again")
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", "-f", help="Do not ask whether the volume's lost node is off")
     ] = False,
 ) -> None:
     """Replace a volume's content with a scheduled backup, or with a tar archive from stdin.
@@ -147,6 +151,8 @@ def restore(
     running = _running(managers, summary.services) if start.staged and counts else []
     if running and not restart:
         raise InUse(f'volume "{volume}" is used by {", ".join(running)}; add --restart to stop that for a moment')
+    if summary.home.node_id not in ("", node_id) and not force:
+        confirm_off(managers, summary.id)
     if at:
         chosen = _chosen(_backups(managers, volume, node), at, volume)
         start.backup_id = chosen.id

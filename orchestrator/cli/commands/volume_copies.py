@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
@@ -16,6 +17,7 @@ from swarm.specs.schedules import show_time
 from swarm.specs.volumes import MAX_COPIES, failover_warning
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.visible import visible
 
 from orchestrator.cli import completion, output
 from orchestrator.cli.backup_flags import BackupFlags
@@ -135,12 +137,17 @@ def promote(
         ),
     ] = "",
     empty: Annotated[bool, typer.Option("--empty", help="Begin with an empty volume on the node")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask whether the lost node is off")] = False,
 ) -> None:
     """Go on with a copy of a volume whose node is lost.
 
     What the node has written since then is missing. If the node comes back, it keeps its old contents.
+
+    Without --failover, a node that is only cut off goes on writing. So you must confirm that it is off.
     """
     managers = session(context).control()
+    if not force:
+        confirm_off(managers, volume)
     home = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty)).home
     name = managers.call(
         lambda stub: stub.GetNode, control.GetRequest(reference=home.node_id)
@@ -149,9 +156,30 @@ def promote(
     output.line(f"{volume} goes on on {name}, " + (f"with its contents of {show_time(at, '')}" if at else "empty"))
 
 
+def confirm_off(managers: Caller[ControlStub], reference: str) -> None:
+    """Asks the user if the volume's home is down, and no lease ends its tasks. Raises FailedPrecondition, typer.Abort."""
+    try:
+        volume: types.Volume = _VOLUMES.get(managers, reference)
+        if not volume.home.node_id:
+            return
+        node = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=volume.home.node_id)).node
+    except NotFound:
+        return  # the managers explain an unknown volume, and whoever removed the node has given it up
+    is_leased = any(held.name == volume.spec.name and held.leased for held in node.description.volumes)
+    if node.status.state != types.NODE_STATE_DOWN or is_leased:
+        return
+    name = node.spec.name or node.description.hostname
+    danger = f"{name} may only be cut off and still write to {volume.spec.name}"
+    if not sys.stdin.isatty():
+        raise FailedPrecondition(f"{danger}; make sure that it is off, and repeat with --force")
+    typer.confirm(visible(f"{danger}.\nIs {name} off, or are its tasks stopped?"), abort=True, err=True)
+
+
 def promoted(managers: Caller[ControlStub], request: control.PromoteVolumeRequest) -> types.Volume:
     """Gives a volume another home, and waits until it has it. Raises SwarmError."""
     before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
+    if before.home.HasField("leaving_since"):
+        output.note(f"Waiting up to {TAKEN_AFTER:.0f}s, until the lost node has certainly stopped its tasks")
     ends = time.monotonic() + PROMOTED_WITHIN
     while True:
         volume: types.Volume = _VOLUMES.get(managers, before.id)

@@ -107,19 +107,26 @@ def _row(volume: control.VolumeSummary, options: VolumeListOptions) -> list[str 
 
 
 def _nodes(volume: control.VolumeSummary) -> Cell:
-    """The nodes that have the volume. Says which are in use, and how old the others are. Then the copies, with their age."""
+    """The nodes that have the volume. First those where it is in use, then the copies and the others, with their age."""
     names = [node.node_name for node in volume.nodes]
     used = [node for node in volume.nodes if node.tasks]
-    marked = [node.node_name + _use(node, volume) for node in volume.nodes]
+    ordered = sorted(volume.nodes, key=lambda node: not _is_in_use(node, volume))
+    marked = [node.node_name + _use(node, volume) for node in ordered]
     down = [f"{name} (down)" for name in volume.down_nodes if name not in names]
     lacks_home = volume.home.node_id not in ("", *(node.node_id for node in volume.nodes))
     shown = marked if down or lacks_home or len(used) < len(names) > 1 else names
     copies = [f"{copy.node_name} (copy, {words.ago(output.since(copy.contents_at))})" for copy in volume.copies]
-    return Cell(", ".join([*down, *shown, *copies]), value=", ".join(names))
+    first = sum(_is_in_use(node, volume) for node in ordered)  # narrow terminals cut off the end
+    parts = [*shown[:first], *copies, *down, *shown[first:]] if first else [*down, *copies, *shown]
+    return Cell(", ".join(parts), value=", ".join(names))
+
+
+def _is_in_use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> bool:
+    return bool(node.tasks) or node.node_id == volume.home.node_id
 
 
 def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
-    if node.tasks or node.node_id == volume.home.node_id:
+    if _is_in_use(node, volume):
         return " (in use)"
     return f" (used {words.ago(output.since(node.used_at))})" if node.HasField("used_at") else ""
 

@@ -68,7 +68,9 @@ def credentials(plan: BackupPlan, secret: bytes) -> Credentials:
         if line and not line.startswith("#"):
             key, _, value = line.partition("=")
             if key not in _KEYS or not line.isprintable():
-                raise InvalidArgument(f"{name} must have lines KEY=VALUE with these keys: {', '.join(_KEYS)}")
+                raise InvalidArgument(
+                    f"{name} must have lines KEY=VALUE, such as RESTIC_PASSWORD=…; possible keys: {', '.join(_KEYS)}"
+                )
             variables[key] = value
     scheme = plan.target.partition(":")[0]
     for key in ("RESTIC_PASSWORD", *{"s3": _S3_KEYS, "sftp": ("SSH_HOST_KEY",)}.get(scheme, ())):

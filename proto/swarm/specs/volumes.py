@@ -52,7 +52,7 @@ def _check_copies(spec: types.VolumeSpec, prefix: str) -> None:
         raise refuse(f"{prefix}copies", "declare the volume: swarmctl volume create --copies 1 NAME")
     if spec.options:
         raise refuse("copies", "a volume with options has its contents elsewhere; make the copies there")
-    if spec.labels.get(FRESH_LABEL) == "true":
+    if _is_fresh(spec):
         raise refuse("copies", f"the label {FRESH_LABEL}=true says that an empty volume will do")
     if not 0 <= copies.count <= MAX_COPIES:
         raise refuse("copies.count", f"{copies.count} is too many; there can be {MAX_COPIES}")
@@ -107,4 +107,8 @@ def is_directory(*specs: types.VolumeSpec) -> bool:
 
 def binds(*specs: types.VolumeSpec) -> bool:
     """Whether tasks wait for the node that has the volume. Caches do not."""
-    return is_directory(*specs) and not any(spec.labels.get(FRESH_LABEL) == "true" for spec in specs)
+    return is_directory(*specs) and not any(map(_is_fresh, specs))
+
+
+def _is_fresh(spec: types.VolumeSpec) -> bool:
+    return spec.labels.get(FRESH_LABEL, "").lower() in ("true", "yes", "1")

@@ -12,8 +12,9 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.api import moving, volumes
 from orchestrator.controllers.volume_copies import choose_copies
 from orchestrator.controllers.volume_homes import decide_home
+from orchestrator.findings.volumes import volume_findings
 from orchestrator.scheduler.homes import home_of
-from orchestrator.scheduler.volumes import why_not_at_home
+from orchestrator.scheduler.volumes import way_out, why_not_at_home
 from orchestrator.store import Change, Create, Snapshot, Update, features, kinds
 
 
@@ -218,3 +219,25 @@ def test_the_way_out_depends_on_whether_the_volume_has_a_home() -> None:
             attempt(snapshot)
         with pytest.raises(FailedPrecondition, match=r"restore --restart --node NODE data .* promote --empty"):
             attempt(snapshot.with_changes([Create(volume())]))
+
+
+def test_no_way_out_leads_to_a_node_that_constraints_forbid() -> None:
+    pinned, allow = service(), "swarmctl service update --detach --constraint-rm 'node.id != n3' db"
+    pinned.spec.task.placement.constraints.append("node.id != n3")
+    lost = node(1, down=True), node(3, copy_at=1060), pinned, volume()
+    assert promote(world(*lost, node(2, copy_at=1000))) == "n2"
+    assert way_out(world(*lost), volume()).startswith(f"{allow} && swarmctl volume promote data")
+    with pytest.raises(FailedPrecondition, match=allow):
+        promote(world(*lost))
+    with pytest.raises(FailedPrecondition, match=allow):
+        move(world(node(1), *lost[1:]), where="w3")
+    (note,) = volume_findings(world(node(1), *lost[1:]), 1070)
+    assert allow in note.advice
+
+
+def test_a_missing_copy_is_told_although_copies_are_rare() -> None:
+    rare = volume()
+    rare.spec.copies.every.seconds = 3600
+    snapshot = world(node(1), node(2), service(), rare)
+    told = [[each.severity for each in volume_findings(snapshot, now)] for now in (5, 60, 700)]
+    assert told == [[], ["note"], ["warning"]]

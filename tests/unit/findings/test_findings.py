@@ -256,6 +256,18 @@ def test_other_contents_of_a_volume_are_named_also_if_the_service_never_used_the
     assert found.severity == "note" and found.problem.startswith("is in use on m3; other contents are on m2 (last used")
 
 
+def test_old_contents_that_were_given_up_are_no_problem() -> None:
+    before = task("t1", types.TASK_STATE_SHUTDOWN, on="m2", ran=5000, ended=600)
+    objects = service(volume="rows"), before, task("t2", types.TASK_STATE_RUNNING, on="m3", ran=500)
+    nodes = list(three())
+    for each in nodes:
+        each.description.feature_level = 4
+    assert not all_findings(swarm(*nodes, *objects), managers("m1", "m2", "m3"), NOW)
+    nodes[1].description.used_volumes.add(name="rows")
+    (found,) = all_findings(swarm(*nodes, *objects), managers("m1", "m2", "m3"), NOW)
+    assert "swarmctl volume rm --node m2 rows" in found.advice
+
+
 def test_a_database_that_left_its_data_on_another_node_is_named() -> None:
     before = task("t1", types.TASK_STATE_SHUTDOWN, on="m2", ran=5000, ended=600)
     now = task("t2", types.TASK_STATE_RUNNING, on="m3", ran=500)

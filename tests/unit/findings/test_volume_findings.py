@@ -53,9 +53,14 @@ def test_a_lost_home_is_critical_and_the_way_out_is_named() -> None:
     assert lost.severity == "critical" and "no node that is up has a copy" in lost.advice
 
 
-def test_a_failover_is_announced() -> None:
-    (lost,) = found(node("w1", down=True), node("w2", copied=90), volume(failover=True))
-    assert (lost.severity, lost.problem) == ("warning", "is on w1, which is down; the copy on w2 will take over")
+def test_a_failover_is_announced_if_the_lost_node_had_a_lease() -> None:
+    home = node("w1", down=True)
+    (lost,) = found(home, node("w2", copied=90), volume(failover=True))
+    assert (lost.severity, lost.problem) == ("critical", "is on w1, which is down")
+    home.description.volumes.add(name="rows", leased=True)
+    (lost,) = found(home, node("w2", copied=90), volume(failover=True))
+    assert lost.severity == "warning"
+    assert lost.problem == "is on w1, which is down; the copy on w2 will take over at 2023-11-14 22:13 UTC"
 
 
 def test_late_copies_are_named_with_the_reason() -> None:
