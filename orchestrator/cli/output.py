@@ -140,8 +140,7 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[str | Cell]], *, whole
         lines = terminal_table(columns, cells, None if whole else shutil.get_terminal_size().columns)
     else:
         lines = _aligned([columns, *map(_visible_texts, rows)])
-    for text in lines:
-        finished_line(text)
+    finished_line("\n".join(lines))
 
 
 def _visible_texts(row: Sequence[str | Cell]) -> list[str]:

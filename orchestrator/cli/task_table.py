@@ -105,10 +105,10 @@ def _age(task: types.Task) -> tuple[int, float]:
 
 def task_row(line: Line, whole: bool, now: float) -> list[str | Cell]:
     """One row of the table."""
-    task, names = line.task, line.names
+    task, names, status = line.task, line.names, line.task.status
     name = names.task or f"{task.service_name}.{task.slot or task.node_id}"
-    state = words.enum_word(types.TaskState.DESCRIPTOR, task.status.state)
-    age = f" {words.ago(output.since(task.status.at, now))}" if task.status.HasField("at") else ""
+    state = words.enum_word(types.TaskState.DESCRIPTOR, status.state)
+    age = f" {words.ago(output.since(status.at, now))}" if status.HasField("at") else ""
     return [
         words.short_id(task.id, whole),
         Cell(f" \\_ {name}" if line.history else name, "dim" if line.history else "bold"),

@@ -13,15 +13,16 @@ def task_label(task: types.Task) -> str:
 
 def problem_of(task: types.Task) -> str:
     """Why a task failed, or why it gets no address or no node; empty where all is well."""
-    if task.status.error:
-        output_line = task.status.container.last_output
-        if output_line and output_line not in task.status.error:
-            return f"{task.status.error} (last output: {words.shorten(output_line, 120)})"
-        return task.status.error
-    if task.status.state == types.TASK_STATE_NEW:
-        return task.status.message  # the allocator sets a message only if something is missing
-    if task.status.state == types.TASK_STATE_PENDING and task.status.message.startswith("no suitable node"):
-        return task.status.message
-    if task.status.state == types.TASK_STATE_RUNNING:  # what its host could not give it as asked for
-        return task.status.message.removeprefix("running").removeprefix("; ")
+    status = task.status
+    if status.error:
+        output_line = status.container.last_output
+        if output_line and output_line not in status.error:
+            return f"{status.error} (last output: {words.shorten(output_line, 120)})"
+        return status.error
+    if status.state == types.TASK_STATE_NEW:
+        return status.message  # the allocator sets a message only if something is missing
+    if status.state == types.TASK_STATE_PENDING and status.message.startswith("no suitable node"):
+        return status.message
+    if status.state == types.TASK_STATE_RUNNING:  # what its host could not give it as asked for
+        return status.message.removeprefix("running").removeprefix("; ")
     return ""

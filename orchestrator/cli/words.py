@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from swarm.specs.wording import cpus, duration, enum_word, memory
 from swarm.visible import visible
 
@@ -37,7 +39,12 @@ def about(seconds: float) -> str:
 
 def ago(seconds: float) -> str:
     """A time in the past: `5 seconds ago`. A time in the future counts as now, because clocks differ."""
-    return f"{about(max(0.0, seconds))} ago"
+    return _ago(max(0.0, seconds) // 1)
+
+
+@lru_cache(maxsize=256)  # the rows of a long list have few different ages
+def _ago(seconds: float) -> str:
+    return f"{about(seconds)} ago"
 
 
 def size(count: float) -> str:

@@ -300,6 +300,7 @@ class Dispatcher:
         with watch:
             self._watch = watch
             self._move(Events(snapshot, None))
+            del snapshot  # or it would stay in memory for ever
             async for events in watch:
                 self._move(events)
 

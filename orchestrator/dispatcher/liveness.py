@@ -69,6 +69,7 @@ class Liveness:
     )  # when the node's connection broke, if it was not heard since
     _crowded: float = -math.inf  # when many nodes whose agents live were last silent
     _many_lost: float = -math.inf  # the same for all silent nodes
+    _earliest: float = -math.inf  # no deadline is earlier, so most ticks look at none
     _judged: float | None = None
 
     @property
@@ -77,6 +78,7 @@ class Liveness:
 
     def expect(self, node_ids: Iterable[str], *, suspects: Collection[str] = ()) -> None:
         """Starts a leadership. `node_ids` are the nodes that the store shows as alive. `suspects` get no grace."""
+        self._earliest = -math.inf
         for node_id in node_ids:
             grace = 0.0 if node_id in suspects else RECONNECT_GRACE
             self._deadlines.setdefault(node_id, self.started + self.allowance + grace)
@@ -86,6 +88,7 @@ class Liveness:
     def heard(self, node_id: str, now: float, via: str = "") -> None:
         """Notes a sign of life from `node_id` through the manager `via`. An empty `via` means this manager."""
         self._deadlines[node_id] = now + self.allowance
+        self._earliest = min(self._earliest, now + self.allowance)
         self._via[node_id] = via
         self._excused.discard(node_id)
         self._broken.pop(node_id, None)
@@ -128,6 +131,9 @@ class Liveness:
     def late(self, now: float) -> list[str]:
         """The nodes to probe: those that have been silent for half of the allowance, and those without a connection."""
         limit = now + self.allowance / 2
+        if limit < self._earliest:
+            return list(self._broken)
+        self._earliest = min(self._deadlines.values(), default=-math.inf)
         late = [node_id for node_id, deadline in self._deadlines.items() if deadline <= limit]
         return late + [node_id for node_id in self._broken if self._deadlines[node_id] > limit]
 

@@ -21,7 +21,6 @@ class SettingsSource:
     """The settings of all sessions for one snapshot and one heartbeat period in seconds."""
 
     def __init__(self, snapshot: Snapshot, period: float) -> None:
-        self._snapshot = snapshot
         self._managers: dict[str, str] = {}  # node id → address of the cluster port
         self._common = dispatcher.SessionSettings()
         self.move(snapshot, None, period)
@@ -31,7 +30,7 @@ class SettingsSource:
 
         Returns whether the common part changed, which affects every session.
         """
-        self._snapshot = snapshot
+        self._nodes = snapshot.nodes  # not the snapshot, whose tasks would stay in memory
         if node_ids is None:
             self._managers.clear()
             node_ids = snapshot.nodes.ids()
@@ -41,10 +40,10 @@ class SettingsSource:
                 self._managers[node_id] = node.manager.address
             else:
                 self._managers.pop(node_id, None)
-        before, self._common = self._common, self._make_common(period)
+        before, self._common = self._common, self._make_common(snapshot, period)
         return self._common != before
 
-    def _make_common(self, period: float) -> dispatcher.SessionSettings:
+    def _make_common(self, snapshot: Snapshot, period: float) -> dispatcher.SessionSettings:
         common = dispatcher.SessionSettings(
             heartbeat_period=duration(period),
             managers=[
@@ -52,11 +51,11 @@ class SettingsSource:
                 for node_id, address in sorted(self._managers.items())
             ],
         )
-        cluster = self._snapshot.cluster
+        cluster = snapshot.cluster
         if cluster is not None:
             common.ca_pem = cluster.ca.certificate_pem
             common.default_registry = cluster.spec.default_registry
-        logins = sorted((login.spec for login in self._snapshot.table(kinds.LOGIN)), key=lambda spec: spec.name)
+        logins = sorted((login.spec for login in snapshot.table(kinds.LOGIN)), key=lambda spec: spec.name)
         common.logins.extend(logins)
         return common
 
@@ -64,7 +63,7 @@ class SettingsSource:
         """The settings for a session of this node."""
         settings = dispatcher.SessionSettings()
         settings.CopyFrom(self._common)
-        node = self._snapshot.nodes.get(node_id)
+        node = self._nodes.get(node_id)
         if node is not None:
             settings.node.CopyFrom(node)
             # The agent reported the description itself, and the status changes too often.

@@ -136,8 +136,7 @@ class RotationKeeper:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        _, watch = self._store.watch(kinds.CLUSTER, kinds.NODE)
-        with watch:
+        with self._store.changes(kinds.CLUSTER, kinds.NODE) as watch:
             while True:
                 now = self._clock.wall()
                 decision = step(self._store.snapshot(), now, self._new_secret)

@@ -56,8 +56,7 @@ class AutoLock:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        _, watch = self._store.watch(kinds.CLUSTER)
-        with watch:
+        with self._store.changes(kinds.CLUSTER) as watch:
             while True:
                 patience = LOOK_AGAIN
                 try:

@@ -413,8 +413,7 @@ class Manager:
         """Reports that this manager serves, once it has the cluster's state or READY_TIMEOUT has passed."""
         if self._options.ready_fd is None:
             return
-        _, watch = self.store.watch()
-        with watch, contextlib.suppress(TimeoutError):
+        with self.store.changes() as watch, contextlib.suppress(TimeoutError):
             async with asyncio.timeout(READY_TIMEOUT):
                 while self.store.snapshot().cluster is None:
                     await watch.next()

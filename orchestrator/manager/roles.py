@@ -120,8 +120,7 @@ class RoleKeeper:
 
     async def run(self) -> None:
         """Runs until cancelled. Checks after each change of a node, and every few seconds."""
-        _, watch = self._store.watch(kinds.NODE)
-        with watch:
+        with self._store.changes(kinds.NODE) as watch:
             while True:
                 await self._settle()
                 try:

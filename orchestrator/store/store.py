@@ -62,6 +62,10 @@ class Store:
             self._watches.add(watch)
             return self._snapshot, watch
 
+    def changes(self, *only: Kind[Any]) -> Watch:
+        """A watch without the present state. A variable that holds a snapshot keeps all its objects in memory."""
+        return self.watch(*only)[1]
+
     def written_by(self, request_id: str) -> tuple[Key, ...] | None:
         """The objects that the command with this request id wrote. None if the store remembers no such command.
 

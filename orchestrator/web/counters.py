@@ -53,8 +53,7 @@ class TaskCounters:
 
     async def watch(self, store: Store) -> None:
         """Follows the store until cancelled."""
-        _, watch = store.watch()
-        with watch:
+        with store.changes() as watch:
             async for events in watch:
                 if events.changes is not None:
                     self.observe(events.changes)

@@ -75,7 +75,7 @@ _OPTIONS = {
     "grpc.http2.bdp_probe": 0,  # it would answer most heartbeats with a ping
     "grpc.http2.lookahead_bytes": MAX_MESSAGE_BYTES,  # that may be on their way in one call
     "grpc.enable_channelz": 0,
-    "grpc.tsi.max_frame_size": 4096,  # of TLS; saves 17 kB for each connection
+    "grpc.tsi.max_frame_size": 2048,  # of TLS; saves 20 kB for each connection
 }
 _OPTIONS_FOR_STRANGERS = {
     **_OPTIONS,

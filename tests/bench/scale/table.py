@@ -19,6 +19,7 @@ from tests.bench.scale.swarm import LIMIT, cpu_of, large_swarm, until
 SIZES = ((100, 1_000), (1_000, 10_000), (3_000, 15_000), (3_000, 100_000))  # hosts and tasks
 ON_OVERLAY = 1_000  # tasks
 IDLE = 8.0  # seconds
+CALM = 3.0  # seconds after a deployment in which the managers begin their snapshots
 FAILURES = 40
 
 
@@ -106,6 +107,8 @@ def deploy(swarm, tasks):
 
 def idle(swarm, tasks):
     Meter(swarm).until_quiet()
+    time.sleep(CALM)
+    until("the snapshots", lambda: not any(swarm.directory.glob("m*/state/manager/raft/*.part")))
     meter = Meter(swarm)
     time.sleep(IDLE)
     share = meter.cpu() / meter.seconds()

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import sys
 from contextlib import AsyncExitStack
 
 import grpc
@@ -542,3 +544,15 @@ async def test_a_replacement_does_not_wait_for_its_turn() -> None:
         session.outbox.defer()
         await swarm.transactions.commit([Create(task("t1", "n1"))])
         await agent.until(lambda: agent.mirror.names(TASK) == {"t1"})
+
+
+async def test_a_manager_does_not_keep_the_state_that_it_began_with() -> None:
+    world = await founded()
+    await world.commit(Create(task("t1", "n1")))
+    first = world.store.snapshot().tasks
+    async with swarm_of(world.store, "m1") as swarm:
+        await swarm.transactions.commit([Remove(kinds.TASK, "t1")])
+        hub = swarm.managers["m1"].service.hub
+        assert await hub.pulse.wait_until(lambda: "t1" not in hub.snapshot.tasks, 30)
+        gc.collect()
+        assert sys.getrefcount(first) == 2, "the variable and the argument"
