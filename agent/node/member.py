@@ -47,6 +47,7 @@ from agent.session.mirror import Mirror, Self
 from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
+from agent.volumes.generations import keep_newer_copy
 from agent.volumes.homes import Homes
 from agent.volumes.leases import Leases
 from agent.volumes.store import welcome
@@ -202,6 +203,7 @@ class Member:
             self.record.node_id,
             lambda: self.assigned.mirror.every(types.Volume),
             self.homes.changed,
+            lambda volume: keep_newer_copy(self.volumes, volume, self._parts.clock),
         )
         add_NodeCopiesServicer_to_server(copies, server.server)
         address = f"{self.record.listen_address}:{self.record.agent_port}"

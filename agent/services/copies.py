@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from typing import Any
 
@@ -18,7 +18,8 @@ from agent.volumes.transfer import receive
 
 
 class NodeCopiesService(NodeCopiesServicer):
-    """`volumes` returns the volumes that the managers assigned to this node. `arrived` is called after each pass."""
+    """`volumes` returns the volumes that the managers assigned to this node. `prepare` is called before each pass,
+    and `arrived` after it."""
 
     def __init__(
         self,
@@ -26,27 +27,33 @@ class NodeCopiesService(NodeCopiesServicer):
         node_id: str,
         volumes: Callable[[], Iterable[types.Volume]],
         arrived: Callable[[], None] = lambda: None,
+        prepare: Callable[[types.Volume], Awaitable[None]] | None = None,
     ) -> None:
         self._copies = copies
         self._node_id = node_id
         self._volumes = volumes
         self._arrived = arrived
+        self._prepare = prepare
 
     async def Receive(self, requests: AsyncIterator[CopyTransfer], context: Any) -> AsyncIterator[CopyTransfer]:
         start = (await first_of(requests, "start")).start
-        check_sender(self._volumes(), start, current_peer().name, self._node_id)
+        volume = check_sender(self._volumes(), start, current_peer().name, self._node_id)
+        if self._prepare is not None:
+            await self._prepare(volume)
         async with aclosing(receive(self._copies, start, requests)) as answers:
             async for answer in answers:
                 yield answer
         self._arrived()
 
 
-def check_sender(volumes: Iterable[types.Volume], start: CopyTransfer.Start, sender: str, receiver: str) -> None:
+def check_sender(
+    volumes: Iterable[types.Volume], start: CopyTransfer.Start, sender: str, receiver: str
+) -> types.Volume:
     """Raises PermissionDenied unless the managers want `receiver` to hold a copy of the volume that `sender` uses."""
     for volume in volumes:
         if volume.spec.name == start.volume and receiver in copied_to(volume):
             if (volume.home.node_id, volume.home.generation) == (sender, start.generation):
-                return
+                return volume
             raise PermissionDenied(
                 f"node {sender} is not where the volume {start.volume} is used now, as far as node {receiver} knows"
             )

@@ -11,13 +11,15 @@ import enum
 from datetime import UTC, datetime
 from pathlib import Path
 
-from swarm.clock import Clock
+from swarm.clock import Clock, seconds_of
 from swarm.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import disk_error
 from agent.volumes.copies import About, read_about, write_about
 from agent.volumes.store import VolumeStore
+
+SAME_AGE = 180.0  # seconds; the managers know the time of a copy only roughly
 
 
 class Choice(enum.Enum):
@@ -69,6 +71,8 @@ async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> No
     has_moved = copy is not None and not store.copies.content(name).exists()  # in an earlier attempt
     choice = Choice.OWN if has_moved else choose(volume, own, copy)
     about = About(volume=name, volume_id=volume.id, generation=volume.home.generation)
+    if choice is Choice.EMPTY:
+        await keep_newer_copy(store, volume, clock)
     try:
         if choice is Choice.OWN:
             if own is None or own.generation < about.generation or own.volume_id != about.volume_id:
@@ -84,6 +88,24 @@ async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> No
             await store.copies.forget(name)
     except OSError as error:
         raise disk_error(error, store.path(name)) from error
+
+
+async def keep_newer_copy(store: VolumeStore, volume: types.Volume, clock: Clock) -> None:
+    """Sets this node's copy aside if the volume went on without it: empty, restored, or with a much older copy.
+
+    It may be all that is left of the lost home, and the next pass would overwrite it. Raises SwarmError."""
+    name, home = volume.spec.name, volume.home
+    async with store.copies.hold(name):
+        copy = store.copies.complete(name)
+        if copy is None or copy.generation >= home.generation or not home.HasField("contents_at"):
+            return
+        if seconds_of(copy.contents_at) > seconds_of(home.contents_at) + SAME_AGE:
+            try:
+                if store.copies.content(name).exists():  # else an earlier attempt has moved it
+                    store.keep(name_aside(store, name, clock.wall()), store.copies.content(name))
+            except OSError as error:
+                raise disk_error(error, store.path(name)) from error
+            await store.copies.forget(name)
 
 
 def own_contents(store: VolumeStore, name: str) -> About | None:

@@ -19,6 +19,7 @@ from orchestrator.api.lookup import find, find_node, find_service, find_task
 from orchestrator.api.volumes import check_one_home, homes_of, mounts_volume
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
+from orchestrator.controllers.volume_copies import siblings
 from orchestrator.controllers.volume_homes import refuge
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
 from orchestrator.scheduler.homes import command_to_move, local_volumes
@@ -27,6 +28,7 @@ from orchestrator.scheduler.volumes import (
     begin,
     copies_of,
     is_lost,
+    left_behind,
     newest_copy,
     to_allow,
     to_allow_users,
@@ -69,13 +71,30 @@ def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> li
     if request.empty == any(copy.node.id == node.id for copy in copies):
         having = ", ".join(node_name(copy.node) for copy in copies) or "no node"
         raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
+    return _promoted_together(snapshot, volume, node)
+
+
+def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> list[Change]:
+    """Raises FailedPrecondition if the volume's tasks could not run on the node."""
+    name, home = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
     if allow := to_allow_users(snapshot, volume, node):
         raise FailedPrecondition(
             f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
         )
-    changed = copy_of(volume)
-    changed.home.promoted_node_id = node.id
-    return [Update(changed)]
+    if other := left_behind(snapshot, volume, node):
+        raise FailedPrecondition(
+            f'the tasks of volume "{name}" also need "{other}", which has no copy; first restore it: swarmctl volume '
+            f"restore --node {node_name(node)} {other} < ARCHIVE, or give it up with its node: swarmctl node rm {home}"
+        )
+    together = [copy_of(volume)]
+    for sibling in siblings(snapshot, volume):  # a task needs all its volumes on one node
+        if sibling.home.node_id == volume.home.node_id and any(
+            copy.node.id == node.id for copy in copies_of(snapshot, sibling)
+        ):
+            together.append(copy_of(sibling))
+    for each in together:
+        each.home.promoted_node_id = node.id
+    return [Update(each) for each in together]
 
 
 def move(

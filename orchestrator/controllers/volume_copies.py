@@ -16,7 +16,7 @@ from swarm.since import level_of_node
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volume
 
 from orchestrator.scheduler.filters import Demand, Refusals, demand_of
-from orchestrator.scheduler.volumes import NEEDS, copies_of, uses, volume_sets
+from orchestrator.scheduler.volumes import NEEDS, copies_of, users_of, volume_sets
 from orchestrator.store import Snapshot, kinds
 
 ZONE = "zone"  # the label of nodes that may fail together
@@ -94,9 +94,7 @@ def can_receive(node: Node | None) -> bool:
 
 def demands_on(snapshot: Snapshot, volume: Volume) -> Sequence[Demand]:
     """The demands of all services that use the volume."""
-    return [
-        demand_of(each.spec.task) for each in snapshot.services if not each.removing and uses(snapshot, each, volume)
-    ]
+    return [demand_of(each.spec.task) for each in users_of(snapshot, volume)]
 
 
 def can_run(node: Node, demands: Sequence[Demand]) -> bool:

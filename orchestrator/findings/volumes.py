@@ -11,12 +11,22 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
-from orchestrator.scheduler.volumes import Copy, copies_of, is_lost, newest_copy, report_of, to_allow_users, way_out
+from orchestrator.scheduler.volumes import (
+    Copy,
+    copies_of,
+    is_lost,
+    left_behind,
+    newest_copy,
+    report_of,
+    to_allow_users,
+    way_out,
+)
 from orchestrator.store import Snapshot, kinds
 
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
 FIRST_COPY = 30.0  # seconds in which nobody expects a copy from a new home
 MENTIONED_FOR = 86400.0  # seconds for which it is said that a copy took over
+_RETRIED = "remove the cause; the node tries again by itself"
 
 
 def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
@@ -70,10 +80,11 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
     patience = max(LATE, 5 * seconds_of(volume.spec.copies.every))
     wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
     recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < patience]
-    age = now - seconds_of(volume.home.since)
+    age, problem = now - seconds_of(volume.home.since), _problem(snapshot, volume)
     if len(recent if age >= patience else copies) >= wanted or age < FIRST_COPY:
-        return None
-    problem = _problem(snapshot, volume)
+        if not problem or volume.home.next_node_id:
+            return None
+        return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", _RETRIED, severity=NOTE)
     reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
     newest = f", the newest of {_time(copies[0])} on {_name(copies[0])}" if copies else ""
     return finding(
@@ -81,7 +92,7 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
         volume.spec.name,
         "copies-late",
         f"has {len(recent)} of {wanted} recent copies{newest}{reason}",
-        "swarmctl node ls shows which nodes are up",
+        _RETRIED if problem else "swarmctl node ls shows which nodes are up",
         severity=WARNING if age >= LATE else NOTE,
     )
 
@@ -89,6 +100,10 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
 def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
     """Says that the tasks could not go on with any copy."""
     copy = newest_copy(snapshot, volume)
+    if copy is not None and (other := left_behind(snapshot, volume, copy.node)):
+        problem = f"has a copy, but its tasks also need the volume {other}, which has none"
+        advice = f"swarmctl volume {'update' if snapshot.table(kinds.VOLUME).by_name(other) else 'create'} --copies 1 {other}"
+        return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
     if copy is None or not (allow := to_allow_users(snapshot, volume, copy.node)):
         return None
     problem = f"has its copy on {_name(copy)}, where constraints forbid its tasks"

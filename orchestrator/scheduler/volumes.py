@@ -86,6 +86,10 @@ def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
     return any(each.id == volume.id for found in volume_sets(snapshot, service) for each in found)
 
 
+def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
+    return (each for each in snapshot.services if not each.removing and uses(snapshot, each, volume))
+
+
 def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
     """Whether the home is down or was removed from the swarm."""
     node = snapshot.nodes.get(volume.home.node_id)
@@ -123,8 +127,19 @@ def to_allow(service: Service, node: Node) -> str:
 
 def to_allow_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     """The same for all services that use the volume."""
-    users = (each for each in snapshot.services if not each.removing and uses(snapshot, each, volume))
-    return " && ".join(sorted(filter(None, (to_allow(each, node) for each in users))))
+    return " && ".join(sorted(filter(None, (to_allow(each, node) for each in users_of(snapshot, volume)))))
+
+
+def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+    """Another volume of its services that has no copies: it is on the same home, but not on `node`. Empty if there is none."""
+    for service in users_of(snapshot, volume):
+        for mount in service.spec.task.container.mounts:
+            declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
+            holders = {each.id for each in snapshot.nodes.with_volume(mount.source)}
+            is_plain = not has_home(declared) and binds(mount.volume.spec, declared.spec)
+            if is_plain and volume.home.node_id in holders and node.id not in holders:
+                return mount.source
+    return ""
 
 
 def begin(volume: Volume, node_id: str, now: float, contents_at: Timestamp | None = None) -> None:
@@ -143,6 +158,8 @@ def why_not_at_home(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -
     homes = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in homes.items()]
     if len(homes) > 1:
+        if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
+            return waits_at_home(snapshot, task, lost, "is not ready")
         return (
             f"no suitable node: its volumes are on different nodes ({', '.join(where)}); to bring them together: "
             f"swarmctl service move {_to_move(snapshot, task)} NODE"
@@ -173,7 +190,7 @@ def _stayed_behind(snapshot: Snapshot, task: Task, moved: Volume) -> str:
             return (
                 f"no suitable node: its volume {name} is on {there}, but {moved.spec.name} is on {here}{OTHERWISE}"
                 f"swarmctl volume restore --restart --node {here} {name} < ARCHIVE (if {there} is up: "
-                f"swarmctl service move {_to_move(snapshot, task)} {here})"
+                f"swarmctl service move {_to_move(snapshot, task)} {here}; if it is gone: swarmctl node rm {there})"
             )
     return ""
 

@@ -142,6 +142,7 @@ def promote(
     """Go on with a copy of a volume whose node is lost.
 
     What the node has written since then is missing. If the node comes back, it keeps its old contents.
+    The other volumes of its services go on with their copies on the same node.
 
     Without --failover, a node that is only cut off goes on writing. So you must confirm that it is off.
     """

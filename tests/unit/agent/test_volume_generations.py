@@ -11,7 +11,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories
 from agent.volumes.copies import About, write_about
-from agent.volumes.generations import take_up
+from agent.volumes.generations import keep_newer_copy, take_up
 from agent.volumes.homes import NEVER, Progress, differs, is_last_copy
 from agent.volumes.store import VolumeStore
 
@@ -120,3 +120,20 @@ def test_the_last_copy_of_a_lost_home_is_told_at_once() -> None:
     assert not is_last_copy(held, data, 111.0) and is_last_copy(held, data, 120.0)
     data.home.leaving_since.seconds = 101
     assert is_last_copy(held, data, 102.0)
+
+
+@pytest.mark.parametrize(
+    ("went_on", "kept"),
+    [
+        (volume(2, contents_at=timestamp(0.0)), True),  # empty or restored
+        (volume(2, contents_at=timestamp(400_000.0)), True),
+        (volume(2, contents_at=timestamp(499_940.0)), False),  # with an equal copy, whose report was outdated
+        (volume(2), False),  # moved
+        (volume(1, contents_at=timestamp(0.0)), False),  # the copy is of the new contents
+    ],
+)
+async def test_a_copy_that_was_passed_over_is_kept_aside(node: Node, went_on: types.Volume, kept: bool) -> None:
+    node.receive("copy")
+    await keep_newer_copy(node.store, went_on, CLOCK)
+    assert [note.read_text() for note in node.place.parent.glob("data.before-*/note")] == ["copy"] * kept
+    assert bool(node.store.copies.held()) != kept

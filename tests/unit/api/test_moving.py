@@ -241,3 +241,18 @@ def test_a_missing_copy_is_told_although_copies_are_rare() -> None:
     snapshot = world(node(1), node(2), service(), rare)
     told = [[each.severity for each in volume_findings(snapshot, now)] for now in (5, 60, 700)]
     assert told == [[], ["note"], ["warning"]]
+
+
+def test_the_volumes_of_a_service_are_promoted_together_or_not_at_all() -> None:
+    db, home, other, log = service(), node(1, down=True), node(2, copy_at=1000), volume()
+    db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="log", target="/log")
+    home.description.used_volumes.add(name="log")
+    with pytest.raises(FailedPrecondition, match='also need "log", which has no copy'):
+        promote(world(home, other, db, volume()))
+    log.id = log.spec.name = "log"
+    other.description.volumes.add(name="log", generation=1, contents_at=timestamp(1000))
+    changes = moving.promote(world(home, other, db, volume(), log), control.PromoteVolumeRequest(reference="data"))
+    assert [(each.object.id, each.object.home.promoted_node_id) for each in changes] == [("v", "n2"), ("log", "n2")]
+    home.status.state = types.NODE_STATE_READY
+    (note,) = volume_findings(world(home, other, db, volume()), 1010)
+    assert note.advice == "swarmctl volume create --copies 1 log"

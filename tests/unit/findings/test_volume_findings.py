@@ -92,3 +92,8 @@ def test_the_advice_knows_whether_the_lost_node_is_back() -> None:
         lost.description.used_volumes.add(name="rows")
         copy, _ = found(node("w1"), node("w2", copied=90), lost, used)
         assert "backup --node w3 rows" in copy.advice and ("when it is back" in copy.advice) == down
+
+
+def test_a_failed_copy_is_told_before_copies_are_late() -> None:
+    (failed,) = found(node("w1", problem="the command ended with 3"), node("w2", copied=20), volume())
+    assert failed.note and failed.problem == "was not copied: the command ended with 3"
