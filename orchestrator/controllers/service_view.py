@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from swarm.clock import timestamp
-from swarm.specs.modes import is_job
+from swarm.specs.modes import MAX_REPLICAS, is_job
 from swarm.specs.ports import port_key
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -219,7 +219,7 @@ class ServiceView(ServiceState):
     budget: ReplacementBudget
     keys: Collection[SlotKey] | None = None  # the slots that this round looks at; None means all
     resting: Collection[SlotKey] = ()  # the other slots that the service keeps; they only count (see `agenda`)
-    room: int = 0  # how many replicas this round may still add
+    room: int = MAX_REPLICAS  # how many replicas this round may still add
 
     def new_task(
         self,

@@ -112,6 +112,14 @@ def test_a_dry_run_names_the_tasks_that_the_managers_would_replace(managers: Ser
 
 
 @pytest.mark.usefixtures("three_revisions")
+@pytest.mark.parametrize("added", [2, 1000])
+def test_a_dry_run_counts_the_new_tasks_of_all_rounds(managers: ServedApi, swarmctl: Run, added: int) -> None:
+    _run_tasks(managers)
+    told = swarmctl("service", "update", "--dry-run", "--no-resolve-image", "--replicas", str(3 + added), "web")
+    assert f"Adds {added} tasks" in told
+
+
+@pytest.mark.usefixtures("three_revisions")
 def test_a_dry_run_after_scaling_down_leaves_out_the_tasks_that_went(managers: ServedApi, swarmctl: Run) -> None:
     _run_tasks(managers)
     swarmctl("service", "scale", "--detach", "web=1")
