@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from swarm.clock import Clock
 from swarm.errors import (
@@ -27,19 +27,9 @@ from swarm.errors import (
 from swarm.ids import IdSource
 
 from orchestrator.controllers.core import ControlCore
-from orchestrator.store import (
-    SHORT_ENTRY_BYTES,
-    Change,
-    Decision,
-    Events,
-    Store,
-    Transactions,
-    Watch,
-    split_changes,
-)
+from orchestrator.store import Decision, Events, Store, Transactions, Watch
 from orchestrator.store.aside import LARGE
 
-COMMIT_TIMEOUT = 10.0  # seconds
 BARRIER_TIMEOUT = 10.0  # seconds
 PAUSE = 0.5  # seconds before a retry if the disk or the queue was full
 MAX_CONFLICTS = 1000  # in a row; more means that the decision can never be committed
@@ -87,7 +77,7 @@ class ControlLoop:
             if not decision.changes:
                 return True
             try:
-                await self._commit(decision.changes)
+                await self._transactions.commit_in_parts(decision.changes)
             except (Conflict, AlreadyExists) as error:
                 # AlreadyExists: another service published a port that this round had chosen.
                 core.again()
@@ -121,10 +111,6 @@ class ControlLoop:
             if not unsure:
                 return self._transactions.may_write()
         return False
-
-    async def _commit(self, changes: Sequence[Change]) -> None:
-        for group in split_changes(changes, SHORT_ENTRY_BYTES):
-            await self._transactions.commit(group, timeout=COMMIT_TIMEOUT)
 
     async def _decide(self, core: ControlCore, events: Events | None) -> Decision:
         if events is not None:

@@ -33,14 +33,14 @@ from orchestrator.dispatcher.settings import is_sparse
 from orchestrator.dispatcher.slow_nodes import SlowNodes
 from orchestrator.dispatcher.statuses import StatusBatch, status_changes
 from orchestrator.dispatcher.watermark import AcknowledgementTable
-from orchestrator.store import SHORT_ENTRY_BYTES, Change, Transactions, split_changes
+from orchestrator.store import Change, Transactions
 
 log = logging.getLogger(__name__)
 
 GATHER = 0.03  # seconds between two log entries with statuses; a single status is written at once
-GATHER_NODES = 0.015  # seconds to gather changes of nodes into one log entry
+GATHER_NODES = 0.015  # seconds to gather changes of nodes into one log entry, for each node in the entry before
+LONGEST_GATHER = 0.25  # seconds
 WATERMARK_PAUSE = 0.05  # seconds between two announcements
-COMMIT_TIMEOUT = 10.0
 FAILED_COMMIT_PAUSE = 0.2
 
 
@@ -368,8 +368,7 @@ class LeaderSide:
     async def _commit(self, changes: Sequence[Change]) -> bool:
         """Whether all changes were written. Writing a status twice does no harm."""
         try:
-            for part in split_changes(changes, SHORT_ENTRY_BYTES):
-                await self._transactions.commit(part, timeout=COMMIT_TIMEOUT)
+            await self._transactions.commit_in_parts(changes)
         except SwarmError as error:
             log.warning("statuses of tasks were not written and are tried again: %s", error)
             await asyncio.sleep(FAILED_COMMIT_PAUSE)
@@ -384,15 +383,16 @@ class LeaderSide:
                 relay.acknowledge(sequence)
 
     async def _write_nodes(self) -> None:
+        now, rest_until = self._hub.clock.monotonic, 0.0
         while True:
             await self._intents_waiting.wait()
             self._intents_waiting.clear()
-            await asyncio.sleep(GATHER_NODES)
+            await asyncio.sleep(max(GATHER_NODES, rest_until - now()))
             intents = self._intents.take()
             changes = intents.changes(self._hub.store_snapshot(), self._hub.clock.wall())
+            rest_until = now() + min(LONGEST_GATHER, GATHER_NODES * len(changes))
             try:
-                for part in split_changes(changes, SHORT_ENTRY_BYTES):
-                    await self._transactions.commit(part, timeout=COMMIT_TIMEOUT)
+                await self._transactions.commit_in_parts(changes)
             except SwarmError as error:
                 self._intents.give_back(intents)
                 self._intents_waiting.set()

@@ -22,6 +22,7 @@ log = logging.getLogger(__name__)
 
 _REGULAR, _NO_OP = 0, 1  # the library's command types
 _APPLY_PER_TICK = 512
+_APPLY_BYTES_PER_TICK = 16 << 10  # about 10 ms; reads and commits wait for this member's answers meanwhile
 _TAKE_PER_TICK = 512
 _TAKE_BYTES_PER_TICK = 4 << 20
 
@@ -94,14 +95,15 @@ class Commands(Handover):
             # Answer before applying: the leader and its client wait for this answer, but nobody waits for the apply.
             self._sync()
             self._release_answers()
-        end = min(self.commit_index, self.applied_index() + _APPLY_PER_TICK)
-        while not self.is_installing() and self.applied_index() < end:
+        end, room = min(self.commit_index, self.applied_index() + _APPLY_PER_TICK), _APPLY_BYTES_PER_TICK
+        while not self.is_installing() and self.applied_index() < end and room > 0:
             index = self.applied_index() + 1
             entry = self.entry(index)
             if entry is None:
                 raise InternalError(f"entry {index} is committed but not in the log")
             outcome = self._apply(entry[0], index)
             self.set_applied_index(index)
+            room -= len(entry[0])
             for term, proposal in self.waiting().pop(index, ()):
                 proposal.end(outcome if term == entry[2] else overwritten())
         self._expire_proposals()

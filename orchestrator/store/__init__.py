@@ -19,12 +19,11 @@ from orchestrator.store.kinds import Key, Kind, key_of, kind_of
 from orchestrator.store.objects import StoreObject, copy_of
 from orchestrator.store.snapshot import ObjectChange, Snapshot
 from orchestrator.store.store import Store
-from orchestrator.store.transactions import MAX_ENTRY_BYTES, SHORT_ENTRY_BYTES, Result, Transactions
+from orchestrator.store.transactions import MAX_ENTRY_BYTES, Result, Transactions
 from orchestrator.store.watch import Events, Watch
 
 __all__ = [
     "MAX_ENTRY_BYTES",
-    "SHORT_ENTRY_BYTES",
     "Change",
     "Create",
     "Decision",

@@ -12,12 +12,13 @@ from dataclasses import dataclass
 
 from swarm.clock import Clock, timestamp
 from swarm.errors import Conflict, ResourceExhausted, kind_named
+from swarm.rpc.right_of_way import RightOfWay
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import Event
 
 from orchestrator.consensus import Consensus
 from orchestrator.store import features
-from orchestrator.store.changes import Change, Create, Update, key_of_change, to_action
+from orchestrator.store.changes import Change, Create, Update, key_of_change, split_changes, to_action
 from orchestrator.store.encoding import unwrap_key
 from orchestrator.store.kinds import key_of
 from orchestrator.store.objects import StoreObject, copy_of
@@ -26,6 +27,7 @@ from orchestrator.store.store import Store
 
 MAX_ENTRY_BYTES = 1024 * 1024  # for one transaction; `split_changes` splits larger decisions
 SHORT_ENTRY_BYTES = 48 * 1024  # for work that can be split: all other reads and writes wait while an entry is applied
+MANY_CHANGES = 50  # in one entry; such work gives way to calls
 DEFAULT_TIMEOUT = 10.0  # seconds
 MAX_CONFLICTS = 10  # attempts of one `update`
 
@@ -50,6 +52,7 @@ class Transactions:
         self._store = store
         self._proposer = proposer
         self._clock = clock
+        self.right_of_way = RightOfWay()  # for the servers of this manager
 
     async def commit(
         self,
@@ -87,6 +90,15 @@ class Transactions:
         if result.replayed:
             return self._replayed(result)
         return Result(result.index, tuple(self._as_stored(changes, result.index)))
+
+    async def commit_in_parts(self, changes: Sequence[Change]) -> None:
+        """Commits `changes` in order, in as many short entries as they need. Raises what `commit` raises.
+
+        The later entries may be lost, so the caller must be able to decide them again."""
+        for part in split_changes(changes, SHORT_ENTRY_BYTES):
+            await self.commit(part)
+            if len(part) >= MANY_CHANGES:
+                await self.right_of_way.give_way()
 
     async def update(self, decide: Callable[[Snapshot], Sequence[Change]], *, request_id: str = "") -> Result:
         """Commits what `decide` returns for the newest snapshot. Calls `decide` again after a conflict.

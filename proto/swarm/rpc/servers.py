@@ -47,6 +47,7 @@ from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rpc.keepalive import probe_callers
 from swarm.rpc.limits import Slots
+from swarm.rpc.right_of_way import RightOfWay
 from swarm.rpc.streams import Pumped
 
 log = logging.getLogger(__name__)
@@ -126,7 +127,7 @@ class RpcServer:
     """A gRPC server. Add services and listeners, then start it.
 
     `is_revoked` tells whether a peer with a valid certificate is no longer a member. `is_demoted` tells whether a peer
-    with a manager certificate is only a worker now.
+    with a manager certificate is only a worker now. Calls with one answer take `right_of_way`.
     """
 
     def __init__(
@@ -135,8 +136,9 @@ class RpcServer:
         anonymous: bool = False,
         is_revoked: Callable[[Peer], bool] = lambda _: False,
         is_demoted: Callable[[Peer], bool] = lambda _: False,
+        right_of_way: RightOfWay | None = None,
     ) -> None:
-        self._guard = _Guard(anonymous, is_revoked, is_demoted)
+        self._guard = _Guard(anonymous, is_revoked, is_demoted, right_of_way or RightOfWay())
         options = _OPTIONS_FOR_STRANGERS if anonymous else _OPTIONS
         self._server = grpc.aio.server(interceptors=[self._guard], options=list(options.items()))
         self._sockets: list[Path] = []
@@ -206,7 +208,9 @@ class _Guard(grpc.aio.ServerInterceptor):
         anonymous: bool,
         is_revoked: Callable[[Peer], bool],
         is_demoted: Callable[[Peer], bool],
+        right_of_way: RightOfWay,
     ) -> None:
+        self._right_of_way = right_of_way
         self.anonymous = anonymous
         self._is_revoked = is_revoked
         self._is_demoted = is_demoted
@@ -303,7 +307,7 @@ class _Guard(grpc.aio.ServerInterceptor):
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
             async with _Fence(method, context):
-                with self._admitted(method, context):
+                with self._admitted(method, context), self._right_of_way.taken():
                     if handler.request_streaming:
                         return await handler.stream_unary(requests, context)
                     return await handler.unary_unary(await first_request(requests), context)

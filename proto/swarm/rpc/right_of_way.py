@@ -1,0 +1,38 @@
+"""Lets short calls go ahead of work that comes in many slices, such as a large deployment.
+
+A call takes about ten turns of the event loop. If each turn also has a slice of 30 ms, the caller waits for ten slices. So the
+work gives way between two slices, and the call waits for one or two.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+
+SHORT = 0.1  # seconds; nobody gives way to a call that is older
+GAP = 0.001  # seconds in which a call that has just arrived shows up
+
+
+class RightOfWay:
+    def __init__(self) -> None:
+        self._calls: dict[asyncio.Future[None], float] = {}  # the end of each call, and until when it counts
+
+    @contextlib.contextmanager
+    def taken(self) -> Iterator[None]:
+        """Surrounds a call."""
+        loop = asyncio.get_running_loop()
+        end: asyncio.Future[None] = loop.create_future()
+        self._calls[end] = loop.time() + SHORT
+        try:
+            yield
+        finally:
+            del self._calls[end]
+            end.set_result(None)
+
+    async def give_way(self) -> None:
+        """Waits for the short calls that are being served. It ignores later ones, so no flood of calls stops the work."""
+        await asyncio.sleep(GAP)
+        now = asyncio.get_running_loop().time()
+        if short := {end: until for end, until in self._calls.items() if until > now}:
+            await asyncio.wait(short, timeout=max(short.values()) - now)
