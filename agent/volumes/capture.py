@@ -7,6 +7,9 @@
 A file is settled if its ctime is older than the last sync. Any later change gives it a new ctime, even a write to a
 mapped page. So a file that changes during step 1 has another version in step 2, and its torn copy is never used.
 Copies are reflinks if the file system has them (XFS, btrfs). Those share their blocks with the source.
+
+The files of a database never settle. Step 1 copies large ones anyway, and step 2 compares and writes only what differs. That is
+several times quicker than a new copy.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ import fcntl
 import os
 import stat
 import tempfile
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass
@@ -34,18 +37,12 @@ SHORT = 1.0  # seconds; after a pass that took no longer, little is left
 MAX_PASSES = 4
 SYNC_TIMEOUT = 600.0
 CLOCK_TICK = 1.0  # seconds; times of files come from a coarser clock, and some file systems keep whole seconds
+LARGE = 4 << 20  # bytes of a file
 _PIECE_BYTES = 16 << 20
+_COMPARED_BYTES = 256 << 10  # two such pieces stay in the processor's cache
 _FICLONE = 0x40049409  # from linux/fs.h
 
 Still = Callable[[], AbstractAsyncContextManager[None]]  # in this context no container changes the files
-
-
-@dataclass(frozen=True)
-class Moment:
-    """When the files were still."""
-
-    at: float  # seconds since the epoch
-    froze: float  # seconds
 
 
 async def settle(source: Path, clock: Clock) -> float:
@@ -64,43 +61,68 @@ def has_reflinks(source: Path, directory: Path) -> bool:
         return False
 
 
-async def capture(
-    source: Path, target: Path, still: Still, clock: Clock, while_still: Callable[[], Awaitable[None]] | None = None
-) -> Moment:
-    """Creates `target` with the contents that `source` has in the context `still()`. `while_still` runs in it too.
+async def capture(source: Path, target: Path, still: Still, clock: Clock) -> None:
+    """Creates `target` with the contents that `source` has in the context `still()`.
 
-    The parent of `target` is a scratch directory that the caller removes. Raises ResourceExhausted if there is no room,
-    DeadlineExceeded after MAX_FROZEN, or another SwarmError."""
-    shared = await asyncio.to_thread(has_reflinks, source, target.parent)
-    check_room(target.parent, 0 if shared else sum(await tree_sizes([source])))
-    pool = _Pool(source, target.with_name("pool"))
-    thread, in_thread = ThreadPoolExecutor(1), asyncio.get_running_loop().run_in_executor
-    try:
-        pool.directory.mkdir()
+    The parent of `target` is a scratch directory that the caller removes. Raises what `Capture` raises."""
+    async with Capture(source, target.parent, clock) as made:
+        await made.prepare()
+        async with still():
+            await made.take(MAX_FROZEN)
+        await made.build(target)
+
+
+class Capture:
+    """The three steps, in a scratch directory. With `only`, they capture just these files and the directories above them.
+
+    They raise ResourceExhausted if there is no room, or another SwarmError."""
+
+    def __init__(self, source: Path, scratch: Path, clock: Clock, only: Collection[str] = ()) -> None:
+        self.only = only
+        self._source, self._clock = source, clock
+        self._pool = _Pool(source, scratch / "pool", only)
+        self._thread = ThreadPoolExecutor(1)
+
+    async def __aenter__(self) -> Capture:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._pool.abandoned = True
+        await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while somebody removes the files
+
+    async def prepare(self) -> None:
+        source, scratch = self._source, self._pool.directory.parent
+        if not await asyncio.to_thread(has_reflinks, source, scratch):
+            check_room(scratch, sum(await tree_sizes([source / name for name in self.only] or [source])))
         for _ in range(MAX_PASSES):
-            began = clock.monotonic()
-            await in_thread(thread, pool.add_settled, await settle(source, clock))
-            if clock.monotonic() - began <= SHORT:
+            began = self._clock.monotonic()
+            await self._step(self._pool.add_ahead, await settle(source, self._clock))
+            if self._clock.monotonic() - began <= SHORT:
                 break
-        at = clock.wall()
-        async with still(), asyncio.timeout(MAX_FROZEN):
-            began = clock.monotonic()
-            if while_still is not None:
-                await while_still()
-            await in_thread(thread, pool.add_rest)
-        moment = Moment(at, clock.monotonic() - began)
-        await in_thread(thread, pool.build, target)
-    except TimeoutError as error:
-        raise DeadlineExceeded(
-            f"the volume {source.name} changes too fast: its last differences took longer than {MAX_FROZEN:g} s"
-        ) from error
-    except (OSError, RecursionError) as error:
-        raise disk_error(error, source, InternalError(f"the volume {source.name} cannot be copied: {error}")) from error
-    finally:
-        pool.abandoned = True
-        await asyncio.to_thread(thread.shutdown)  # the thread must not write while the caller removes the files
-    await remove_tree(pool.directory)
-    return moment
+
+    async def take(self, timeout: float) -> list[str]:
+        """Call this while the files are still. Raises DeadlineExceeded after `timeout` seconds.
+
+        Returns those of `only` that are regular files with one name. Others cannot be sent apart from the rest."""
+        try:
+            async with asyncio.timeout(timeout):
+                await self._step(self._pool.add_rest)
+        except TimeoutError as error:
+            raise DeadlineExceeded(
+                f"the volume {self._source.name} changes too fast: its last differences took longer than {MAX_FROZEN:g} s"
+            ) from error
+        return [name for name in self.only if f"./{name}" in self._pool.separate]
+
+    async def build(self, target: Path) -> None:
+        await self._step(self._pool.build, target)
+        await remove_tree(self._pool.directory)
+
+    async def _step(self, work: Callable[..., None], *arguments: object) -> None:
+        try:
+            await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
+        except (OSError, RecursionError) as error:
+            otherwise = InternalError(f"the volume {self._source.name} cannot be copied: {error}")
+            raise disk_error(error, self._source, otherwise) from error
 
 
 @dataclass(frozen=True)
@@ -132,28 +154,35 @@ class _Attributes:
 class _Pool:
     """The three steps. They block, and end early once `abandoned` is set."""
 
-    def __init__(self, source: Path, directory: Path) -> None:
+    def __init__(self, source: Path, directory: Path, only: Collection[str]) -> None:
         self.directory = directory
         self.abandoned = False
+        self.separate: set[str] = set()  # the paths of regular files with one name
+        self._only = {f"./{path}" for name in only for path in (name, *Path(name).parents)}
         self._source = source
         self._versions: dict[str, int] = {}  # inode → ctime
+        self._mendable: dict[str, set[str]] = {}  # inode → the names of the extended attributes of its copy
         self._files: dict[str, str] = {}  # path → inode
         self._directories: dict[str, _Attributes] = {}  # parents come first
 
-    def add_settled(self, settled_at: float) -> None:
-        for _, handle, status in _walk(str(self._source.resolve()), changing=True):
+    def add_ahead(self, settled_at: float) -> None:
+        self.directory.mkdir(exist_ok=True)
+        for _, handle, status in _walk(str(self._source.resolve()), self._only, changing=True):
             self._check_wanted()
-            if not stat.S_ISDIR(status.st_mode) and status.st_ctime < settled_at:
+            settled = status.st_ctime < settled_at
+            if not stat.S_ISDIR(status.st_mode) and (settled or status.st_size >= LARGE):
                 with _ignoring(errno.ENODATA):  # an attribute was just removed, so this version is outdated
-                    self._add(handle, status)
+                    self._add(handle, status, settled=settled)
 
     def add_rest(self) -> None:
-        for path, handle, status in _walk(str(self._source.resolve()), changing=False):
+        for path, handle, status in _walk(str(self._source.resolve()), self._only, changing=False):
             self._check_wanted()
             if stat.S_ISDIR(status.st_mode):
                 self._directories[path] = _Attributes.read(_path_of(handle), status)
             else:
-                self._files[path] = self._add(handle, status)
+                self._files[path] = self._add(handle, status, settled=True)
+                if self._only and stat.S_ISREG(status.st_mode) and status.st_nlink == 1:
+                    self.separate.add(path)
 
     def build(self, target: Path) -> None:
         for path in self._directories:
@@ -164,24 +193,45 @@ class _Pool:
         for path, attributes in reversed(self._directories.items()):
             attributes.write(target / path)
 
-    def _add(self, handle: int, status: os.stat_result) -> str:
+    def _add(self, handle: int, status: os.stat_result, *, settled: bool) -> str:
         """Makes sure that the pool has this version of a file. Returns its name there."""
         inode = f"{status.st_dev}-{status.st_ino}"
         if self._versions.get(inode) == status.st_ctime_ns:
             return inode
         copy, attributes = self.directory / inode, _Attributes.read(_path_of(handle), status)
-        copy.unlink(missing_ok=True)
+        self._versions.pop(inode, None)
+        mendable = self._mendable.pop(inode, None) == set(attributes.extended) and _is_mendable(status)
+        if not mendable:
+            copy.unlink(missing_ok=True)
         if stat.S_ISREG(status.st_mode):
-            with _opened(_path_of(handle), os.O_RDONLY) as old, copy.open("xb", buffering=0) as new:
-                if not _reflink(old, new.fileno()):
+            with _opened(_path_of(handle), os.O_RDONLY) as old, copy.open("r+b" if mendable else "xb") as new:
+                if mendable:
+                    self._mend(old, new.fileno(), status.st_size)
+                elif not _reflink(old, new.fileno()):
                     self._copy_bytes(old, new.fileno(), status.st_size)
+                    mendable = _is_mendable(status)
         elif stat.S_ISLNK(status.st_mode):
             copy.symlink_to(os.readlink("", dir_fd=handle))
         else:
             os.mknod(copy, status.st_mode, status.st_rdev)
         attributes.write(copy)
-        self._versions[inode] = status.st_ctime_ns
+        if mendable:
+            self._mendable[inode] = set(attributes.extended)
+        if settled:
+            self._versions[inode] = status.st_ctime_ns
         return inode
+
+    def _mend(self, old: int, new: int, size: int) -> None:
+        """Writes the pieces that differ."""
+        check_room(self.directory, size - os.fstat(new).st_size)
+        os.ftruncate(new, size)
+        wanted, found = bytearray(_COMPARED_BYTES), bytearray(_COMPARED_BYTES)
+        for offset in range(0, size, _COMPARED_BYTES):
+            self._check_wanted()
+            length = os.preadv(old, [wanted], offset)
+            differs = os.preadv(new, [found], offset) != length or wanted != found
+            if differs and os.pwrite(new, wanted[:length], offset) != length:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _copy_bytes(self, old: int, new: int, size: int) -> None:
         """Holes stay holes."""
@@ -204,10 +254,16 @@ class _Pool:
             raise InterruptedError
 
 
+def _is_mendable(status: os.stat_result) -> bool:
+    """Whether comparing the file is quicker than copying it. A copy skips holes."""
+    return stat.S_ISREG(status.st_mode) and LARGE <= status.st_size <= 2 * 512 * status.st_blocks
+
+
 def _walk(
-    name: str, parent: int | None = None, path: str = ".", *, changing: bool
+    name: str, only: Collection[str], parent: int | None = None, path: str = ".", *, changing: bool
 ) -> Iterator[tuple[str, int, os.stat_result]]:
-    """Yields the relative path, an O_PATH descriptor and the status of `name` and of everything below it.
+    """Yields the relative path, an O_PATH descriptor and the status of `name` and of everything below it, or of the
+    paths in `only` if there are any.
 
     With descriptors, a container cannot lead the walk out of its volume by exchanging a file for a symbolic link."""
     try:
@@ -216,7 +272,8 @@ def _walk(
             yield path, handle, status
             if stat.S_ISDIR(status.st_mode):
                 for child in [entry.name for entry in os.scandir(_path_of(handle))]:
-                    yield from _walk(child, handle, f"{path}/{child}", changing=changing)
+                    if not only or f"{path}/{child}" in only:
+                        yield from _walk(child, only, handle, f"{path}/{child}", changing=changing)
     except FileNotFoundError:
         if not changing:
             raise

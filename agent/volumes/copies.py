@@ -34,6 +34,9 @@ class CopyStore:
     def __init__(self, volumes: Path) -> None:
         self._directory = volumes / ".copies"
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._moments: dict[
+            str, str
+        ] = {}  # volume → `About.moment` of the last pass, while `incoming` is as that left it
 
     def held(self) -> Sequence[About]:
         """What this node's complete copies are, sorted by volume."""
@@ -63,7 +66,12 @@ class CopyStore:
             lock.release()
 
     async def begin(self, start: About) -> Path:
-        """Prepares for a pass. Returns the target directory. The caller holds the volume. Raises ResourceExhausted."""
+        """Prepares for a pass. Returns the target directory. The caller holds the volume. Raises SwarmError."""
+        begun = self._moments.pop(start.volume, "")
+        if start.HasField("contents_at") and start.moment not in ("", begun):
+            raise Unavailable(
+                f"the first part of the copy of the volume {start.volume} is gone; the next round repeats it"
+            )
         incoming = self._directory / start.volume / "incoming"
         before = read_about(incoming / _ABOUT)
         if before is None or before.HasField("contents_at"):
@@ -95,6 +103,7 @@ class CopyStore:
         """Call this after a successful pass. The last one makes `incoming` the complete copy. The caller holds the
         volume. Raises SwarmError."""
         if not start.HasField("contents_at"):
+            self._moments[start.volume] = start.moment
             return
         place = self._directory / start.volume
         incoming, complete = place / "incoming", place / "complete"
@@ -116,6 +125,7 @@ class CopyStore:
 
     async def forget(self, volume: str) -> None:
         """Like `remove`, for a caller that holds the volume."""
+        self._moments.pop(volume, None)
         await remove_tree(self._directory / volume)
 
 

@@ -26,6 +26,7 @@ CHANGED_MEANWHILE = (23, 24)  # exit codes if files changed or vanished while rs
 # Databases change single pages. rsync's own blocks grow with the file, so it would send several times as much.
 _PAGE_BYTES = 8192
 _HUGE = "+32G"  # the checksums of all pages of such a file would take too much memory
+_MAX_NAME = 250  # characters of a path in a rule
 _MAX_COMPLAINT = 4096  # bytes
 # With incremental recursion, both ends can wait for ever if a file with hard links vanishes during a pass.
 _SENDER = ("-aHAXS", "--no-inc-recursive", "--blocking-io", "--numeric-ids", "--delete", "--modify-window=-1")
@@ -77,9 +78,24 @@ class End:
             self._writer.write_eof()
 
 
-def sender(source: Path) -> contextlib.AbstractAsyncContextManager[End]:
-    """Sends the content of a directory. The other end is a `receiver`."""
-    return _started(*_WITH_CONNECTION, *_SENDER, f"{source}/", "other:.")
+def sender(source: Path, rules: Iterable[str] = ()) -> contextlib.AbstractAsyncContextManager[End]:
+    """Sends the content of a directory. The other end is a `receiver`, which keeps the files that `rules` leave out."""
+    return _started(*_WITH_CONNECTION, *_SENDER, *rules, f"{source}/", "other:.")
+
+
+def can_name(name: str) -> bool:
+    """Whether rules can have this relative path. rsync would read some characters as a pattern."""
+    return name.isprintable() and len(name) <= _MAX_NAME and not set(name) & set("*?[\\")
+
+
+def all_but(names: Iterable[str]) -> list[str]:
+    return [f"--exclude=/{name}" for name in names]
+
+
+def nothing_but(names: Iterable[str]) -> list[str]:
+    """The rules for these files and the directories above them."""
+    paths = dict.fromkeys(path for name in names for path in (name, *map(str, Path(name).parents[:-1])))
+    return [*(f"--include=/{path}" for path in paths), "--exclude=*"]
 
 
 async def has_huge_file(directory: Path) -> bool:

@@ -38,6 +38,7 @@ class Steps:
     """Synchronizes a pass with the containers that write the files. `ready` and `read` are also set if it fails."""
 
     listing: IO[bytes]  # the versions of the files; the caller writes them before `go`
+    rules: list[str] = field(default_factory=list)  # for rsync; the same
     ready: asyncio.Event = field(default_factory=asyncio.Event)  # the other node is ready
     go: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: now read the files
     read: asyncio.Event = field(default_factory=asyncio.Event)  # nobody reads the files any more
@@ -101,7 +102,7 @@ async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> None:
 
 
 async def _send(call: _Watched, source: Path, target: Target, steps: Steps, changing: bool) -> int:
-    async with rsync.sender(source) as end:
+    async with rsync.sender(source, steps.rules) as end:
         answers = asyncio.create_task(_answers(call, end, target.name))
         try:
             size = 0

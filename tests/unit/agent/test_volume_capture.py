@@ -111,7 +111,7 @@ class Writer:
 async def copy(copying: Copying, still: capture.Still) -> None:
     start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": copying.target()}
     made = await rounds.copy_round(start, copying.source, targets, still, SystemClock(), scratch=copying.scratch)
-    assert not made.problems
+    assert not made.problems, [*map(str, made.problems.values())]
 
 
 @pytest.mark.parametrize(("disk", "seed"), [("ext4", 1), ("xfs", 2)], indirect=["disk"])
@@ -133,6 +133,78 @@ async def test_a_copy_shows_the_moment_of_the_freeze(copying: Copying, disk: Pat
         assert not writing.done()
     finally:
         await cancelled(writing)
+
+
+@pytest.fixture
+def large(disk: Path, monkeypatch: pytest.MonkeyPatch) -> int:
+    """Rounds capture only the files that keep changing and have this size."""
+    for module in (capture, rounds):
+        monkeypatch.setattr(module, "LARGE", 10_000)
+    monkeypatch.setattr(capture, "_COMPARED_BYTES", 4096)
+    monkeypatch.setattr(capture, "CLOCK_TICK", 0.3)
+    monkeypatch.setattr(rounds, "SLOW", float("inf"))
+    return 10_000
+
+
+@pytest.mark.parametrize("seed", [3, 4, 5])
+async def test_busy_files_that_are_sent_after_the_thaw_show_the_same_moment(
+    copying: Copying, large: int, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rounds, "MAX_PASSES", 2)
+    monkeypatch.setattr(rounds, "SHORT", 0)
+    writer = Writer(copying.source, seed)
+    writing = asyncio.create_task(writer.run())
+    try:
+        for _ in range(3):
+            await copy(copying, writer.still)
+            assert described(copying.copied) == writer.frozen
+        assert not writing.done()
+    finally:
+        await cancelled(writing)
+
+
+async def test_a_busy_file_may_have_become_anything_when_the_freeze_begins(copying: Copying, large: int) -> None:
+    names = ("grows", "shrinks", "gone/file", "directory", "symlink", "linked", "attribute", "a*[b]", "- a ü ")
+    paths = {name: copying.write(name, os.urandom(2 * large)) for name in names}
+    os.setxattr(paths["attribute"], "user.note", b"old")
+    frozen = {}
+
+    @asynccontextmanager
+    async def still() -> AsyncIterator[None]:
+        paths["grows"].write_bytes(paths["grows"].read_bytes() + b"more")
+        os.truncate(paths["shrinks"], large + 1)
+        shutil.rmtree(paths["gone/file"].parent)
+        for name in ("directory", "symlink"):
+            paths[name].unlink()
+        copying.write("directory/file", "inside")
+        paths["symlink"].symlink_to("/etc/passwd")
+        (copying.source / "second name").hardlink_to(paths["linked"])
+        os.removexattr(paths["attribute"], "user.note")
+        frozen.update(described(copying.source))
+        yield
+        for name in ("grows", "shrinks", "linked", *names[-2:]):
+            copying.write(name, "after the thaw")
+
+    await copy(copying, still)
+    assert described(copying.copied) == frozen
+    assert not os.listxattr(copying.copied / "attribute")
+
+
+async def test_busy_files_alone_never_become_the_copy(
+    copying: Copying, large: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copying.write("table", os.urandom(large))
+    copying.write("index", "small")
+    build = capture.Capture.build
+
+    async def lose_the_first_part(self, target):
+        await copying.copies.remove("data")
+        await build(self, target)
+
+    monkeypatch.setattr(capture.Capture, "build", lose_the_first_part)
+    with pytest.raises(AssertionError, match="the first part of the copy of the volume data is gone"):
+        await copy(copying, nullcontext)
+    assert not copying.copies.held()
 
 
 async def test_a_capture_keeps_attributes_holes_and_special_files(copying: Copying, disk: Path) -> None:
@@ -174,6 +246,10 @@ async def test_a_capture_that_takes_too_long_leaves_nothing(
     monkeypatch.setattr(capture, "MAX_FROZEN", 0)
     copying.write("table", "rows")
     with pytest.raises(DeadlineExceeded, match="changes too fast"):
+        async with copying.scratch() as directory:
+            await capture.capture(copying.source, directory / "content", nullcontext, SystemClock())
+    monkeypatch.setattr(rounds, "MAX_FROZEN", 0)
+    with pytest.raises(DeadlineExceeded):
         await copy(copying, nullcontext)
     assert not copying.copies.held()
     assert not list((disk / "scratch").iterdir())
@@ -188,6 +264,6 @@ async def test_listing_the_files_counts_towards_the_longest_freeze(
         await (write_list(*arguments, changing=True) if changing else asyncio.Event().wait())
 
     monkeypatch.setattr(rounds, "write_list", hang_while_frozen)
-    monkeypatch.setattr(capture, "MAX_FROZEN", 0.1)
-    with pytest.raises(DeadlineExceeded, match=r"longer than 0\.1 s"):
+    monkeypatch.setattr(rounds, "MAX_FROZEN", 0.1)
+    with pytest.raises(DeadlineExceeded, match=r"within 0\.1 s"):
         await copy(copying, nullcontext)
