@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from swarm.docker.container_parts import exposed_ports
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, first_error
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -186,12 +187,10 @@ def published(record: LocalContainer) -> Iterator[containers.LocalPort]:
     spec = record.spec
     yield from spec.ports
     if spec.publish_all:
-        given = {(port.protocol or "tcp", port.container_port) for port in spec.ports}
+        given = {(port.container_port, port.protocol or "tcp") for port in spec.ports}
         exposed = json.loads(record.image_config or b"{}").get("ExposedPorts") or {}
-        for text in sorted({*exposed, *spec.exposed}):
-            number, _, protocol = text.partition("/")
-            if (protocol or "tcp", int(number)) not in given:
-                yield containers.LocalPort(protocol=protocol or "tcp", container_port=int(number))
+        for number, protocol in sorted(exposed_ports((*exposed, *spec.exposed)) - given):
+            yield containers.LocalPort(protocol=protocol, container_port=number)
 
 
 # ----------------------------------------------------------------------------------------------------------------- end

@@ -4,28 +4,47 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import product
 
 from swarm.docker.parts import Codec, Json, messages, nanoseconds
 from swarm.errors import InvalidArgument
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-_PORT = re.compile(r"([0-9]{1,5})(?:/([a-z]+))?")
+_NUMBERS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
-def port_of(text: str) -> tuple[int, str]:
-    """`80/tcp`, or `80`, as (80, tcp). Raises InvalidArgument."""
-    found = _PORT.fullmatch(text)
-    if found is None or not 0 < int(found[1]) < 1 << 16:
+def _numbers(text: str) -> range:
+    """The ports of `80` or `80-82`. Empty if the text is neither."""
+    found = _NUMBERS.fullmatch(text)
+    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    return range(first, last + 1) if first > 0 and last < 1 << 16 else range(0)
+
+
+def ports_of(text: str) -> list[tuple[int, str]]:
+    """`80`, `80/tcp` or `80-82/tcp` as pairs of number and protocol. Raises InvalidArgument."""
+    written, _, protocol = text.lower().partition("/")
+    numbers = _numbers(written)
+    if not numbers:
         raise InvalidArgument(f"invalid port specification: {text[:80]!r}")
-    protocol = found[2] or "tcp"
-    if protocol not in ("tcp", "udp"):
-        raise InvalidArgument(f"invalid port specification: {text!r}: ports have the protocols tcp and udp")
-    return int(found[1]), protocol
+    if protocol not in ("", "tcp", "udp"):
+        raise InvalidArgument(f"invalid port specification: {text[:80]!r}: ports have the protocols tcp and udp")
+    return [(number, protocol or "tcp") for number in numbers]
 
 
-def _read_exposed(ports: Json) -> list[str]:
-    return ["{}/{}".format(*port_of(text)) for text in ports]
+def exposed_ports(texts: Iterable[str]) -> set[tuple[int, str]]:
+    """The ports that a host can publish. An image may expose any text, so this leaves the others out."""
+    found: set[tuple[int, str]] = set()
+    for text in texts:
+        with suppress(InvalidArgument):
+            found.update(ports_of(text))
+    return found
+
+
+def read_exposed(texts: Iterable[str]) -> list[str]:
+    """Each single port as `80/tcp`. Raises InvalidArgument."""
+    return [f"{number}/{protocol}" for text in texts for number, protocol in ports_of(text)]
 
 
 def _bindings(ports: Iterable[containers.LocalPort]) -> Json:
@@ -38,8 +57,7 @@ def _bindings(ports: Iterable[containers.LocalPort]) -> Json:
 
 def _read_bindings(bindings: Json) -> Iterator[containers.LocalPort]:
     for text, places in bindings.items():
-        number, protocol = port_of(text)
-        for place in places or ():
+        for (number, protocol), place in product(ports_of(text), places or ()):
             wanted = place.get("HostPort") or "0"
             if not re.fullmatch("[0-9]{1,5}", str(wanted)) or int(wanted) >= 1 << 16:
                 raise InvalidArgument(f"invalid port specification: {wanted!r}: a port of the host is one number")
@@ -99,7 +117,7 @@ def _read_device_request(request: Json) -> containers.DeviceRequest:
     )
 
 
-KEYS = Codec(lambda keys: {key: {} for key in keys}, _read_exposed)
+KEYS = Codec(lambda keys: {key: {} for key in keys}, read_exposed)
 PORT_BINDINGS = Codec(_bindings, lambda bindings: list(_read_bindings(bindings)))
 EXTRA_HOSTS = Codec(lambda lines: list(map(_show_host, lines)), lambda texts: list(map(_read_host, texts)))
 DEVICES = messages(_device, _read_device)

@@ -13,7 +13,7 @@ from typing import Any
 
 from swarm.clock import seconds_of
 from swarm.docker import mount_words
-from swarm.docker.container_parts import port_of
+from swarm.docker.container_parts import exposed_ports, ports_of
 from swarm.docker.container_spec import BRIDGE, asked_addresses, sent_document
 from swarm.docker.filters import Filters, is_true, matches, named
 from swarm.docker.loose import Loose, taken
@@ -135,7 +135,7 @@ def _port_list(each: containers.LocalContainer) -> list[Json]:
 
 def _exposed(each: containers.LocalContainer) -> set[tuple[int, str]]:
     own = [f"{port.container_port}/{port.protocol or 'tcp'}" for port in each.spec.ports]
-    return {port_of(text) for text in (*each.spec.exposed, *own, *(_image_config(each).get("ExposedPorts") or ()))}
+    return exposed_ports((*each.spec.exposed, *own, *(_image_config(each).get("ExposedPorts") or ())))
 
 
 def chosen(
@@ -165,9 +165,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         return next((at for name, at in made.items() if name == reference or name.startswith(reference)), created)
 
     def has_port(ports: Iterable[tuple[int, str]], wanted: str) -> bool:
-        first, _, last = wanted.partition("/")[0].partition("-")
-        number, protocol = port_of(f"{first}/{wanted.partition('/')[2] or 'tcp'}")
-        return any(number <= port <= int(last or number) and kind == protocol for port, kind in ports)
+        return not set(ports).isdisjoint(ports_of(wanted))
 
     fits = {
         "id": container_id(each.id).startswith,

@@ -95,6 +95,15 @@ class Ports(Many):
         ]
 
 
+class Exposed(Many):
+    """A range gives several ports."""
+
+    def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
+        from swarm.docker.container_parts import read_exposed
+
+        return read_exposed(texts)
+
+
 class Restart(Setting):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (
@@ -230,8 +239,7 @@ SETTINGS: Sequence[Setting] = [
     Many("volumes-from", "host.volumes_from", "CONTAINER[:ro]", "All mounts of another container", noun=""),
     Ports("publish", "ports", "PORTS", "8080:80, 53:53/udp or 127.0.0.1:8080:80", noun="", short="p"),
     Switch("publish-all", "publish_all", "Each exposed port gets a free port of the host", short="P"),
-    Many("expose", "exposed", "PORT", "Port that the container listens at", noun="",
-        parse=lambda text, where: "{}/{}".format(*_exposed(text))),
+    Exposed("expose", "exposed", "PORT", "Port that the container listens at", noun="", maximum=1 << 16),
     Networks(),
     Switch("interactive", "stdin", "Keep standard input open", short="i"),
     Switch("rm", "auto_remove", "Remove the container when it has ended"),
@@ -249,12 +257,6 @@ SETTINGS: Sequence[Setting] = [
     Switch("oom-kill-disable", "host.no_oom_kill", "The kernel does not kill it when memory is short"),
     Many("device-cgroup-rule", "host.device_rules", "RULE", "Devices that it may use: c 42:* rmw", noun=""),
 ]  # fmt: skip
-
-
-def _exposed(text: str) -> tuple[int, str]:
-    from swarm.docker.container_parts import port_of
-
-    return port_of(text)
 
 
 def flags() -> list[Flag]:

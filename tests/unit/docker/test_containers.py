@@ -136,3 +136,11 @@ def test_filters(query: Any, options: Any, names: list[str]) -> None:
 def test_wrong_filters(key: str, value: str) -> None:
     with pytest.raises(InvalidArgument, match="filter"):
         chosen([container()], {key: [value]}, now=NOW)
+
+
+def test_no_port_that_an_image_exposes_breaks_the_list() -> None:
+    each = container()
+    each.image_config = json.dumps({"ExposedPorts": {"70-71/tcp": {}, "53/UDP": {}, "9/sctp": {}, "x": {}}}).encode()
+    shown = [(port["PrivatePort"], port["Type"]) for port in listed(each, NOW)["Ports"]]
+    assert shown == [(80, "tcp"), (53, "udp"), (70, "tcp"), (71, "tcp"), (90, "tcp")]
+    assert "71/tcp" in inspected(each)["Config"]["ExposedPorts"]

@@ -50,6 +50,7 @@ CASES: list[tuple[dict[str, Any], str, Any]] = [
         {"protocol": "udp", "container_port": 53},
     ]),
     ({"publish-all": True, "expose": ["90"]}, "exposed", ["90/tcp"]),
+    ({"expose": ["90-91/udp"]}, "exposed", ["90/udp", "91/udp"]),
     ({"restart": "on-failure:3"}, "restart", {"name": "on-failure", "maximum": 3}),
     ({"network": ["host"]}, "network_mode", "host"),
     ({"network": ["front", "name=back,alias=db,ip=10.0.0.5"], "network-alias": ["web"]}, "endpoints", [

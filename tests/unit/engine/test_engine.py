@@ -11,7 +11,7 @@ from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, Not
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.containers_pb2 import RestartRule
 
-from agent.engine import changes
+from agent.engine import changes, launch
 from agent.engine.engine import Engine
 from agent.engine.life import CREATED, EXITED, PAUSED, RUNNING
 from tests.unit.engine.support import Host, request, volume
@@ -284,3 +284,10 @@ async def test_a_link_is_removed_with_its_variables(host: Host) -> None:
         engine.unlink("web/two")
     with pytest.raises(InvalidArgument, match="write CONTAINER/ALIAS"):
         engine.unlink("web")
+
+
+async def test_publishing_all_ports_takes_the_ranges_of_an_image(host: Host) -> None:
+    host.images.config["ExposedPorts"] = {"70-71/tcp": {}, "9/sctp": {}}
+    engine = await host.engine()
+    await started(engine, publish_all=True)
+    assert [port.container_port for port in launch.published(engine.find("web").record)] == [70, 71]
