@@ -15,6 +15,7 @@ from pathlib import Path
 
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.names import is_volume_name
 from swarm.specs.volumes import check_volume_spec
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -180,6 +181,11 @@ class Engine:
         wanted.name = spec.name or f"{self.parts.rng.getrandbits(256):064x}"
         if not spec.name:
             wanted.labels[launch.ANONYMOUS] = ""
+        if not is_volume_name(wanted.name):
+            raise InvalidArgument(
+                f"{wanted.name[:80]!r} is not a volume name: write two or more letters, digits, '_', '.' or '-', "
+                "and begin with a letter or digit"
+            )
         check_volume_spec(wanted)
         made = await self.parts.volumes.create(wanted)
         self.parts.feed.tell("volume", "create", wanted.name, {"driver": wanted.driver or "local"})

@@ -10,6 +10,7 @@ import pytest
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.containers_pb2 import RestartRule
+from swarm.v1.types_pb2 import VolumeSpec
 
 from agent.engine import changes, launch
 from agent.engine.engine import Engine
@@ -291,3 +292,10 @@ async def test_publishing_all_ports_takes_the_ranges_of_an_image(host: Host) -> 
     engine = await host.engine()
     await started(engine, publish_all=True)
     assert [port.container_port for port in launch.published(engine.find("web").record)] == [70, 71]
+
+
+@pytest.mark.parametrize("name", ["x", "a b", ".hidden", "../up", "/absolute"])
+async def test_a_volume_with_a_bad_name_is_not_made(host: Host, name: str) -> None:
+    engine = await host.engine()
+    with pytest.raises(InvalidArgument, match="is not a volume name"):
+        await engine.create_volume(VolumeSpec(name=name))
