@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
@@ -21,23 +21,16 @@ from swarm.errors import (
     InvalidArgument,
     NotFound,
     PermissionDenied,
-    ResourceExhausted,
 )
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
 from agent.network.interface import ContainerNetwork
 from agent.network.local_bridge import LocalBridge
-from agent.network.local_choice import (
-    CHOSEN_PORTS,
-    check_ports,
-    check_spec,
-    choose_subnet,
-    choose_subnet6,
-    refuse_port,
-)
+from agent.network.local_choice import check_spec, choose_subnet, choose_subnet6
 from agent.network.local_holdings import ONLY_HOST, Held, Holdings, endpoint_id, endpoint_of, names_of
 from agent.network.local_interface import EnginePlane
+from agent.network.local_ports import HostPorts
 from agent.network.local_store import DEFAULT, HOST, NONE, OVERLAY, PREDEFINED, LocalNetworkStore
 from agent.network.on_host import on_host
 from agent.network.overlay_plan import Overlay
@@ -70,7 +63,7 @@ class LocalNetworks:
         self._rng = rng
         self._holdings = Holdings(self._store)
         self._held = self._holdings.containers
-        self._next_port = 0  # position in CHOSEN_PORTS
+        self._ports = HostPorts(self._holdings, plane.port_users)
         self._creating = asyncio.Lock()
         self._mtu = 0
 
@@ -241,7 +234,7 @@ class LocalNetworks:
                 return LocalAttachment(network, tuple(held.endpoints.values()))
             await self._plane.start()
             if any(one.gateway for one in held.endpoints.values()):  # else nobody outside could get an answer
-                await self._hold_ports(held, list(check_ports(ports)))
+                await self._ports.hold(held, ports)
             network = await self._plane.attach(
                 container_id,
                 tuple(_attachment(one, name) for one in held.endpoints.values() if one.address),
@@ -344,31 +337,6 @@ class LocalNetworks:
             )
             held.endpoints[overlay.network_id] = endpoint
             return endpoint
-
-    async def _hold_ports(self, held: Held, wanted: list[OpenPort]) -> None:
-        """Holds ports of the host that no other container, service or program has."""
-        given = [port for port in wanted if port.number]
-        for port in given:
-            if self._holdings.has_port(port):
-                raise refuse_port(port)
-            held.ports += (port,)
-        for port, why in (await self._plane.port_users(given)).items() if given else ():
-            raise refuse_port(port, why)
-        for port in wanted:
-            if not port.number:
-                await self._hold_any(held, port)
-
-    async def _hold_any(self, held: Held, wanted: OpenPort) -> None:
-        for _ in CHOSEN_PORTS:
-            port = replace(wanted, number=CHOSEN_PORTS[self._next_port])
-            self._next_port = (self._next_port + 1) % len(CHOSEN_PORTS)
-            if self._holdings.has_port(port):
-                continue
-            held.ports += (port,)
-            if not await self._plane.port_users([port]):
-                return
-            held.ports = tuple(one for one in held.ports if one != port)
-        raise ResourceExhausted("all ports of this host are in use; remove containers that publish ports")
 
 
 def _attachment(endpoint: containers.LocalEndpoint, name: str) -> types.NetworkAttachment:

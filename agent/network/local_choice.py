@@ -161,6 +161,8 @@ def check_ports(ports: Iterable[containers.LocalPort]) -> Iterator[OpenPort]:
             )
         if not 0 < port.container_port < 1 << 16 or port.host_port >= 1 << 16:
             raise InvalidArgument(f"invalid port: {port.host_port}:{port.container_port}")
+        if port.last_host_port and not 0 < port.host_port <= port.last_host_port < 1 << 16:
+            raise InvalidArgument(f"invalid range of ports: {port.host_port}-{port.last_host_port}")
         address = "" if port.host_ip in EVERYWHERE else str(_address(port.host_ip))
         yield OpenPort(port.protocol or "tcp", port.host_port, port.container_port, address)
 

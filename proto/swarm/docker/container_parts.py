@@ -50,7 +50,8 @@ def read_exposed(texts: Iterable[str]) -> list[str]:
 def _bindings(ports: Iterable[containers.LocalPort]) -> Json:
     found: Json = {}
     for port in ports:
-        binding = {"HostIp": port.host_ip, "HostPort": str(port.host_port or "")}
+        numbers = "-".join(str(number) for number in (port.host_port, port.last_host_port) if number)
+        binding = {"HostIp": port.host_ip, "HostPort": numbers}
         found.setdefault(f"{port.container_port}/{port.protocol or 'tcp'}", []).append(binding)
     return found
 
@@ -58,15 +59,20 @@ def _bindings(ports: Iterable[containers.LocalPort]) -> Json:
 def _read_bindings(bindings: Json) -> Iterator[containers.LocalPort]:
     for text, places in bindings.items():
         for (number, protocol), place in product(ports_of(text), places or ()):
-            wanted = place.get("HostPort") or "0"
-            if not re.fullmatch("[0-9]{1,5}", str(wanted)) or int(wanted) >= 1 << 16:
-                raise InvalidArgument(f"invalid port specification: {wanted!r}: a port of the host is one number")
-            yield containers.LocalPort(
-                protocol=protocol,
-                container_port=number,
-                host_port=int(wanted),
-                host_ip=place.get("HostIp") or "",
+            yield with_host_ports(
+                containers.LocalPort(protocol=protocol, container_port=number, host_ip=place.get("HostIp") or ""),
+                str(place.get("HostPort") or "0"),
             )
+
+
+def with_host_ports(port: containers.LocalPort, text: str) -> containers.LocalPort:
+    """Sets the host's side of `port`: `8080`, one port of `8080-8089`, or any for `0`. Raises InvalidArgument."""
+    if text != "0":
+        numbers = _numbers(text)
+        if not numbers:
+            raise InvalidArgument(f"invalid port specification: {text[:80]!r}: write it as 8080 or 8080-8089")
+        port.host_port, port.last_host_port = numbers[0], numbers[-1] if len(numbers) > 1 else 0
+    return port
 
 
 def _read_host(text: str) -> str:

@@ -36,6 +36,7 @@ _RENAMED = {"host": "add-host", "group": "group-add", "container-label": "label"
 _SHORT = {"hostname": "h", "label": "l", "memory": "m"}
 _OTHERWISE = ("image", "args", "stop-grace-period", "no-new-privileges", "secret", "config")
 _TASK = re.compile(r"(a|the) (tasks?|containers)\b")  # in the help of services' flags
+_ONE_OF_A_RANGE = re.compile(r"(?P<address>.*:)?(?P<range>[0-9]+-[0-9]+):(?P<target>[0-9]+(/\w+)?)")
 _RESTARTS = ("no", "on-failure", "always", "unless-stopped")
 
 
@@ -80,19 +81,26 @@ class TotalSwap(Setting):
 
 
 class Ports(Many):
-    """Without a port of the host, the container gets a free one at each start."""
+    """Without a port of the host, the container gets a free one at each start. With `8080-8089:80`, one of these."""
 
     def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
-        return [
-            containers.LocalPort(
-                protocol="udp" if port.protocol == types.PORT_PROTOCOL_UDP else "tcp",
-                container_port=port.target_port,
-                host_port=port.published_port,
-                host_ip=port.host_ip,
-            )
-            for text in texts
-            for port in published(text, where)
-        ]
+        return [port for text in texts for port in _ports(text, where)]
+
+
+def _ports(text: str, where: str) -> list[containers.LocalPort]:
+    from swarm.docker.container_parts import with_host_ports
+
+    choice = _ONE_OF_A_RANGE.fullmatch(text)
+    ports = [
+        containers.LocalPort(
+            protocol="udp" if port.protocol == types.PORT_PROTOCOL_UDP else "tcp",
+            container_port=port.target_port,
+            host_port=port.published_port,
+            host_ip=port.host_ip,
+        )
+        for port in published(f"{choice['address'] or ''}0:{choice['target']}" if choice else text, where)
+    ]
+    return [with_host_ports(ports[0], choice["range"])] if choice else ports
 
 
 class Exposed(Many):

@@ -144,3 +144,14 @@ def test_no_port_that_an_image_exposes_breaks_the_list() -> None:
     shown = [(port["PrivatePort"], port["Type"]) for port in listed(each, NOW)["Ports"]]
     assert shown == [(80, "tcp"), (53, "udp"), (70, "tcp"), (71, "tcp"), (90, "tcp")]
     assert "71/tcp" in inspected(each)["Config"]["ExposedPorts"]
+
+
+def test_a_range_of_the_hosts_ports_comes_back_as_it_was_sent() -> None:
+    bindings = {"80/tcp": [{"HostIp": "", "HostPort": "8080-8089"}]}
+    each = container()
+    each.spec.CopyFrom(
+        read_container(parse(json.dumps({"Image": "a", "HostConfig": {"PortBindings": bindings}}).encode()))
+    )
+    assert (each.spec.ports[0].host_port, each.spec.ports[0].last_host_port) == (8080, 8089)
+    each.spec.document = ""  # as after `swarmctl run`
+    assert inspected(each)["HostConfig"]["PortBindings"] == bindings

@@ -49,6 +49,10 @@ CASES: list[tuple[dict[str, Any], str, Any]] = [
         {"protocol": "tcp", "container_port": 80, "host_port": 8080, "host_ip": "127.0.0.1"},
         {"protocol": "udp", "container_port": 53},
     ]),
+    ({"publish": ["8080-8089:80", "127.0.0.1:53-54:53/udp"]}, "ports", [
+        {"protocol": "tcp", "container_port": 80, "host_port": 8080, "last_host_port": 8089},
+        {"protocol": "udp", "container_port": 53, "host_port": 53, "last_host_port": 54, "host_ip": "127.0.0.1"},
+    ]),
     ({"publish-all": True, "expose": ["90"]}, "exposed", ["90/tcp"]),
     ({"expose": ["90-91/udp"]}, "exposed", ["90/udp", "91/udp"]),
     ({"restart": "on-failure:3"}, "restart", {"name": "on-failure", "maximum": 3}),

@@ -1,0 +1,62 @@
+"""Which ports of the host the containers of people get."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from pathlib import Path
+
+import pytest
+from swarm.errors import InUse, InvalidArgument
+from swarm.v1.containers_pb2 import LocalPort
+
+from agent.network.local_holdings import Held, Holdings
+from agent.network.local_ports import HostPorts
+from agent.network.local_store import LocalNetworkStore
+from agent.network.wiring import OpenPort
+
+
+class Host:
+    """A program uses port 8001."""
+
+    def __init__(self, directory: Path) -> None:
+        self._holdings = Holdings(LocalNetworkStore(directory))
+        self._ports = HostPorts(self._holdings, self._users)
+
+    async def _users(self, ports: Collection[OpenPort]) -> dict[OpenPort, str]:
+        return {port: "nginx uses it" for port in ports if port.number == 8001}
+
+    async def start(self, *ports: LocalPort) -> list[int]:
+        name = f"c{len(self._holdings.containers)}"
+        held = self._holdings.containers[name] = Held(name, name)
+        await self._ports.hold(held, ports)
+        return [port.number for port in held.ports]
+
+
+async def test_each_container_gets_the_first_free_port_of_a_range(tmp_path: Path) -> None:
+    host, port = Host(tmp_path), LocalPort(container_port=80, host_port=8000, last_host_port=8002)
+    assert [await host.start(port), await host.start(port)] == [[8000], [8002]]
+    with pytest.raises(InUse, match="8000 failed: port is already allocated: so are all others up to 8002"):
+        await host.start(port)
+
+
+async def test_a_range_leaves_the_ports_that_the_container_names(tmp_path: Path) -> None:
+    ranged = LocalPort(container_port=80, host_port=9000, last_host_port=9001)
+    assert await Host(tmp_path).start(ranged, LocalPort(container_port=81, host_port=9000)) == [9000, 9001]
+
+
+@pytest.mark.parametrize("last", [7999, 70000])
+async def test_a_bad_range_is_refused(tmp_path: Path, last: int) -> None:
+    with pytest.raises(InvalidArgument):
+        await Host(tmp_path).start(LocalPort(container_port=80, host_port=8000, last_host_port=last))
+
+
+async def test_a_port_for_both_versions_of_ip_does_not_collide_with_itself(tmp_path: Path) -> None:
+    both = [LocalPort(container_port=80, host_port=80, host_ip=address) for address in ("0.0.0.0", "::")]
+    assert await Host(tmp_path).start(*both) == [80]
+
+
+async def test_chosen_ports_go_in_turn_and_taken_ones_are_refused(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    assert await host.start(LocalPort(container_port=80), LocalPort(container_port=81)) == [32768, 32769]
+    with pytest.raises(InUse, match="nginx uses it"):
+        await host.start(LocalPort(container_port=80, host_port=8001))
