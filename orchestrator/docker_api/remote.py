@@ -237,9 +237,11 @@ def _only_reads(peer: Peer) -> PermissionDenied:
     return PermissionDenied(f"{peer.name!r} is a viewer, who may look at this host and not change it")
 
 
-async def resumed(method: Callable[[Any], AsyncIterable[Any]], request: Any) -> AsyncIterator[Any]:
+async def resumed(
+    method: Callable[[Any], AsyncIterable[Any]], request: Any, patience: float = PATIENCE
+) -> AsyncIterator[Any]:
     """The answers of a stream. After a lost connection it asks again, with what the caller has changed in `request` since.
-    Gives up if no answer comes for a while."""
+    Gives up if no answer comes for `patience` seconds."""
     lost_at = 0.0
     while True:
         try:
@@ -249,7 +251,7 @@ async def resumed(method: Callable[[Any], AsyncIterable[Any]], request: Any) -> 
             return
         except Unavailable:
             lost_at = lost_at or time.monotonic()
-            if time.monotonic() - lost_at > PATIENCE:
+            if time.monotonic() - lost_at > patience:
                 raise
         await asyncio.sleep(RESUME_PAUSE)
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from swarm.clock import timestamp
-from swarm.errors import AlreadyExists, FailedPrecondition, NotFound
+from swarm.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
@@ -175,6 +175,28 @@ async def test_the_first_part_of_wait_says_that_the_engine_watches(api: Any) -> 
     assert not isinstance(answer.body, bytes)
     assert [part async for part in answer.body] == [b"", b'{"StatusCode": 3}\r\n']
     assert (await ask(api, "POST", "/containers/web/wait?condition=never")).status == 400
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_wait_gets_the_exit_code_after_a_restart_of_swarmd(api: Any, host: Any, is_removed: bool) -> None:
+    conditions: list[int] = []
+
+    async def wait(request: Any) -> AsyncIterator[containers.WaitContainerResponse]:
+        conditions.append(request.condition)
+        if len(conditions) == 1:
+            yield containers.WaitContainerResponse()
+            raise Unavailable("the connection broke")
+        if is_removed:
+            raise NotFound("No such container: web")
+        yield containers.WaitContainerResponse(ended=True, exit_code=3)
+
+    async def events(request: Any) -> AsyncIterator[containers.LocalEvent]:
+        for name, code in (("web", "3"), ("other", "4")):
+            yield containers.LocalEvent(action="die", attributes={"name": name, "exitCode": code})
+
+    host.containers.Wait, host.containers.Events = wait, events
+    assert await streamed(api, "POST", "/containers/web/wait", condition="next-exit") == [{"StatusCode": 3}]
+    assert conditions == [containers.WAIT_CONDITION_NEXT_EXIT, containers.WAIT_CONDITION_NOT_RUNNING]
 
 
 async def test_an_update_keeps_the_other_settings(api: Any, host: Any) -> None:
