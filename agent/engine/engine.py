@@ -16,6 +16,7 @@ from pathlib import Path
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import is_volume_name
+from swarm.specs.platforms import architecture_of
 from swarm.specs.volumes import check_volume_spec
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -26,7 +27,7 @@ from agent.engine.life import CREATED, Life
 from agent.engine.mounted import mount_points
 from agent.engine.parts import Parts
 from agent.host.layout import LOCAL_ID_LENGTH
-from agent.images.interface import HOST_NETWORK, ImageConfig
+from agent.images.interface import HOST_NETWORK, ImageConfig, ImageDetails
 from agent.network.local import LocalNetworks
 
 log = logging.getLogger(__name__)
@@ -200,6 +201,7 @@ class Engine:
             raise InvalidArgument("can't create 'AutoRemove' container with restart policy")
         box = spec.task.container
         image = await parts.images.inspect(box.image)
+        _check_platform(request.platform, box.image, image)
         record = LocalContainer(
             id=self._new_id(),
             name=name,
@@ -261,3 +263,13 @@ class Engine:
         record.rootfs = str(rootfs)
         await launch.provide_mounts(record.id, record.spec.task.container, rootfs, parts)
         await asyncio.to_thread(parts.records.write, record, safely=True)
+
+
+def _check_platform(wanted: str, name: str, image: ImageDetails) -> None:
+    """`wanted` is like `linux/arm64/v8`, `linux` or `arm64`; variants do not count. Raises InvalidArgument."""
+    has = (image.system or "linux", architecture_of(image.architecture))
+    if image.architecture and any(architecture_of(word) not in ("", *has) for word in wanted.lower().split("/")[:2]):
+        raise InvalidArgument(
+            f"image {name} is for {'/'.join(has)} on this host, not for {wanted[:80]}; "
+            "leave out the platform, or use a host with that processor"
+        )

@@ -44,6 +44,8 @@ WRITING = ("build", "pull")  # commands that add images; `load` pulls from an ar
 ROOM_PERIOD = 0.1  # seconds between two checks of the disk; a hostile archive can unpack to a GiB in a second
 MAX_LINE = 64 * 1024
 _COMPLAINT_LINES = 12
+# If these lead to no file, buildah fails even without a registry. `Logins` reads the files and passes their logins on.
+_LOGIN_VARIABLES = ("DOCKER_CONFIG", "REGISTRY_AUTH_FILE")
 
 Explained = Callable[[str, str], SwarmError]  # (subject, buildah's error output) → the error to raise
 
@@ -197,7 +199,7 @@ class Buildah:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
-                env={**os.environ, **settings},
+                env=_environment(settings),
                 cwd=directory,
                 start_new_session=True,
             )
@@ -308,3 +310,8 @@ def _as_swarm_error(place: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise disk_error(error, place, InternalError(f"{place} cannot be made: {error.strerror or error}")) from error
+
+
+def _environment(settings: Mapping[str, str]) -> dict[str, str]:
+    inherited = {name: value for name, value in os.environ.items() if name not in _LOGIN_VARIABLES}
+    return {**inherited, **settings}

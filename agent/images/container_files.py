@@ -22,6 +22,7 @@ from swarm.host.process import kill_group, run
 from agent.images.builds import Builds
 from agent.images.changes import Change, ChangeKind
 from agent.images.commands import PULL_TIMEOUT
+from agent.images.instructions import check_changes
 from agent.images.interface import ImageDetails, RootSize
 from agent.images.layers import NAMELESS
 from agent.images.storage import Storage, disk_error
@@ -125,6 +126,7 @@ class ContainerFiles:
     ) -> str:
         """See `ImageStore`. Raises InvalidArgument for a bad name or bad changes."""
         name = self._storage.reference(reference) if reference else None
+        check_changes(changes)
         details = await self.image_of(container_id)
         with self._storage.scratch() as scratch:
             # buildah names an image after the path of the directory that it comes from.

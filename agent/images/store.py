@@ -264,9 +264,10 @@ class BuildahImages:
             last = set(record.visible_names) <= set(names)
             if users and last and not force:
                 count = "1 container" if len(users) == 1 else f"{len(users)} containers"
+                ids = ", ".join(user[:12] for user in sorted(users)[:3])
                 raise InUse(
-                    f"image {reference} is in use by {count} on this node ({', '.join(sorted(users)[:3])}); "
-                    "remove their service first, or use --force to remove only its name"
+                    f"image {reference} is in use by {count} on this node ({ids}); "
+                    "remove the containers or their service first, or use --force to remove only its name"
                 )
             if users and last:
                 await self._buildah.run(layers.driver, ["tag", record.id, f"{KEPT}{record.id}"], f"image {reference}")

@@ -19,6 +19,7 @@ from swarm.docker.filters import Filters, is_true, matches, named
 from swarm.docker.loose import Loose, taken
 from swarm.docker.parts import Json, understood
 from swarm.docker.wording import human_duration, moment, when
+from swarm.errors import InvalidArgument
 from swarm.ids import container_id
 from swarm.specs.wording import enum_word
 from swarm.v1 import containers_pb2 as containers
@@ -26,6 +27,7 @@ from swarm.v1 import types_pb2 as types
 
 ANYWHERE = "0.0.0.0"
 SHORT_ID = 12  # digits
+STATES = ("created", "running", "paused", "restarting", "removing", "exited", "dead")
 FILTERS = (
     *("id", "name", "label", "label!", "status", "exited", "ancestor", "network", "volume", "health", "is-task"),
     *("before", "since", "expose", "publish", "until", "isolation"),
@@ -149,6 +151,9 @@ def chosen(
     """The containers that a client wants to see, the newest first. Raises InvalidArgument.
 
     Without `all_`, a filter for a state or a `limit`, only those that run."""
+    for state in filters.get("status", ()):
+        if state not in STATES:
+            raise InvalidArgument(f"invalid filter 'status={state[:80]}': write one of {', '.join(STATES)}")
     newest = sorted(found, key=lambda each: each.created_at.ToNanoseconds(), reverse=True)
     made = {name: each.created_at.ToNanoseconds() for each in newest for name in (each.name, each.id)}
     wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited", "before", "since"})

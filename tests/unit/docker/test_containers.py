@@ -155,3 +155,8 @@ def test_a_range_of_the_hosts_ports_comes_back_as_it_was_sent() -> None:
     assert (each.spec.ports[0].host_port, each.spec.ports[0].last_host_port) == (8080, 8089)
     each.spec.document = ""  # as after `swarmctl run`
     assert inspected(each)["HostConfig"]["PortBindings"] == bindings
+
+
+def test_a_filter_for_a_state_that_does_not_exist_is_refused() -> None:
+    with pytest.raises(InvalidArgument, match=r"invalid filter 'status=stopped'.*exited"):
+        chosen([], {"status": ["stopped"]})

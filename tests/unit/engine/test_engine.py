@@ -299,3 +299,13 @@ async def test_a_volume_with_a_bad_name_is_not_made(host: Host, name: str) -> No
     engine = await host.engine()
     with pytest.raises(InvalidArgument, match="is not a volume name"):
         await engine.create_volume(VolumeSpec(name=name))
+
+
+async def test_a_container_is_not_made_for_another_platform_than_the_one_asked_for(host: Host) -> None:
+    engine, asked = await host.engine(), request()
+    for platform in ("linux", "linux/amd64", "linux/x86_64", "linux/amd64/v2", "amd64"):
+        asked.platform = platform
+        await engine.create(asked)
+    asked.platform = "linux/arm64"
+    with pytest.raises(InvalidArgument, match="is for linux/amd64 on this host, not for linux/arm64"):
+        await engine.create(asked)

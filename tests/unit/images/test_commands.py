@@ -112,3 +112,14 @@ async def test_what_would_fill_the_disk_ends_and_what_frees_it_goes_on(
     with pytest.raises(ResourceExhausted, match=r"sent.tar: there is not enough room on the disk of .*/images; free"):
         await buildah.run("vfs", ["pull", "docker-archive:sent.tar"], "the archive sent.tar")
     assert await buildah.run("vfs", ["rmi", "w"], "image w") == "done"
+
+
+async def test_buildah_does_not_look_for_files_of_logins_that_may_be_missing(
+    buildah: Buildah, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "buildah"
+    program.write_text('#!/bin/sh\necho "[$DOCKER_CONFIG$REGISTRY_AUTH_FILE]"\n')
+    program.chmod(0o755)
+    for name in ("PATH", "DOCKER_CONFIG", "REGISTRY_AUTH_FILE"):
+        monkeypatch.setenv(name, str(tmp_path))
+    assert await buildah.run("vfs", ["pull", "oci:here"], "an image") == "[]"
