@@ -16,6 +16,7 @@ from agent.images import confined
 from agent.images.build_arguments import build_arguments, with_cache_keys, without_cache_keys
 from agent.images.commands import BUILD_TIMEOUT
 from agent.images.complaints import PULLED, explain_build
+from agent.images.instructions import for_buildah
 from agent.images.interface import NO_INPUTS, BuildInputs, ErrorLine
 from agent.images.layers import Layers
 from agent.images.reference import Reference
@@ -84,7 +85,7 @@ class Builds:
             if instructions is None:
                 instructions = scratch / "instructions"
                 instructions.write_bytes(inputs.instructions)
-            text = instructions.read_bytes().decode(errors="surrogateescape")
+            text = for_buildah(instructions.read_bytes().decode(errors="surrogateescape"))
             # buildah preprocesses files that end in .in, and `#include` could then read any file of the host.
             copied = scratch / "Containerfile"
             copied.write_bytes(with_cache_keys(text, build_args).encode(errors="surrogateescape"))

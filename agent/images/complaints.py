@@ -139,6 +139,8 @@ def explain_build(subject: str, complaint: str) -> SwarmError:
     what, why = step[1], " ".join(reason.partition(" &imagebuilder.Step")[0].split())
     why = why.removeprefix("while running runtime: ")
     why = _COPIED.sub(r"there is no \1 in what it copies from", why)
+    if '"/<<' in why:
+        why = "this host's buildah knows no here-documents in COPY; write `RUN cat <<EOF > FILE` instead"
     shown = [progress_of(line) for line in said.splitlines()]
     useful = [line for line in shown if line and not line.startswith(("Trying to pull ", *PULLED))]
     ended = re.search(r"exit status \d+$", why) is not None
