@@ -40,6 +40,9 @@ class Engine:
         self.parts = parts
         self.lives: dict[str, Life] = {}
         self._taken: set[str] = set()  # names of containers that are being created
+        # Of the containers from an earlier process that removed themselves. Their clients may not have connected again yet.
+        self.last_exit_codes: dict[str, int] = {}
+        self._starting = asyncio.Lock()
         self._beginning = asyncio.Lock()
         self._has_networks = False
 
@@ -47,6 +50,15 @@ class Engine:
 
     async def start(self) -> None:
         """Takes up the containers of an earlier process."""
+        async with self._starting:
+            await self._take_up()
+
+    async def started(self) -> Engine:
+        """Waits for a `start` that is under way. Until it ends, containers seem to be missing and their names free."""
+        async with self._starting:
+            return self
+
+    async def _take_up(self) -> None:
         parts = self.parts
         marker = parts.directories.engine_run / BOOTED
         booted = not marker.exists()
@@ -56,7 +68,7 @@ class Engine:
             await self.networks()
         found = {state.id: state for state in await parts.runtime.containers()}
         for record in records:
-            life = self.lives[record.id] = Life(record, parts, self._forget)
+            life = self.lives[record.id] = Life(record, parts, self._forget_earlier)
             life.resume(found.get(record.id), booted=booted)
         for container_id in unknown:
             await self._clear(container_id)
@@ -102,6 +114,11 @@ class Engine:
 
     def _forget(self, life: Life) -> None:
         self.lives.pop(life.id, None)
+
+    def _forget_earlier(self, life: Life) -> None:
+        self._forget(life)
+        if life.record.spec.auto_remove:
+            self.last_exit_codes[life.id] = life.record.exit_code
 
     # ------------------------------------------------------------------------------------------------------- finding
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterable
 
 from google.protobuf.duration_pb2 import Duration
-from swarm.clock import seconds_of, timestamp
+from swarm.clock import seconds_of
 from swarm.docker.container_spec import changed_container, discarded, read_container
 from swarm.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
 from swarm.docker.images import as_typed, line_of
@@ -170,33 +170,16 @@ async def wait(call: Call) -> Document:
 
 async def _waited(call: Call, request: containers.WaitContainerRequest) -> AsyncGenerator[bytes, None]:
     """Goes on if `swarmd` restarts, as the container and its terminal do."""
-    began, watches = time.time(), False
+    watches = False
 
     def answers(_: object) -> AsyncIterable[containers.WaitContainerResponse]:
         if watches and request.condition == containers.WAIT_CONDITION_NEXT_EXIT:  # it may have ended meanwhile
             request.condition = containers.WAIT_CONDITION_NOT_RUNNING
         return call.node.containers.Wait(request)
 
-    try:
-        async for answer in resumed(answers, request, RESTART_PATIENCE):
-            watches = True
-            yield line_of({"StatusCode": answer.exit_code}) if answer.ended else b""
-    except NotFound:
-        code = await _last_exit_code(call, began) if watches else None
-        if code is None:
-            raise
-        yield line_of({"StatusCode": code})
-
-
-async def _last_exit_code(call: Call, since: float) -> int | None:
-    """Of a container that the new `swarmd` removed before we could ask. Only its events are left."""
-    request = containers.LocalEventsRequest(since=timestamp(since), until=timestamp(time.time()))
-    codes = [
-        int(event.attributes["exitCode"])
-        async for event in call.node.containers.Events(request)
-        if event.action == "die" and (event.id.startswith(call.name) or event.attributes["name"] == call.name)
-    ]
-    return codes[-1] if codes else None
+    async for answer in resumed(answers, request, RESTART_PATIENCE):
+        watches = True
+        yield line_of({"StatusCode": answer.exit_code}) if answer.ended else b""
 
 
 # --------------------------------------------------------------------------------------------------- commands in containers

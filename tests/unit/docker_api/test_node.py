@@ -177,8 +177,7 @@ async def test_the_first_part_of_wait_says_that_the_engine_watches(api: Any) -> 
     assert (await ask(api, "POST", "/containers/web/wait?condition=never")).status == 400
 
 
-@pytest.mark.parametrize("is_removed", [False, True])
-async def test_wait_gets_the_exit_code_after_a_restart_of_swarmd(api: Any, host: Any, is_removed: bool) -> None:
+async def test_wait_gets_the_exit_code_after_a_restart_of_swarmd(api: Any, host: Any) -> None:
     conditions: list[int] = []
 
     async def wait(request: Any) -> AsyncIterator[containers.WaitContainerResponse]:
@@ -186,15 +185,9 @@ async def test_wait_gets_the_exit_code_after_a_restart_of_swarmd(api: Any, host:
         if len(conditions) == 1:
             yield containers.WaitContainerResponse()
             raise Unavailable("the connection broke")
-        if is_removed:
-            raise NotFound("No such container: web")
         yield containers.WaitContainerResponse(ended=True, exit_code=3)
 
-    async def events(request: Any) -> AsyncIterator[containers.LocalEvent]:
-        for name, code in (("web", "3"), ("other", "4")):
-            yield containers.LocalEvent(action="die", attributes={"name": name, "exitCode": code})
-
-    host.containers.Wait, host.containers.Events = wait, events
+    host.containers.Wait = wait
     assert await streamed(api, "POST", "/containers/web/wait", condition="next-exit") == [{"StatusCode": 3}]
     assert conditions == [containers.WAIT_CONDITION_NEXT_EXIT, containers.WAIT_CONDITION_NOT_RUNNING]
 

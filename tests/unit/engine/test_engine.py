@@ -15,6 +15,7 @@ from swarm.v1.types_pb2 import VolumeSpec
 from agent.engine import changes, launch
 from agent.engine.engine import Engine
 from agent.engine.life import CREATED, EXITED, PAUSED, RUNNING
+from agent.services.containers import NodeContainersService
 from tests.unit.engine.support import Host, request, volume
 
 
@@ -309,3 +310,36 @@ async def test_a_container_is_not_made_for_another_platform_than_the_one_asked_f
     asked.platform = "linux/arm64"
     with pytest.raises(InvalidArgument, match="is for linux/amd64 on this host, not for linux/arm64"):
         await engine.create(asked)
+
+
+async def test_calls_wait_until_a_new_process_knows_the_containers(host: Host) -> None:
+    earlier = await host.engine()
+    container_id = await started(earlier)
+    await earlier.close()
+    engine = Engine(host.parts())
+    host.engines.append(engine)
+    service = NodeContainersService(engine, lambda _: None)
+    _, found, listed, second = await asyncio.gather(
+        engine.start(),
+        service.Get(containers.ContainerRequest(reference="web"), None),
+        service.List(containers.ListContainersRequest(), None),
+        service.Create(request("web"), None),
+        return_exceptions=True,
+    )
+    assert found == engine.find(container_id).record
+    assert listed == containers.ListContainersResponse(containers=engine.records.values())
+    assert isinstance(second, AlreadyExists)
+
+
+async def test_a_client_gets_the_exit_code_of_a_container_that_a_new_process_has_removed(host: Host) -> None:
+    earlier = await host.engine()
+    container_id = await started(earlier, auto_remove=True)
+    await earlier.close()
+    engine = await host.engine()
+    life = engine.find(container_id)
+    host.runtime.end(container_id, 7)
+    await life.until(lambda: life.gone)
+    answers = NodeContainersService(engine, lambda _: None).Wait(
+        containers.WaitContainerRequest(reference=container_id), None
+    )
+    assert [(answer.ended, answer.exit_code) async for answer in answers] == [(True, 7)]
