@@ -143,7 +143,10 @@ async def disk_usage(call: Call) -> Json:
     if "image" in wanted:
         registry = await default_registry(call)
         found = (await call.node.images.List(node.ListImagesRequest(nameless=True))).images
-        answer["Images"] = [images.listed(each, registry, call.api) | {"Containers": each.containers} for each in found]
+        # Without a shared size, Docker's command line calls even the images of containers reclaimable.
+        answer["Images"] = [
+            images.listed(each, registry, call.api) | {"Containers": each.containers, "SharedSize": 0} for each in found
+        ]
         answer["LayersSize"] = sum(each.size_bytes for each in found)
     if "container" in wanted:
         now = time.time()

@@ -46,10 +46,10 @@ def cp(
     (task, path), (other_task, other_path) = split(source), split(target)
     if bool(task) == bool(other_task):
         raise InvalidArgument(
-            "one of SOURCE and TARGET must be in a task, as in web:/etc/hosts, and the other one here"
+            "one of SOURCE and TARGET must be in a task or container, as in web:/etc/hosts, and the other one here"
         )
     if not (path if task else other_path):
-        raise InvalidArgument("the path in the task is missing; write web:/etc/hosts")
+        raise InvalidArgument("the path in the task or container is missing; write web:/etc/hosts")
     if target == "-" and sys.stdout.isatty():
         raise InvalidArgument("an archive would not look good in a terminal; name a directory, or use a pipe")
     if task:

@@ -193,8 +193,11 @@ def _check(spec: containers.LocalContainerSpec) -> None:
         names[:] = [capability(name, "capability") for name in names]
     checked = types.ServiceSpec(name="container", task=spec.task)
     checked.mode.replicated.replicas = 1
-    for setting in settings():
-        setting.check(checked)
+    try:
+        for setting in settings():
+            setting.check(checked)
+    except InvalidArgument as error:
+        raise InvalidArgument(_with_dockers_name(str(error))) from None
     rule = spec.restart
     if rule.name not in RESTARTS:
         raise InvalidArgument(
@@ -204,6 +207,14 @@ def _check(spec: containers.LocalContainerSpec) -> None:
         raise InvalidArgument("invalid restart policy: maximum retry count can only be used with 'on-failure'")
     if spec.auto_remove and rule.name not in ("", "no"):
         raise InvalidArgument("can't create 'AutoRemove' container with restart policy")
+
+
+def _with_dockers_name(complaint: str) -> str:
+    """`task.limits.memory_bytes: …` becomes `HostConfig.Memory: …`."""
+    for field in CONTAINER_FIELDS:
+        if complaint.startswith(tuple(field.path + end for end in ":[.")):
+            return field.json + complaint.removeprefix(field.path)
+    return complaint
 
 
 # ------------------------------------------------------------------------------------------------------------ and back

@@ -164,3 +164,15 @@ def test_any_document_is_understood_or_refused(seed: int) -> None:
     except InvalidArgument:
         return
     assert read(shown_container(spec)) == spec
+
+
+@pytest.mark.parametrize(
+    ("host", "name"),
+    [
+        ({"Memory": 5}, r"HostConfig\.Memory: "),
+        ({"Mounts": [{"Type": "volume", "Target": "here"}]}, r"HostConfig\.Mounts\[here\]"),
+    ],
+)
+def test_an_error_names_the_field_in_dockers_words(host: dict[str, Any], name: str) -> None:
+    with pytest.raises(InvalidArgument, match=f"^{name}"):
+        read({"Image": "a", "HostConfig": host})

@@ -240,6 +240,7 @@ async def test_images_and_volumes(api: Any) -> None:
 async def test_the_use_of_disks(api: Any) -> None:
     found = (await ask(api, "GET", "/system/df")).json
     assert [len(found[key]) for key in ("Images", "Containers", "Volumes", "BuildCache")] == [1, 0, 1, 0]
+    assert found["Images"][0]["SharedSize"] == 0, "with -1, images in use count as reclaimable"
 
 
 async def test_malformed_values_are_the_fault_of_the_client(api: Any) -> None:
