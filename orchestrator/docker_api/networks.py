@@ -10,7 +10,16 @@ from swarm.docker.container_spec import read_endpoint
 from swarm.docker.loose import Loose, read_body
 from swarm.docker.networks import BUILTIN, FILTERS, is_wanted, read_network, shown_network
 from swarm.docker.parts import Json, understood
-from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from swarm.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InUse,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+)
 from swarm.host.http_messages import sent
 from swarm.names import DEFAULT_NETWORK, INGRESS_NETWORK
 from swarm.v1 import containers_pb2 as containers
@@ -83,10 +92,20 @@ async def create(call: Call) -> Json:
     if document.get("Driver") == "overlay" or document.get("Scope") == "swarm":
         answer: Json = await overlays.create(replace(call, request=replace(call.request, body=sent(body))))
         return answer
-    made = await call.node.containers.CreateNetwork(
-        containers.CreateLocalNetworkRequest(spec=read_network(document)), timeout=CHANGING
-    )
+    spec = read_network(document)
+    # Containers of the swarm's network would join the new one at their next start.
+    if spec.name not in BUILTIN and spec.name in await _names_in_swarm(call):
+        raise AlreadyExists(f"network with name {spec.name} already exists")
+    made = await call.node.containers.CreateNetwork(containers.CreateLocalNetworkRequest(spec=spec), timeout=CHANGING)
     return {"Id": made.id, "Warning": ""}
+
+
+async def _names_in_swarm(call: Call) -> list[str]:
+    """Empty if no manager says them. A host makes its own networks without the swarm, too."""
+    try:
+        return [each["Name"] for each in await overlays.networks(call)]
+    except SwarmError:
+        return []
 
 
 @routes.add("DELETE", "/networks/{name}", status=204)

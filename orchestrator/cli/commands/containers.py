@@ -12,7 +12,7 @@ import typer
 from google.protobuf.duration_pb2 import Duration
 from swarm.docker.containers import is_up
 from swarm.docker.run_settings import changed_limits, limit_flags
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, NotFound
 from swarm.specs.setting import Given
 from swarm.v1 import containers_pb2 as containers
 
@@ -148,16 +148,27 @@ def rm(
     context: typer.Context,
     references: Containers,
     *,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Kill them first if they run")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", "-f", help="Kill them first if they run; a missing one is no error")
+    ] = False,
     volumes: Annotated[bool, typer.Option("--volumes", "-v", help="Also their volumes without a name")] = False,
     node: OnNode = "",
 ) -> None:
     """Remove containers with their files."""
+    host = ContainerHost(session(context), node)
 
-    def request(reference: str) -> Message:
-        return containers.RemoveContainerRequest(reference=reference, force=force, volumes=volumes)
+    def remove(reference: str) -> None:
+        request = containers.RemoveContainerRequest(reference=reference, force=force, volumes=volumes)
+        try:
+            host.containers.call(lambda stub: stub.Remove, request, timeout=TIMEOUT)
+        except NotFound as error:
+            if not (force and str(error).startswith("No such container")):  # a missing node is an error
+                raise
+            output.note(str(error))
+        else:
+            output.line(reference)
 
-    _each(context, node, references, lambda stub: stub.Remove, request)
+    for_each(references, remove)
 
 
 def rename(

@@ -137,6 +137,7 @@ class Networks(Setting):
         return (
             Flag("network", "NETWORK", "bridge (default), host, none, container:NAME, or a network; may be repeated",
                 repeated=True, completes="network"),
+            Flag("net", "NETWORK", "As --network", repeated=True, completes="network"),
             Flag("network-alias", "NAME", "Further name of the container in its network", repeated=True),
             Flag("ip", "ADDRESS", "IPv4 address in its network"),
             Flag("mac-address", "ADDRESS", "MAC address in its network"),
@@ -144,7 +145,7 @@ class Networks(Setting):
         )  # fmt: skip
 
     def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
-        found = [_endpoint(text) for text in given.get("network") or ()]
+        found = [_endpoint(text) for flag in ("network", "net") for text in given.get(flag) or ()]
         special = containers.LocalEndpointSpec(
             aliases=given.get("network-alias") or (),
             address=given.get("ip", ""),

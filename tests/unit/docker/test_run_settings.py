@@ -57,6 +57,7 @@ CASES: list[tuple[dict[str, Any], str, Any]] = [
     ({"expose": ["90-91/udp"]}, "exposed", ["90/udp", "91/udp"]),
     ({"restart": "on-failure:3"}, "restart", {"name": "on-failure", "maximum": 3}),
     ({"network": ["host"]}, "network_mode", "host"),
+    ({"net": ["host"]}, "network_mode", "host"),
     ({"network": ["front", "name=back,alias=db,ip=10.0.0.5"], "network-alias": ["web"]}, "endpoints", [
         {"network": "front", "aliases": ["web"]}, {"network": "back", "aliases": ["db"], "address": "10.0.0.5"},
     ]),

@@ -6,6 +6,7 @@ import json
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from swarm.clock import timestamp
@@ -247,3 +248,12 @@ async def test_malformed_values_are_the_fault_of_the_client(api: Any) -> None:
     await created(api)
     assert (await ask(api, "GET", "/containers/web/archive?path=/%00")).status == 400
     assert (await ask(api, "POST", "/containers/web/update", {"RestartPolicy": 5})).status == 400
+
+
+async def test_a_local_network_does_not_take_the_name_of_one_of_the_swarm(
+    api: Any, host: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host.containers.CreateNetwork = AsyncMock(return_value=containers.LocalNetwork(id="1"))
+    assert (await ask(api, "POST", "/networks/create", {"Name": "shop"})).status == 201, "no manager runs here"
+    monkeypatch.setattr("orchestrator.docker_api.overlays.networks", AsyncMock(return_value=[{"Name": "proxy"}]))
+    assert (await ask(api, "POST", "/networks/create", {"Name": "proxy"})).status == 409

@@ -1,0 +1,24 @@
+"""`swarmctl rm` of what does not exist."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+import typer
+from swarm.errors import NotFound
+
+from orchestrator.cli.commands import containers
+
+
+def test_force_forgives_a_missing_container_but_not_a_missing_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    host = Mock()
+    monkeypatch.setattr(containers, "session", Mock())
+    monkeypatch.setattr(containers, "ContainerHost", Mock(return_value=host))
+    host.containers.call.side_effect = NotFound("No such container: db")
+    containers.rm(Mock(), ["db"], force=True)
+    with pytest.raises(typer.Exit):
+        containers.rm(Mock(), ["db"])
+    host.containers.call.side_effect = NotFound('node "w9" was not found')
+    with pytest.raises(typer.Exit):
+        containers.rm(Mock(), ["db"], force=True, node="w9")
