@@ -15,6 +15,8 @@ from pathlib import Path
 
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.names import is_volume_name
+from swarm.specs.platforms import architecture_of
 from swarm.specs.volumes import check_volume_spec
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -25,7 +27,7 @@ from agent.engine.life import CREATED, Life
 from agent.engine.mounted import mount_points
 from agent.engine.parts import Parts
 from agent.host.layout import LOCAL_ID_LENGTH
-from agent.images.interface import HOST_NETWORK, ImageConfig
+from agent.images.interface import HOST_NETWORK, ImageConfig, ImageDetails
 from agent.network.local import LocalNetworks
 
 log = logging.getLogger(__name__)
@@ -38,6 +40,9 @@ class Engine:
         self.parts = parts
         self.lives: dict[str, Life] = {}
         self._taken: set[str] = set()  # names of containers that are being created
+        # Of the containers from an earlier process that removed themselves. Their clients may not have connected again yet.
+        self.last_exit_codes: dict[str, int] = {}
+        self._starting = asyncio.Lock()
         self._beginning = asyncio.Lock()
         self._has_networks = False
 
@@ -45,6 +50,15 @@ class Engine:
 
     async def start(self) -> None:
         """Takes up the containers of an earlier process."""
+        async with self._starting:
+            await self._take_up()
+
+    async def started(self) -> Engine:
+        """Waits for a `start` that is under way. Until it ends, containers seem to be missing and their names free."""
+        async with self._starting:
+            return self
+
+    async def _take_up(self) -> None:
         parts = self.parts
         marker = parts.directories.engine_run / BOOTED
         booted = not marker.exists()
@@ -54,7 +68,7 @@ class Engine:
             await self.networks()
         found = {state.id: state for state in await parts.runtime.containers()}
         for record in records:
-            life = self.lives[record.id] = Life(record, parts, self._forget)
+            life = self.lives[record.id] = Life(record, parts, self._forget_earlier)
             life.resume(found.get(record.id), booted=booted)
         for container_id in unknown:
             await self._clear(container_id)
@@ -100,6 +114,11 @@ class Engine:
 
     def _forget(self, life: Life) -> None:
         self.lives.pop(life.id, None)
+
+    def _forget_earlier(self, life: Life) -> None:
+        self._forget(life)
+        if life.record.spec.auto_remove:
+            self.last_exit_codes[life.id] = life.record.exit_code
 
     # ------------------------------------------------------------------------------------------------------- finding
 
@@ -180,6 +199,11 @@ class Engine:
         wanted.name = spec.name or f"{self.parts.rng.getrandbits(256):064x}"
         if not spec.name:
             wanted.labels[launch.ANONYMOUS] = ""
+        if not is_volume_name(wanted.name):
+            raise InvalidArgument(
+                f"{wanted.name[:80]!r} is not a volume name: write two or more letters, digits, '_', '.' or '-', "
+                "and begin with a letter or digit"
+            )
         check_volume_spec(wanted)
         made = await self.parts.volumes.create(wanted)
         self.parts.feed.tell("volume", "create", wanted.name, {"driver": wanted.driver or "local"})
@@ -194,6 +218,7 @@ class Engine:
             raise InvalidArgument("can't create 'AutoRemove' container with restart policy")
         box = spec.task.container
         image = await parts.images.inspect(box.image)
+        _check_platform(request.platform, box.image, image)
         record = LocalContainer(
             id=self._new_id(),
             name=name,
@@ -255,3 +280,13 @@ class Engine:
         record.rootfs = str(rootfs)
         await launch.provide_mounts(record.id, record.spec.task.container, rootfs, parts)
         await asyncio.to_thread(parts.records.write, record, safely=True)
+
+
+def _check_platform(wanted: str, name: str, image: ImageDetails) -> None:
+    """`wanted` is like `linux/arm64/v8`, `linux` or `arm64`; variants do not count. Raises InvalidArgument."""
+    has = (image.system or "linux", architecture_of(image.architecture))
+    if image.architecture and any(architecture_of(word) not in ("", *has) for word in wanted.lower().split("/")[:2]):
+        raise InvalidArgument(
+            f"image {name} is for {'/'.join(has)} on this host, not for {wanted[:80]}; "
+            "leave out the platform, or use a host with that processor"
+        )

@@ -13,12 +13,13 @@ from typing import Any
 
 from swarm.clock import seconds_of
 from swarm.docker import mount_words
-from swarm.docker.container_parts import port_of
+from swarm.docker.container_parts import exposed_ports, ports_of
 from swarm.docker.container_spec import BRIDGE, asked_addresses, sent_document
 from swarm.docker.filters import Filters, is_true, matches, named
 from swarm.docker.loose import Loose, taken
 from swarm.docker.parts import Json, understood
 from swarm.docker.wording import human_duration, moment, when
+from swarm.errors import InvalidArgument
 from swarm.ids import container_id
 from swarm.specs.wording import enum_word
 from swarm.v1 import containers_pb2 as containers
@@ -26,6 +27,7 @@ from swarm.v1 import types_pb2 as types
 
 ANYWHERE = "0.0.0.0"
 SHORT_ID = 12  # digits
+STATES = ("created", "running", "paused", "restarting", "removing", "exited", "dead")
 FILTERS = (
     *("id", "name", "label", "label!", "status", "exited", "ancestor", "network", "volume", "health", "is-task"),
     *("before", "since", "expose", "publish", "until", "isolation"),
@@ -135,7 +137,7 @@ def _port_list(each: containers.LocalContainer) -> list[Json]:
 
 def _exposed(each: containers.LocalContainer) -> set[tuple[int, str]]:
     own = [f"{port.container_port}/{port.protocol or 'tcp'}" for port in each.spec.ports]
-    return {port_of(text) for text in (*each.spec.exposed, *own, *(_image_config(each).get("ExposedPorts") or ()))}
+    return exposed_ports((*each.spec.exposed, *own, *(_image_config(each).get("ExposedPorts") or ())))
 
 
 def chosen(
@@ -149,6 +151,9 @@ def chosen(
     """The containers that a client wants to see, the newest first. Raises InvalidArgument.
 
     Without `all_`, a filter for a state or a `limit`, only those that run."""
+    for state in filters.get("status", ()):
+        if state not in STATES:
+            raise InvalidArgument(f"invalid filter 'status={state[:80]}': write one of {', '.join(STATES)}")
     newest = sorted(found, key=lambda each: each.created_at.ToNanoseconds(), reverse=True)
     made = {name: each.created_at.ToNanoseconds() for each in newest for name in (each.name, each.id)}
     wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited", "before", "since"})
@@ -165,9 +170,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         return next((at for name, at in made.items() if name == reference or name.startswith(reference)), created)
 
     def has_port(ports: Iterable[tuple[int, str]], wanted: str) -> bool:
-        first, _, last = wanted.partition("/")[0].partition("-")
-        number, protocol = port_of(f"{first}/{wanted.partition('/')[2] or 'tcp'}")
-        return any(number <= port <= int(last or number) and kind == protocol for port, kind in ports)
+        return not set(ports).isdisjoint(ports_of(wanted))
 
     fits = {
         "id": container_id(each.id).startswith,

@@ -36,6 +36,7 @@ _RENAMED = {"host": "add-host", "group": "group-add", "container-label": "label"
 _SHORT = {"hostname": "h", "label": "l", "memory": "m"}
 _OTHERWISE = ("image", "args", "stop-grace-period", "no-new-privileges", "secret", "config")
 _TASK = re.compile(r"(a|the) (tasks?|containers)\b")  # in the help of services' flags
+_ONE_OF_A_RANGE = re.compile(r"(?P<address>.*:)?(?P<range>[0-9]+-[0-9]+):(?P<target>[0-9]+(/\w+)?)")
 _RESTARTS = ("no", "on-failure", "always", "unless-stopped")
 
 
@@ -80,19 +81,35 @@ class TotalSwap(Setting):
 
 
 class Ports(Many):
-    """Without a port of the host, the container gets a free one at each start."""
+    """Without a port of the host, the container gets a free one at each start. With `8080-8089:80`, one of these."""
 
     def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
-        return [
-            containers.LocalPort(
-                protocol="udp" if port.protocol == types.PORT_PROTOCOL_UDP else "tcp",
-                container_port=port.target_port,
-                host_port=port.published_port,
-                host_ip=port.host_ip,
-            )
-            for text in texts
-            for port in published(text, where)
-        ]
+        return [port for text in texts for port in _ports(text, where)]
+
+
+def _ports(text: str, where: str) -> list[containers.LocalPort]:
+    from swarm.docker.container_parts import with_host_ports
+
+    choice = _ONE_OF_A_RANGE.fullmatch(text)
+    ports = [
+        containers.LocalPort(
+            protocol="udp" if port.protocol == types.PORT_PROTOCOL_UDP else "tcp",
+            container_port=port.target_port,
+            host_port=port.published_port,
+            host_ip=port.host_ip,
+        )
+        for port in published(f"{choice['address'] or ''}0:{choice['target']}" if choice else text, where)
+    ]
+    return [with_host_ports(ports[0], choice["range"])] if choice else ports
+
+
+class Exposed(Many):
+    """A range gives several ports."""
+
+    def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
+        from swarm.docker.container_parts import read_exposed
+
+        return read_exposed(texts)
 
 
 class Restart(Setting):
@@ -120,6 +137,7 @@ class Networks(Setting):
         return (
             Flag("network", "NETWORK", "bridge (default), host, none, container:NAME, or a network; may be repeated",
                 repeated=True, completes="network"),
+            Flag("net", "NETWORK", "As --network", repeated=True, completes="network"),
             Flag("network-alias", "NAME", "Further name of the container in its network", repeated=True),
             Flag("ip", "ADDRESS", "IPv4 address in its network"),
             Flag("mac-address", "ADDRESS", "MAC address in its network"),
@@ -127,7 +145,7 @@ class Networks(Setting):
         )  # fmt: skip
 
     def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
-        found = [_endpoint(text) for text in given.get("network") or ()]
+        found = [_endpoint(text) for flag in ("network", "net") for text in given.get(flag) or ()]
         special = containers.LocalEndpointSpec(
             aliases=given.get("network-alias") or (),
             address=given.get("ip", ""),
@@ -230,8 +248,7 @@ SETTINGS: Sequence[Setting] = [
     Many("volumes-from", "host.volumes_from", "CONTAINER[:ro]", "All mounts of another container", noun=""),
     Ports("publish", "ports", "PORTS", "8080:80, 53:53/udp or 127.0.0.1:8080:80", noun="", short="p"),
     Switch("publish-all", "publish_all", "Each exposed port gets a free port of the host", short="P"),
-    Many("expose", "exposed", "PORT", "Port that the container listens at", noun="",
-        parse=lambda text, where: "{}/{}".format(*_exposed(text))),
+    Exposed("expose", "exposed", "PORT", "Port that the container listens at", noun="", maximum=1 << 16),
     Networks(),
     Switch("interactive", "stdin", "Keep standard input open", short="i"),
     Switch("rm", "auto_remove", "Remove the container when it has ended"),
@@ -249,12 +266,6 @@ SETTINGS: Sequence[Setting] = [
     Switch("oom-kill-disable", "host.no_oom_kill", "The kernel does not kill it when memory is short"),
     Many("device-cgroup-rule", "host.device_rules", "RULE", "Devices that it may use: c 42:* rmw", noun=""),
 ]  # fmt: skip
-
-
-def _exposed(text: str) -> tuple[int, str]:
-    from swarm.docker.container_parts import port_of
-
-    return port_of(text)
 
 
 def flags() -> list[Flag]:

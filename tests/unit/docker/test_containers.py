@@ -136,3 +136,27 @@ def test_filters(query: Any, options: Any, names: list[str]) -> None:
 def test_wrong_filters(key: str, value: str) -> None:
     with pytest.raises(InvalidArgument, match="filter"):
         chosen([container()], {key: [value]}, now=NOW)
+
+
+def test_no_port_that_an_image_exposes_breaks_the_list() -> None:
+    each = container()
+    each.image_config = json.dumps({"ExposedPorts": {"70-71/tcp": {}, "53/UDP": {}, "9/sctp": {}, "x": {}}}).encode()
+    shown = [(port["PrivatePort"], port["Type"]) for port in listed(each, NOW)["Ports"]]
+    assert shown == [(80, "tcp"), (53, "udp"), (70, "tcp"), (71, "tcp"), (90, "tcp")]
+    assert "71/tcp" in inspected(each)["Config"]["ExposedPorts"]
+
+
+def test_a_range_of_the_hosts_ports_comes_back_as_it_was_sent() -> None:
+    bindings = {"80/tcp": [{"HostIp": "", "HostPort": "8080-8089"}]}
+    each = container()
+    each.spec.CopyFrom(
+        read_container(parse(json.dumps({"Image": "a", "HostConfig": {"PortBindings": bindings}}).encode()))
+    )
+    assert (each.spec.ports[0].host_port, each.spec.ports[0].last_host_port) == (8080, 8089)
+    each.spec.document = ""  # as after `swarmctl run`
+    assert inspected(each)["HostConfig"]["PortBindings"] == bindings
+
+
+def test_a_filter_for_a_state_that_does_not_exist_is_refused() -> None:
+    with pytest.raises(InvalidArgument, match=r"invalid filter 'status=stopped'.*exited"):
+        chosen([], {"status": ["stopped"]})

@@ -6,10 +6,11 @@ import json
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from swarm.clock import timestamp
-from swarm.errors import AlreadyExists, FailedPrecondition, NotFound
+from swarm.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
@@ -177,6 +178,21 @@ async def test_the_first_part_of_wait_says_that_the_engine_watches(api: Any) -> 
     assert (await ask(api, "POST", "/containers/web/wait?condition=never")).status == 400
 
 
+async def test_wait_gets_the_exit_code_after_a_restart_of_swarmd(api: Any, host: Any) -> None:
+    conditions: list[int] = []
+
+    async def wait(request: Any) -> AsyncIterator[containers.WaitContainerResponse]:
+        conditions.append(request.condition)
+        if len(conditions) == 1:
+            yield containers.WaitContainerResponse()
+            raise Unavailable("the connection broke")
+        yield containers.WaitContainerResponse(ended=True, exit_code=3)
+
+    host.containers.Wait = wait
+    assert await streamed(api, "POST", "/containers/web/wait", condition="next-exit") == [{"StatusCode": 3}]
+    assert conditions == [containers.WAIT_CONDITION_NEXT_EXIT, containers.WAIT_CONDITION_NOT_RUNNING]
+
+
 async def test_an_update_keeps_the_other_settings(api: Any, host: Any) -> None:
     await created(api, Env=["A=1"], HostConfig={"Memory": 64 << 20})
     assert (await ask(api, "POST", "/containers/web/update", {"NanoCpus": 10**9})).json == {"Warnings": None}
@@ -225,9 +241,19 @@ async def test_images_and_volumes(api: Any) -> None:
 async def test_the_use_of_disks(api: Any) -> None:
     found = (await ask(api, "GET", "/system/df")).json
     assert [len(found[key]) for key in ("Images", "Containers", "Volumes", "BuildCache")] == [1, 0, 1, 0]
+    assert found["Images"][0]["SharedSize"] == 0, "with -1, images in use count as reclaimable"
 
 
 async def test_malformed_values_are_the_fault_of_the_client(api: Any) -> None:
     await created(api)
     assert (await ask(api, "GET", "/containers/web/archive?path=/%00")).status == 400
     assert (await ask(api, "POST", "/containers/web/update", {"RestartPolicy": 5})).status == 400
+
+
+async def test_a_local_network_does_not_take_the_name_of_one_of_the_swarm(
+    api: Any, host: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host.containers.CreateNetwork = AsyncMock(return_value=containers.LocalNetwork(id="1"))
+    assert (await ask(api, "POST", "/networks/create", {"Name": "shop"})).status == 201, "no manager runs here"
+    monkeypatch.setattr("orchestrator.docker_api.overlays.networks", AsyncMock(return_value=[{"Name": "proxy"}]))
+    assert (await ask(api, "POST", "/networks/create", {"Name": "proxy"})).status == 409

@@ -10,10 +10,12 @@ import pytest
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.containers_pb2 import RestartRule
+from swarm.v1.types_pb2 import VolumeSpec
 
-from agent.engine import changes
+from agent.engine import changes, launch
 from agent.engine.engine import Engine
 from agent.engine.life import CREATED, EXITED, PAUSED, RUNNING
+from agent.services.containers import NodeContainersService
 from tests.unit.engine.support import Host, request, volume
 
 
@@ -284,3 +286,60 @@ async def test_a_link_is_removed_with_its_variables(host: Host) -> None:
         engine.unlink("web/two")
     with pytest.raises(InvalidArgument, match="write CONTAINER/ALIAS"):
         engine.unlink("web")
+
+
+async def test_publishing_all_ports_takes_the_ranges_of_an_image(host: Host) -> None:
+    host.images.config["ExposedPorts"] = {"70-71/tcp": {}, "9/sctp": {}}
+    engine = await host.engine()
+    await started(engine, publish_all=True)
+    assert [port.container_port for port in launch.published(engine.find("web").record)] == [70, 71]
+
+
+@pytest.mark.parametrize("name", ["x", "a b", ".hidden", "../up", "/absolute"])
+async def test_a_volume_with_a_bad_name_is_not_made(host: Host, name: str) -> None:
+    engine = await host.engine()
+    with pytest.raises(InvalidArgument, match="is not a volume name"):
+        await engine.create_volume(VolumeSpec(name=name))
+
+
+async def test_a_container_is_not_made_for_another_platform_than_the_one_asked_for(host: Host) -> None:
+    engine, asked = await host.engine(), request()
+    for platform in ("linux", "linux/amd64", "linux/x86_64", "linux/amd64/v2", "amd64"):
+        asked.platform = platform
+        await engine.create(asked)
+    asked.platform = "linux/arm64"
+    with pytest.raises(InvalidArgument, match="is for linux/amd64 on this host, not for linux/arm64"):
+        await engine.create(asked)
+
+
+async def test_calls_wait_until_a_new_process_knows_the_containers(host: Host) -> None:
+    earlier = await host.engine()
+    container_id = await started(earlier)
+    await earlier.close()
+    engine = Engine(host.parts())
+    host.engines.append(engine)
+    service = NodeContainersService(engine, lambda _: None)
+    _, found, listed, second = await asyncio.gather(
+        engine.start(),
+        service.Get(containers.ContainerRequest(reference="web"), None),
+        service.List(containers.ListContainersRequest(), None),
+        service.Create(request("web"), None),
+        return_exceptions=True,
+    )
+    assert found == engine.find(container_id).record
+    assert listed == containers.ListContainersResponse(containers=engine.records.values())
+    assert isinstance(second, AlreadyExists)
+
+
+async def test_a_client_gets_the_exit_code_of_a_container_that_a_new_process_has_removed(host: Host) -> None:
+    earlier = await host.engine()
+    container_id = await started(earlier, auto_remove=True)
+    await earlier.close()
+    engine = await host.engine()
+    life = engine.find(container_id)
+    host.runtime.end(container_id, 7)
+    await life.until(lambda: life.gone)
+    answers = NodeContainersService(engine, lambda _: None).Wait(
+        containers.WaitContainerRequest(reference=container_id), None
+    )
+    assert [(answer.ended, answer.exit_code) async for answer in answers] == [(True, 7)]
