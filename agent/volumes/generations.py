@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import disk_error
 from agent.volumes.copies import About, read_about, write_about
-from agent.volumes.store import VolumeStore
+from agent.volumes.store import VolumeStore, is_empty
 
 SAME_AGE = 180.0  # seconds; the managers know the time of a copy only roughly
 
@@ -69,7 +69,9 @@ async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> No
     name, own = volume.spec.name, own_contents(store, volume.spec.name)
     copy = store.copies.complete(name)
     has_moved = copy is not None and not store.copies.content(name).exists()  # in an earlier attempt
-    choice = Choice.OWN if has_moved else choose(volume, own, copy)
+    if volume.home.filled:
+        _check_still_here(store.path(name), volume, own)
+    choice = Choice.OWN if has_moved or volume.home.filled else choose(volume, own, copy)
     about = About(volume=name, volume_id=volume.id, generation=volume.home.generation)
     if choice is Choice.EMPTY:
         await keep_newer_copy(store, volume, clock)
@@ -88,6 +90,16 @@ async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> No
             await store.copies.forget(name)
     except OSError as error:
         raise disk_error(error, store.path(name)) from error
+
+
+def _check_still_here(place: Path, volume: types.Volume, own: About | None) -> None:
+    """Raises FailedPrecondition if the home has lost the contents. An empty volume would soon overwrite all copies."""
+    is_current = own is not None and own.volume_id == volume.id and own.generation >= volume.home.generation
+    was_put_back = own is None and place.is_dir() and not is_empty(place)
+    if not (place.is_dir() and (is_current or was_put_back)):
+        raise FailedPrecondition(
+            f"the volume {volume.spec.name} is missing on this node; `swarmctl status` says how to go on"
+        )
 
 
 async def keep_newer_copy(store: VolumeStore, volume: types.Volume, clock: Clock) -> None:

@@ -140,7 +140,8 @@ class Homes:
             home, name = volume.home, volume.spec.name
             if home.node_id != self._node_id or volume.id in known or home.HasField("leaving_since"):
                 continue
-            if self._store.path(name).exists() if home.generation == 1 else self._store.copies.complete(name):
+            is_in_place = home.generation == 1 or home.filled
+            if self._store.path(name).exists() if is_in_place else self._store.copies.complete(name):
                 try:
                     await take_up(self._store, volume, self._node_id, self._clock)
                 except SwarmError as error:

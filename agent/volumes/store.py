@@ -84,7 +84,8 @@ class VolumeStore:
     def own(self) -> Sequence[About]:
         """What the contents in the places of volumes are, if a volume has its home here or had it."""
         found = (read_about(path) for path in sorted(self._directory.glob(".*.about")))
-        return [about for about in found if about is not None]
+        names = self._names()
+        return [about for about in found if about is not None and about.volume in names]
 
     def used(self) -> list[types.UsedVolume]:
         """The named volumes with data of their own, the last used first. Reads files."""

@@ -16,7 +16,7 @@ from swarm.specs.volumes import DRIVER, has_home
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.lookup import find, find_node, find_service, find_task
-from orchestrator.api.volumes import check_one_home, homes_of, mounts_volume
+from orchestrator.api.volumes import check_idle, check_one_home, homes_of, mounts_volume
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volume_copies import siblings
@@ -27,12 +27,14 @@ from orchestrator.scheduler.volumes import (
     NEEDS,
     begin,
     copies_of,
+    is_gone,
     is_lost,
     left_behind,
     newest_copy,
     to_allow,
     to_allow_users,
     way_out,
+    where_lost,
 )
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_live, is_wanted
@@ -40,7 +42,7 @@ from orchestrator.store.tables import node_name
 
 
 def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> list[Change]:
-    """Decides that the home of a volume is lost. Raises NotFound, FailedPrecondition, InvalidArgument."""
+    """Decides that the home of a volume is lost. Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
     if not _has_home(snapshot, request.reference):
         for service in snapshot.services:
             if mounts_volume(service.spec.task, request.reference):
@@ -55,6 +57,8 @@ def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> li
             f'volume "{name}" is on node "{home}", which is up; to move it with all its data: '
             "swarmctl service move SERVICE NODE"
         )
+    if is_gone(snapshot, volume):  # its tasks may still have the files open
+        check_idle(snapshot, snapshot.nodes[volume.home.node_id], name)
     copies = copies_of(snapshot, volume)
     if request.node:
         node = find_node(snapshot, request.node)
@@ -128,10 +132,7 @@ def move(
             continue
         if is_lost(snapshot, changed):
             way = way_out(snapshot, changed) if _has_home(snapshot, name) else _way_without_home(service, name)
-            raise FailedPrecondition(
-                f'volume "{name}" is on node "{snapshot.nodes.name_of(changed.home.node_id)}", which is down; wait for '
-                f"the node, or: {way}"
-            )
+            raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {way}')
         _check_can_receive(snapshot.nodes[changed.home.node_id])
         changed.home.next_node_id, changed.home.rate = node.id, request.rate
         changed.home.ClearField("leaving_since")

@@ -16,7 +16,7 @@ from swarm.specs.schedules import next_firing
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, Cluster, Secret, Volume
 
-from orchestrator.scheduler.volumes import is_lost, report_of
+from orchestrator.scheduler.volumes import is_lost, report_of, where_lost
 from orchestrator.store import Snapshot, kinds
 
 RETRY = 300.0  # seconds after a failed backup
@@ -51,7 +51,7 @@ def obstacle(snapshot: Snapshot, subject: Subject) -> str:
         return ""
     home = subject.home
     if home.node_id and is_lost(snapshot, subject):
-        return f"its node {snapshot.nodes.name_of(home.node_id)} is down"
+        return f"it {where_lost(snapshot, subject)}"
     held = report_of(snapshot.nodes.get(home.node_id), subject)
     return "" if home.node_id and held.generation == home.generation else "no task has used it yet"
 

@@ -9,6 +9,7 @@ The scheduler chooses the first home. Later the home changes in one of these way
   swarm, or after the volume's failover time. If the volume has a failover time, the old home may still run tasks with it, and
   its lease must end first. So `leaving_since` is committed as soon as the node is down: from then on no manager renews the
   lease. `TAKEN_AFTER` seconds later the lease has certainly ended.
+  A home that is up is lost too if it once reported the contents (`filled`) and no longer does. Then somebody has to decide.
 
 The leader measures that time with its monotonic clock, from the moment when it first sees `leaving_since` in the store. A new
 leader measures anew. Clocks of different hosts are never compared.
@@ -21,10 +22,9 @@ from dataclasses import dataclass, field
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import seconds_of, timestamp
 from swarm.leases import TAKEN_AFTER
-from swarm.specs.volumes import has_home
+from swarm.specs.volumes import has_contents, has_home, has_lost
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
-    NODE_STATE_DOWN,
     Node,
     Volume,
     VolumeCopy,
@@ -84,9 +84,9 @@ def decide_home(snapshot: Snapshot, volume: Volume, now: float, waited: float) -
             begin(volume, node_id, now)
         return None
     node = snapshot.nodes.get(home.node_id)
-    if node is None or node.status.state == NODE_STATE_DOWN:
+    if node is None or has_lost(node, volume):
         return _replace_lost(snapshot, volume, node, now, waited)
-    home.promoted_node_id = ""
+    home.promoted_node_id, home.filled = "", has_contents(node, volume)
     return _move(snapshot, volume, node, now, waited)
 
 

@@ -14,12 +14,14 @@ from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.scheduler.volumes import (
     Copy,
     copies_of,
+    is_gone,
     is_lost,
     left_behind,
     newest_copy,
     report_of,
     to_allow_users,
     way_out,
+    where_lost,
 )
 from orchestrator.store import Snapshot, kinds
 
@@ -49,9 +51,9 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
     home, copy = snapshot.nodes.get(volume.home.node_id), newest_copy(snapshot, volume)
-    where = f"is on {snapshot.nodes.name_of(volume.home.node_id)}, which is {'gone' if home is None else 'down'}"
-    advice = f"bring the node back. Or go on elsewhere: {way_out(snapshot, volume)}"
-    since = seconds_of(home.status.since) if home is not None else 0.0
+    where, gone = where_lost(snapshot, volume), is_gone(snapshot, volume)
+    advice = f"bring the {'files' if gone else 'node'} back. Or go on elsewhere: {way_out(snapshot, volume)}"
+    since = seconds_of(home.status.since) if home is not None and not gone else 0.0
     is_leased = home is None or report_of(home, volume).leased
     goes_on = copy is not None and volume.spec.copies.HasField("failover") and is_leased
     if copy is not None and goes_on:

@@ -17,7 +17,7 @@ from swarm.since import Need
 from swarm.specs.constraints import parse_constraint
 from swarm.specs.schedules import show_time
 from swarm.specs.templates import in_slot
-from swarm.specs.volumes import binds, has_home
+from swarm.specs.volumes import binds, has_home, has_lost
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
     NODE_STATE_DOWN,
@@ -91,9 +91,22 @@ def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
 
 
 def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the home is down or was removed from the swarm."""
+    """Whether the home is down, was removed from the swarm, or no longer has the contents."""
+    return has_lost(snapshot.nodes.get(volume.home.node_id), volume)
+
+
+def is_gone(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether the home is up, but no longer has the contents."""
     node = snapshot.nodes.get(volume.home.node_id)
-    return node is None or node.status.state == NODE_STATE_DOWN
+    return node is not None and node.status.state != NODE_STATE_DOWN and has_lost(node, volume)
+
+
+def where_lost(snapshot: Snapshot, volume: Volume) -> str:
+    """Completes a sentence that begins with a lost volume."""
+    home = snapshot.nodes.name_of(volume.home.node_id)
+    if is_gone(snapshot, volume):
+        return f"is missing on {home}"
+    return f"is on {home}, which is {'down' if volume.home.node_id in snapshot.nodes else 'gone'}"
 
 
 def report_of(node: Node | None, volume: Volume) -> HeldVolume:
@@ -155,6 +168,9 @@ def begin(volume: Volume, node_id: str, now: float, contents_at: Timestamp | Non
 
 def why_not_at_home(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> str:
     """Why the task cannot start at the home of its volumes, whatever the state of that node. Empty if it can."""
+    if gone := next((volume for volume in volumes if is_gone(snapshot, volume)), None):
+        reason = f"no suitable node: its volume {gone.spec.name} {where_lost(snapshot, gone)}"
+        return f"{reason}{OTHERWISE}{way_out(snapshot, gone)}"
     homes = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in homes.items()]
     if len(homes) > 1:

@@ -15,6 +15,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any
 import typer
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.rpc.messages import unpacked
+from swarm.specs.volumes import has_lost
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -96,7 +97,7 @@ def _back_up_now(managers: Caller[ControlStub], name: str) -> None:
     number = volume.backup.requested
     output.waiting(f"Backing up {name}; this goes on if you interrupt the command")
     while volume.backup.served < number:
-        if not volume.spec.backups.target or _is_down(managers, volume.home.node_id):
+        if not volume.spec.backups.target or _is_lost(managers, volume):
             raise FailedPrecondition(f'volume "{name}" lost its node or its target; `swarmctl status` says more')
         time.sleep(PAUSE)
         volume = _VOLUMES.get(managers, volume.id)
@@ -147,7 +148,7 @@ def restore(
     start = control.VolumeTransfer.Start(name=volume, node=node, restore=True)
     start.staged = bool(at or restart or summary.home.node_id)
     node_id = _node(managers, node).id if node else summary.home.node_id
-    counts = summary.home.node_id in ("", node_id) or _is_down(managers, summary.home.node_id)
+    counts = summary.home.node_id in ("", node_id) or _is_lost(managers, _VOLUMES.get(managers, summary.id))
     running = _running(managers, summary.services) if start.staged and counts else []
     if running and not restart:
         raise InUse(f'volume "{volume}" is used by {", ".join(running)}; add --restart to stop that for a moment')
@@ -208,7 +209,7 @@ def _bring_home(managers: Caller[ControlStub], summary: control.VolumeSummary, n
     volume: types.Volume = _VOLUMES.get(managers, summary.id)
     if volume.home.next_node_id:
         raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; restore it when it has arrived')
-    if volume.home.node_id == node_id:
+    if volume.home.node_id == node_id and not _is_lost(managers, volume):
         return volume
     empty = all(copy.node_id != node_id for copy in summary.copies)
     return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))
@@ -218,9 +219,9 @@ def _node(managers: Caller[ControlStub], reference: str) -> types.Node:
     return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
 
 
-def _is_down(managers: Caller[ControlStub], node_id: str) -> bool:
+def _is_lost(managers: Caller[ControlStub], volume: types.Volume) -> bool:
     try:
-        return _node(managers, node_id).status.state == types.NODE_STATE_DOWN
+        return has_lost(_node(managers, volume.home.node_id), volume)
     except NotFound:
         return True
 

@@ -93,6 +93,23 @@ def has_home(volume: types.Volume) -> bool:
     return bool(volume.home.node_id or volume.spec.copies.count or volume.spec.backups.target)
 
 
+def has_contents(node: types.Node, volume: types.Volume) -> bool:
+    """Whether the node reports the contents that count, and not just a copy of them."""
+    return any(
+        (held.name, held.HasField("contents_at")) == (volume.spec.name, False)
+        and held.volume_id in ("", volume.id)
+        and held.generation >= volume.home.generation
+        for held in node.description.volumes
+    )
+
+
+def has_lost(home: types.Node | None, volume: types.Volume) -> bool:
+    """Whether the volume's home is removed or down, or no longer has the contents, as after a change of its disk."""
+    if home is None or home.status.state == types.NODE_STATE_DOWN:
+        return True
+    return volume.home.filled and not has_contents(home, volume)
+
+
 def keeps_data(task: types.TaskSpec) -> bool:
     """Whether tasks leave data on their node: in volumes or in directories of the host."""
     return any(mount.type != types.MOUNT_TYPE_TMPFS for mount in task.container.mounts)

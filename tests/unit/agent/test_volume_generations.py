@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -137,3 +138,23 @@ async def test_a_copy_that_was_passed_over_is_kept_aside(node: Node, went_on: ty
     await keep_newer_copy(node.store, went_on, CLOCK)
     assert [note.read_text() for note in node.place.parent.glob("data.before-*/note")] == ["copy"] * kept
     assert bool(node.store.copies.held()) != kept
+
+
+@pytest.mark.parametrize("left", ["nothing", "the note", "an empty directory", "an older generation"])
+async def test_a_home_that_has_lost_the_contents_makes_no_empty_volume(node: Node, left: str) -> None:
+    if left == "an empty directory":
+        node.place.mkdir(parents=True)
+    elif left != "nothing":
+        node.write("mine")
+        await node.take_up(volume(2 if left == "the note" else 1))
+    if left == "the note":
+        shutil.rmtree(node.place)
+    with pytest.raises(FailedPrecondition, match="is missing on this node"):
+        await node.take_up(volume(2, filled=True))
+    assert 2 not in [about.generation for about in node.store.own()]
+
+
+async def test_files_that_somebody_put_back_are_the_volume_again(node: Node) -> None:
+    node.write("rescued")
+    assert await node.take_up(volume(2, contents_at=timestamp(0.0), filled=True)) == "rescued"
+    assert [about.generation for about in node.store.own()] == [2]

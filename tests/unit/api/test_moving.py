@@ -256,3 +256,26 @@ def test_the_volumes_of_a_service_are_promoted_together_or_not_at_all() -> None:
     home.status.state = types.NODE_STATE_READY
     (note,) = volume_findings(world(home, other, db, volume()), 1010)
     assert note.advice == "swarmctl volume create --copies 1 log"
+
+
+def test_a_home_that_no_longer_has_the_contents_is_lost() -> None:
+    home, data, copy = node(1), volume(), node(2, copy_at=1900)
+    decide_home(world(home, copy, data), data, 2000.0, 0.0)
+    assert not data.home.filled  # no task has made the volume yet
+    home.description.volumes.add(name="data", generation=1)
+    decide_home(world(home, copy, data), data, 2000.0, 0.0)
+    assert data.home.filled
+
+    data.spec.copies.failover.seconds = 30
+    snapshot = world(node(1), copy, service(), data)
+    decide_home(snapshot, data, 9000.0, 0.0)
+    assert (data.home.node_id, data.home.filled) == ("n1", True)
+    (found,) = volume_findings(snapshot, 2000.0)
+    assert (found.severity, found.problem) == ("critical", "is missing on w1")
+    assert "volume promote data" in why_not_at_home(snapshot, task(1, ""), [data])
+    assert (promote(snapshot), promote(snapshot, "w1", empty=True)) == ("n2", "n1")
+    with pytest.raises(InUse, match="stop these tasks first"):
+        promote(world(node(1), copy, service(), task(1, "n1"), data))
+    data.home.promoted_node_id = "n2"
+    decide_home(snapshot, data, 9000.0, 0.0)
+    assert (data.home.node_id, data.home.generation, data.home.filled) == ("n2", 2, False)
