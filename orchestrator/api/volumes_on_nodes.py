@@ -138,12 +138,16 @@ class NodeVolumes:
         if volume is not None and volume.home.node_id in snapshot.nodes:
             return snapshot.nodes[volume.home.node_id]
         summaries, missing = await self._summaries(snapshot, sizes=False)
-        holders = [node for one in summaries if one.spec.name == start.name for node in one.nodes]
+        holders = {node.node_id for one in summaries if one.spec.name == start.name for node in one.nodes}
+        if missing:  # the contents that count may be on a node that did not answer
+            holders.update(node.id for node in snapshot.nodes.with_volume(start.name))
         if len(holders) == 1:
-            return snapshot.nodes[holders[0].node_id]
+            return snapshot.nodes[holders.pop()]
         if holders:
-            names = ", ".join(node.node_name for node in holders)
-            raise InvalidArgument(f'volume "{start.name}" is on several nodes ({names}); choose one with --node')
+            names = ", ".join(sorted(map(snapshot.nodes.name_of, holders)))
+            raise InvalidArgument(
+                f'volume "{start.name}" is on several nodes ({names}){_and_missing(missing)}; choose one with --node'
+            )
         advice = "; choose the node for it with --node" if start.restore else ""
         raise NotFound(f'volume "{start.name}" was not found on any node{_and_missing(missing)}{advice}')
 

@@ -72,7 +72,7 @@ def test_a_missing_backup_is_a_finding() -> None:
     assert not list(backup_findings(snapshot, 2 * DAY + 60))
     (found,) = backup_findings(snapshot, 2 * DAY + LATE + 1)
     assert (found.kind, found.severity) == ("backup-missing", "warning")
-    assert found.problem == "was last backed up at 1970-01-02 00:00 UTC: its node w1 is down"
+    assert found.problem == "was last backed up at 1970-01-02 00:00 UTC: it is on w1, which is down"
 
 
 async def test_retention_removes_only_old_backups_of_this_swarm(tmp_path: Path) -> None:

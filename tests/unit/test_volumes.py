@@ -342,3 +342,27 @@ def test_the_list_shows_a_lost_home_a_leftover_and_the_true_age_of_a_copy(swarm:
     swarm.api.run(swarm.api.api.transactions.commit([Create(lost), Update(holder), Create(data)]))
     assert re.search(rb"w2 \(down\), w1 \(copy, [^)]*\), host1 \(used ", swarm.run("volume", "ls").output)
     assert b"1970-01-02" in swarm.run("volume", "inspect", "data").output
+
+
+def lose_a_node_with(swarm: Swarm, volume: str) -> None:
+    lost = types.Node(id="w2", number=3, spec=types.NodeSpec(name="w2"))
+    lost.status.state = types.NODE_STATE_DOWN
+    lost.description.used_volumes.add(name=volume)
+    swarm.api.run(swarm.api.api.transactions.commit([Create(lost)]))
+
+
+def test_a_backup_does_not_take_older_contents_because_a_node_is_down(swarm: Swarm) -> None:
+    lose_a_node_with(swarm, "data")
+    assert 'node "w2" is down' in swarm.run("volume", "backup", "data").errors
+    swarm.make("w1", "data")
+    for verb in ("backup", "restore"):
+        refused = swarm.run("volume", verb, "data")
+        assert not refused.output and "is on several nodes (w1, w2)" in refused.errors
+
+
+def test_a_restore_on_another_node_says_that_tasks_do_not_follow(swarm: Swarm) -> None:
+    swarm.make("m1", "data")
+    swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("web", "data")))
+    archive = swarm.run("volume", "backup", "data").output
+    said = swarm.run("volume", "restore", "--node", "w1", "data", stdin=archive).errors
+    assert "on host1 stay there" in said and "--constraint-add node.hostname==w1 web" in said

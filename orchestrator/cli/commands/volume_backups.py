@@ -15,7 +15,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any
 import typer
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.rpc.messages import unpacked
-from swarm.specs.volumes import has_lost
+from swarm.specs.volumes import binds, has_lost
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -149,7 +149,8 @@ def restore(
     start.staged = bool(at or restart or summary.home.node_id)
     node_id = _node(managers, node).id if node else summary.home.node_id
     counts = summary.home.node_id in ("", node_id) or _is_lost(managers, _VOLUMES.get(managers, summary.id))
-    running = _running(managers, summary.services) if start.staged and counts else []
+    elsewhere = _used_elsewhere(summary, node_id)
+    running = _running(managers, summary.services) if start.staged and counts and not elsewhere else []
     if running and not restart:
         raise InUse(f'volume "{volume}" is used by {", ".join(running)}; add --restart to stop that for a moment')
     if summary.home.node_id not in ("", node_id) and not force:
@@ -176,7 +177,21 @@ def restore(
                 output.note(f"The old contents are now the volume {answer.aside}")
     if not counts:
         output.note(f"Tasks do not use these contents: {volume} is in use on another node")
+    elif elsewhere:
+        name = _node(managers, node_id).description.hostname
+        output.note(
+            f"Tasks that used {volume} on {' or '.join(elsewhere)} stay there. To go on with these contents:\n"
+            f"  swarmctl service update --constraint-add node.hostname=={name} {summary.services[0]}"
+        )
     output.line(volume)
+
+
+def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
+    """The other nodes that may bind the services of a volume without a home. Empty if tasks use it on this node."""
+    is_used_here = any(each.tasks for each in summary.nodes if each.node_id == node_id)
+    if summary.home.node_id or not node_id or not summary.services or is_used_here or not binds(summary.spec):
+        return []
+    return [*(each.node_name for each in summary.nodes if each.node_id != node_id), *summary.down_nodes]
 
 
 def _running(managers: Caller[ControlStub], services: Sequence[str]) -> list[str]:
