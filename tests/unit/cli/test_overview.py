@@ -82,3 +82,14 @@ def test_a_webhook_gets_a_test_and_its_secret_is_never_printed(managers: ServedA
     assert [url for url, _ in managers.api.sent] == ["https://chat.example/hooks/secret"]
     assert run("swarm", "notify", "--off") == (0, "The swarm sends no notifications.\n")
     assert run("swarm", "notify")[0] == 10
+
+
+@pytest.mark.parametrize("columns", [40, 80, 100])
+def test_a_command_stays_in_one_line(columns: int) -> None:
+    first, second = (
+        "swarmctl volume restore --restart --node NODE data < ARCHIVE",
+        "swarmctl volume promote --empty data",
+    )
+    advice = f"bring the node back. Or go on elsewhere: {first}, or without a backup: {second} (no node has a copy)"
+    text = "\n".join(status_lines(GetStatusResponse(findings=[Finding(advice=advice)]), columns))
+    assert first in text and second in text
