@@ -68,7 +68,7 @@ def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> li
         newest = newest_copy(snapshot, volume)
         if newest is None:
             raise FailedPrecondition(
-                f'no node that is up has a copy of volume "{name}"; to go on without one: {way_out(snapshot, volume)}'
+                f'volume "{name}" has no copy that can take over; to go on without one: {way_out(snapshot, volume)}'
             )
         node = newest.node
     _check_can_receive(node)

@@ -140,7 +140,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
     """Names the contents that other nodes have of a volume that is in use on this node."""
     others = sorted(
-        f"{snapshot.nodes.name_of(node.id)} (last used {show_time(seconds_of(used.used_at), '')})"
+        f"{snapshot.nodes.name_of(node.id)} ({_last_use(node, used)})"
         for node, used in _elsewhere(snapshot, name, node_id)
         if not used.empty
     )
@@ -153,6 +153,12 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             f"if you no longer need them: swarmctl volume rm --node NODE {name}",
             severity=NOTE,
         )
+
+
+def _last_use(node: types.Node, used: types.UsedVolume) -> str:
+    if node.status.state == types.NODE_STATE_DOWN:
+        return "down"  # it may have reported only when a task began, which can be months ago
+    return f"last used {show_time(seconds_of(used.used_at), '')}"
 
 
 def _elsewhere(snapshot: Snapshot, name: str, node_id: str) -> Iterator[tuple[types.Node, types.UsedVolume]]:

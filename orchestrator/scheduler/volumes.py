@@ -231,13 +231,19 @@ def _to_move(snapshot: Snapshot, task: Task) -> str:
 def way_out(snapshot: Snapshot, volume: Volume) -> str:
     """The command that lets the services of a lost volume go on, and what they lose by it."""
     name, copy = volume.spec.name, newest_copy(snapshot, volume)
+    absent = copies_of(snapshot, volume)[:1] if copy is None else ()
+    better = "".join(
+        f"{node_name(each.node)} is down, but has a copy of {show_time(seconds_of(each.held.contents_at), '')}"
+        for each in absent
+    )
     if copy is None and volume.spec.backups.target and volume.backup.HasField("contents_at"):
         at = show_time(seconds_of(volume.backup.contents_at), "")
-        return f"swarmctl volume restore --at latest --restart --node NODE {name} (continues from the backup of {at})"
+        effect = "; ".join(filter(None, (f"continues from the backup of {at}", better)))
+        return f"swarmctl volume restore --at latest --restart --node NODE {name} ({effect})"
     if copy is None:
         return (
             f"swarmctl volume restore --restart --node NODE {name} < ARCHIVE, or without a backup: "
-            f"swarmctl volume promote --empty --node NODE {name} (no node that is up has a copy)"
+            f"swarmctl volume promote --empty --node NODE {name} ({better or 'no node has a copy'})"
         )
     at = show_time(seconds_of(copy.held.contents_at), "")
     commands = filter(None, (to_allow_users(snapshot, volume, copy.node), f"swarmctl volume promote {name}"))

@@ -50,7 +50,9 @@ def test_a_lost_home_is_critical_and_the_way_out_is_named() -> None:
         "2023-11-14 22:11 UTC on w2)"
     )
     (lost,) = found(node("w1", down=True), node("w2"), volume(failover=True))
-    assert lost.severity == "critical" and "no node that is up has a copy" in lost.advice
+    assert lost.severity == "critical" and "no node has a copy" in lost.advice
+    (lost,) = found(node("w1", down=True), node("w2", down=True, copied=90), volume())
+    assert lost.advice.endswith("(w2 is down, but has a copy of 2023-11-14 22:11 UTC)")
 
 
 def test_a_failover_is_announced_if_the_lost_node_had_a_lease() -> None:
@@ -90,7 +92,8 @@ def test_the_advice_knows_whether_the_lost_node_is_back() -> None:
     for down in (True, False):
         lost = node("w3", down=down)
         lost.description.used_volumes.add(name="rows")
-        copy, _ = found(node("w1"), node("w2", copied=90), lost, used)
+        copy, other = found(node("w1"), node("w2", copied=90), lost, used)
+        assert ("w3 (down)" if down else "w3 (last used") in other.problem
         assert "backup --node w3 rows" in copy.advice and ("when it is back" in copy.advice) == down
 
 
