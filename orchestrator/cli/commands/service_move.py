@@ -103,7 +103,7 @@ def drain(
     for volume in all_volumes(managers, [control.Filter(key="node", value=drained.id)], sizes=False):
         if volume.home.node_id == drained.id and volume.home.next_node_id:
             moving.append(volume)
-            output.line(f"volume {volume.spec.name} → {_description(managers, volume.home.next_node_id).hostname}")
+            output.line(f"volume {volume.spec.name} → {_node(managers, volume.home.next_node_id).description.hostname}")
         elif volume.services and volume.home.node_id in ("", drained.id) and binds(volume.spec):
             if (users := [each.node_id for each in volume.nodes if each.tasks]) and drained.id not in users:
                 continue  # only older contents are here
@@ -120,13 +120,13 @@ def drain(
     output.line(node)
 
 
-def _description(managers: Caller[ControlStub], node_id: str) -> types.NodeDescription:
-    return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=node_id)).node.description
+def _node(managers: Caller[ControlStub], node_id: str) -> types.Node:
+    return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=node_id)).node
 
 
 def _state(managers: Caller[ControlStub], name: str, home: types.VolumeHome) -> str:
     """How far a move is."""
-    reports = _description(managers, home.node_id).volumes
+    reports = _node(managers, home.node_id).description.volumes
     held = next((each for each in reports if each.name == name), types.HeldVolume())
     if held.problem:
         return f"{held.problem}; trying again"
@@ -139,6 +139,18 @@ def _wait_for(
     managers: Caller[ControlStub], volumes: Sequence[types.Volume | control.VolumeSummary], ends: float, *, quiet: bool
 ) -> None:
     """Waits until the volumes have their new homes. Raises FailedPrecondition if the managers gave a move up."""
+    try:
+        _follow(managers, volumes, ends, quiet=quiet)
+    except KeyboardInterrupt:
+        output.note(
+            "Stopped waiting; the move goes on. To give it up, end the drain, or move the service to the node where it is"
+        )
+        raise
+
+
+def _follow(
+    managers: Caller[ControlStub], volumes: Sequence[types.Volume | control.VolumeSummary], ends: float, *, quiet: bool
+) -> None:
     shown: dict[str, str] = {}
     moving = list(volumes)
     while moving:
@@ -148,15 +160,25 @@ def _wait_for(
             if home.node_id == volume.home.next_node_id:
                 moving.remove(volume)
             elif home.next_node_id != volume.home.next_node_id:
-                raise FailedPrecondition(
-                    f"volume {name} could not move, and the service goes on where it was; `swarmctl status` says what is "
-                    "wrong"
-                )
+                raise FailedPrecondition(_given_up(managers, name, volume.home))
             elif time.monotonic() > ends:
                 raise DeadlineExceeded(f"volume {name} is still being copied; the move goes on")
             elif not quiet and (state := _state(managers, name, home)) != shown.get(name):
                 shown[name] = state
                 output.note(f"volume {name}: {state}")
+
+
+def _given_up(managers: Caller[ControlStub], name: str, planned: types.VolumeHome) -> str:
+    """Says why a move ended, and what the service does now."""
+    source, target = _node(managers, planned.node_id), _node(managers, planned.next_node_id)
+    if source.status.state == types.NODE_STATE_DOWN:
+        return (
+            f"volume {name} could not move, because its node {source.description.hostname} is down; "
+            "`swarmctl status` says how to go on"
+        )
+    is_down = target.status.state == types.NODE_STATE_DOWN
+    why = f"{target.description.hostname} is down" if is_down else "`swarmctl status` says if something is wrong"
+    return f"volume {name} did not move, and the service goes on where it was; {why}"
 
 
 def _gap(managers: Caller[ControlStub], service: types.Service) -> float | None:
