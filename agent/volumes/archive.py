@@ -48,6 +48,11 @@ async def unpack(pieces: AsyncIterator[bytes], directory: Path) -> int:
         complaint = await tar.complaint()
     if any(words in complaint for words in DISK_FULL):
         raise ResourceExhausted("the disk of this node is full; the volume was left as it was")
+    if "Archive is compressed" in complaint:
+        raise InvalidArgument(
+            "the archive is compressed; unpack it first, as in `zcat FILE | swarmctl volume restore NAME`; "
+            "the volume was left as it was"
+        )
     if complaint or last != END:
         raise InvalidArgument(
             f"this is no complete tar archive ({complaint or f'it breaks off after {size} bytes'}); "

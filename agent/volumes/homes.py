@@ -294,7 +294,8 @@ class Homes:
         result = await self._freezer.runtime_of(container_id).exec(container_id, words, timeout=COMMAND_TIMEOUT)
         if result.exit_code != 0:
             said = result.output.decode(errors="replace").strip()[-200:]
-            raise FailedPrecondition(f"the command `{command}` ended with exit code {result.exit_code}: {said}")
+            ended = f"the command `{command}` ended with exit code {result.exit_code}"
+            raise FailedPrecondition(f"{ended}: {said}" if said else ended)
 
 
 def differs(told: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument
+from swarm.names import is_volume_name
 from swarm.specs.templates import expanded, in_slot, values_of
 from swarm.specs.volumes import has_home
 from swarm.v1 import types_pb2 as types
@@ -40,6 +41,8 @@ def name_declared(snapshot: Snapshot, container: types.ContainerSpec) -> None:
 
 def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
     """Checks a new declaration. A volume that a service uses already can only get copies and backups. Raises SwarmError."""
+    if not is_volume_name(spec.name):
+        raise InvalidArgument(f"name: {spec.name!r} is too short; no task could mount this volume")
     check_secret(snapshot, spec.backups)
     if (spec.copies.count or spec.backups.target) and not spec.options:
         check_one_home(snapshot, spec.name)

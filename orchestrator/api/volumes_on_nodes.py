@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.host.restic import LOOK_TIMEOUT
+from swarm.names import is_volume_name
 from swarm.rpc.streams import first_of, relayed
 from swarm.since import level_of_node
 from swarm.specs.fields import label_matches
@@ -72,7 +73,7 @@ class NodeVolumes:
             nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
         else:
             check_unused(snapshot, f'volume "{name}"', lambda task: mounts_volume(task, name))
-            nodes = snapshot.nodes
+            nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
         for node in nodes:
             check_idle(snapshot, node, name)
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import io
 import json
 import re
@@ -366,3 +367,15 @@ def test_a_restore_on_another_node_says_that_tasks_do_not_follow(swarm: Swarm) -
     archive = swarm.run("volume", "backup", "data").output
     said = swarm.run("volume", "restore", "--node", "w1", "data", stdin=archive).errors
     assert "on host1 stay there" in said and "--constraint-add node.hostname==w1 web" in said
+
+
+def test_a_name_of_one_letter_is_refused_but_can_be_removed(swarm: Swarm) -> None:
+    assert "too short" in swarm.run("volume", "create", "a").errors
+    swarm.api.run(swarm.api.api.transactions.commit([Create(types.Volume(id="v", spec=types.VolumeSpec(name="a")))]))
+    assert swarm.run("volume", "rm", "a").code == 0 and not swarm.names()
+
+
+def test_a_compressed_archive_is_refused_with_advice(swarm: Swarm) -> None:
+    swarm.make("w1", "data")
+    archive = gzip.compress(swarm.run("volume", "backup", "data").output)
+    assert "zcat FILE |" in swarm.run("volume", "restore", "data", stdin=archive).errors
