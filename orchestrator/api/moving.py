@@ -46,7 +46,7 @@ def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> li
     if not _has_home(snapshot, request.reference):
         for service in snapshot.services:
             if mounts_volume(service.spec.task, request.reference):
-                way = _way_without_home(service, request.reference)
+                way = _way_without_home(snapshot, service, request.reference)
                 raise FailedPrecondition(f'volume "{request.reference}" has no copies; to go on elsewhere: {way}')
     volume = find(snapshot, kinds.VOLUME, request.reference)
     name, home = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
@@ -131,7 +131,9 @@ def move(
             changes += _stay(changed)
             continue
         if is_lost(snapshot, changed):
-            way = way_out(snapshot, changed) if _has_home(snapshot, name) else _way_without_home(service, name)
+            way = (
+                way_out(snapshot, changed) if _has_home(snapshot, name) else _way_without_home(snapshot, service, name)
+            )
             raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {way}')
         _check_can_receive(snapshot.nodes[changed.home.node_id])
         changed.home.next_node_id, changed.home.rate = node.id, request.rate
@@ -175,10 +177,11 @@ def _has_home(snapshot: Snapshot, name: str) -> bool:
     return has_home(snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume())
 
 
-def _way_without_home(service: types_pb2.Service, name: str) -> str:
+def _way_without_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     """Like `way_out`, for a volume that has no copies or backups and was never moved."""
+    down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
     return (
-        f"{command_to_move(service.spec.name, service.spec.task)} (without the data; if you have a backup, first: "
+        f"{command_to_move(service.spec, next(down, types_pb2.Node()))} (without the data; if you have a backup, first: "
         f"swarmctl volume restore --node NODE {name} < ARCHIVE)"
     )
 

@@ -18,7 +18,7 @@ from orchestrator.controllers.restarts import STABLE_AFTER, ended_by_itself, fai
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.volumes import other_contents
 from orchestrator.scheduler import volumes
-from orchestrator.scheduler.homes import OTHERWISE, command_to_move, local_volumes
+from orchestrator.scheduler.homes import OTHERWISE, local_volumes
 from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run, is_live, is_paused, is_wanted
 
@@ -66,8 +66,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             since=waits_since,
         )
     elif homeless := [task.status.message for task in unplaced if OTHERWISE in task.status.message]:
-        way = command_to_move(name, service.spec.task)
-        where = homeless[0].partition(OTHERWISE)[0].removeprefix("no suitable node: ")
+        where, _, way = homeless[0].removeprefix("no suitable node: ").partition(OTHERWISE)
         yield finding(
             "service",
             name,

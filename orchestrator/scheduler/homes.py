@@ -22,6 +22,7 @@ from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.volumes import copies_of, volume_sets, volumes_with_home
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import has_run, is_confirmed_stopped, is_wanted
+from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import SlotKey, slot_key
 
 OTHERWISE = "; to begin anew elsewhere: "  # between the reason and the command that helps
@@ -130,13 +131,16 @@ def is_sent_away(found: NodeTally, demand: Demand) -> bool:
     )
 
 
-def waits_for(node: str, why: str, volume: str, service: str, spec: TaskSpec) -> str:
+def waits_for(node: Node, why: str, volume: str, service: ServiceSpec) -> str:
     """The status of a task that waits for its data. `why` completes a sentence that begins with the node."""
-    return f"no suitable node: its volume {volume} is on {node}, which {why}{OTHERWISE}{command_to_move(service, spec)}"
+    reason = f"no suitable node: its volume {volume} is on {node_name(node)}, which {why}"
+    return f"{reason}{OTHERWISE}{command_to_move(service, node)}"
 
 
-def command_to_move(service: str, spec: TaskSpec) -> str:
-    """The command that lets a service go on elsewhere. It replaces a constraint that names the present node."""
-    named = [text for text in spec.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
+def command_to_move(service: ServiceSpec, source: Node) -> str:
+    """The command that lets the tasks of a service leave `source`. It replaces a constraint that names the node."""
+    named = [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
+    if not named and service.mode.replicated.replicas > 1:  # naming one node would take all slots from their data
+        return f"swarmctl service update --constraint-add node.hostname!={source.description.hostname or 'NODE'} {service.name}"
     removed = "".join(f"--constraint-rm {shlex.quote(text)} " for text in named)
-    return f"swarmctl service update {removed}--constraint-add node.hostname==NODE {service}"
+    return f"swarmctl service update {removed}--constraint-add node.hostname==NODE {service.name}"

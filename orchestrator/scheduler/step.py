@@ -203,8 +203,8 @@ class _Group:
         if not home.volume or is_sent_away(found, self.demand):
             return None
         (reason,) = refusals.counts
-        why, spec = explain_one(reason, refusals, self.demand), self.revision.spec.task
-        message = waits_for(node_name(found.node), why, home.volume, task.service_name, spec)
+        service = self.snapshot.services.get(task.service_id) or self.revision
+        message = waits_for(found.node, explain_one(reason, refusals, self.demand), home.volume, service.spec)
         return list(waiting_because(self.now, task, message))
 
     def _assign_to(self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False) -> Change | None:

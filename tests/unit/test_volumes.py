@@ -363,7 +363,9 @@ def test_a_backup_does_not_take_older_contents_because_a_node_is_down(swarm: Swa
 
 def test_a_restore_on_another_node_says_that_tasks_do_not_follow(swarm: Swarm) -> None:
     swarm.make("m1", "data")
-    swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("web", "data")))
+    spec = mounting("web", "data")
+    spec.mode.replicated.replicas = 1
+    swarm.api.call("CreateService", control.CreateServiceRequest(spec=spec))
     archive = swarm.run("volume", "backup", "data").output
     said = swarm.run("volume", "restore", "--node", "w1", "data", stdin=archive).errors
     assert "on host1 stay there" in said and "--constraint-add node.hostname==w1 web" in said

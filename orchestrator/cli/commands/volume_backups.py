@@ -178,11 +178,12 @@ def restore(
     if not counts:
         output.note(f"Tasks do not use these contents: {volume} is in use on another node")
     elif elsewhere:
-        name = _node(managers, node_id).description.hostname
-        output.note(
-            f"Tasks that used {volume} on {' or '.join(elsewhere)} stay there. To go on with these contents:\n"
-            f"  swarmctl service update --constraint-add node.hostname=={name} {summary.services[0]}"
-        )
+        output.note(f"Tasks that used {volume} on {' or '.join(elsewhere)} stay there, without these contents")
+        request = control.GetRequest(reference=summary.services[0])
+        service = managers.call(lambda stub: stub.GetService, request).summary.service.spec
+        if service.mode.replicated.replicas == 1:  # the constraint would take other slots from their data
+            constraint = f"node.hostname=={_node(managers, node_id).description.hostname}"
+            output.note(f"To go on with them: swarmctl service update --constraint-add {constraint} {service.name}")
     output.line(volume)
 
 

@@ -187,6 +187,21 @@ def test_a_task_begins_anew_if_somebody_names_another_node() -> None:
     assert homes(world, db) == {1: other}, "it stays with the volume that it used last"
 
 
+def test_the_way_out_for_one_slot_leaves_the_others_with_their_data() -> None:
+    world = World(3, nodes=5)
+    db = world.create_service("db", with_volume(3))
+    world.run(10)
+    before = homes(world, db)
+    world.cut(before[1])
+    world.run(60)
+    (waiting,) = [task for task in world.tasks(db) if is_live(task) and task.slot == 1]
+    constraint = waiting.status.message.split()[-2].replace("NODE", before[2])
+    world.update_service(db, lambda spec: spec.task.placement.constraints.append(constraint))
+    world.run(120)
+    after = homes(world, db)
+    assert after[1] != before[1] and (after[2], after[3]) == (before[2], before[3])
+
+
 def test_a_task_begins_anew_if_its_node_was_removed() -> None:
     world, db, home = a_database()
     world.cut(home)
