@@ -18,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from orchestrator.cli.output import GAP, Cell, column_widths
+from orchestrator.cli.words import wrapped
 
 EXPLANATIONS = ("ERROR", "WHY NOT")  # a table has at most one of these columns
 LEAST_EXPLANATION = 30  # characters; the minimum width of the column, so that it stays readable
@@ -62,7 +63,7 @@ def terminal_table(columns: Sequence[str], rows: Rows, width: int | None) -> lis
         for row, explanation in zip(rows, below, strict=True):
             for part in _folded(row, widths):
                 show(part)
-            for text in _wrapped(explanation, (width or 0) - len(INDENT)) if explanation else ():
+            for text in wrapped(explanation, (width or 0) - len(INDENT)) if explanation else ():
                 console.print(Text(INDENT + text, "red"), soft_wrap=True)
     return captured.get().splitlines()
 

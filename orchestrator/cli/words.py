@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import textwrap
 from functools import lru_cache
 
 from swarm.specs.wording import cpus, duration, enum_word, memory
@@ -9,7 +11,7 @@ from swarm.visible import visible
 
 __all__ = [
     "about", "ago", "cpus", "duration", "enum_word", "memory", "plural", "short_id", "short_image", "shorten", "size",
-    "visible",
+    "visible", "wrapped",
 ]  # fmt: skip
 
 MINUTE, HOUR, DAY, WEEK, MONTH, YEAR = 60.0, 3600.0, 86400.0, 604800.0, 2592000.0, 31536000.0
@@ -76,3 +78,11 @@ def shorten(text: str, length: int, whole: bool = False) -> str:
 
 def plural(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def wrapped(text: str, width: int) -> list[str]:
+    """The lines of a text. Words and `swarmctl` commands stay whole, so that people can paste them."""
+    command, glue = r"swarmctl .*?(?=[,;.`] | \(| (?:shows|says|names|lists) |$)", "\N{NO-BREAK SPACE}"
+    glued = re.sub(command, lambda found: found[0].replace(" ", glue), text)
+    lines = textwrap.wrap(glued, max(width, 1), break_on_hyphens=False, break_long_words=False)
+    return [line.replace(glue, " ") for line in lines] or [""]

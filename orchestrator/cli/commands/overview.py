@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import textwrap
 import time
@@ -19,13 +18,11 @@ from orchestrator.cli.messages import as_json
 from orchestrator.cli.output import Cell
 from orchestrator.cli.session import Session
 from orchestrator.cli.target import Target
-from orchestrator.cli.words import about, plural
+from orchestrator.cli.words import about, plural, wrapped
 
 EXIT_PROBLEMS = 1
 PATIENCE = 1.0  # seconds to find a leader after a manager said that there is none
 _WIDTH = 100  # columns for text that does not go to a terminal
-_COMMAND = re.compile(r"swarmctl .*?(?=[,;.`] | \(| (?:shows|says|names|lists) |$)")
-_GLUE = "\N{NO-BREAK SPACE}"
 Format = Annotated[str, typer.Option("--format", "-f", metavar="text|json|TEMPLATE", help="How to print")]
 
 
@@ -90,10 +87,7 @@ def finding_lines(finding: overview.Finding, columns: int) -> Iterator[str]:
     text = " ".join(filter(None, (finding.name and f"{finding.type} {finding.name}", finding.problem, for_long)))
     yield from textwrap.wrap(text, columns, initial_indent=f"{mark} ", subsequent_indent="  ", break_on_hyphens=False)
     if finding.advice:
-        # A command stays in one line, so that people can paste it.
-        glued = _COMMAND.sub(lambda command: command[0].replace(" ", _GLUE), finding.advice)
-        lines = textwrap.wrap(glued, columns - 5, break_on_hyphens=False, break_long_words=False)
-        advice = [line.replace(_GLUE, " ") for line in lines]
+        advice = wrapped(finding.advice, columns - 5)
         yield from (f"  {'→ ' if number == 0 else '  '}{line}" for number, line in enumerate(advice))
 
 

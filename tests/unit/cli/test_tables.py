@@ -64,6 +64,19 @@ def test_an_error_is_whole_in_every_terminal(script: Script, swarmctl: Run, widt
     assert " ".join(line.strip() for line in (*beside, *more)) == failed.status.error
 
 
+def test_a_command_below_its_row_stays_in_one_line(
+    script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "72")
+    monkeypatch.setattr(output, "is_terminal", lambda stream=None: True)
+    command, failed = "swarmctl volume promote --empty --node NODE data", task(1, types.TASK_STATE_REJECTED)
+    failed.status.error = f"its volume is on w1, which is down: {command} (no node has a copy)"
+    names = control.TaskNames(task="web.1", node="m1", image="nginx:1")
+    script.answers["GetService"] = control.GetServiceResponse(summary=summary())
+    script.answers["ListTasks"] = control.ListTasksResponse(tasks=[failed], names=[names])
+    assert command in bare(swarmctl("service", "ps", "web").out)
+
+
 def shown(columns: tuple[str, ...], cells: list[str], width: int) -> list[str]:
     return [bare(line) for line in terminal_table(columns, [[Cell(text) for text in cells]], width)]
 
