@@ -95,7 +95,8 @@ async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> No
 def _check_still_here(place: Path, volume: types.Volume, own: About | None) -> None:
     """Raises FailedPrecondition if the home has lost the contents. An empty volume would soon overwrite all copies."""
     is_current = own is not None and own.volume_id == volume.id and own.generation >= volume.home.generation
-    was_put_back = own is None and place.is_dir() and not is_empty(place)
+    is_unknown = own is None or not own.volume_id  # a power cut may leave the note empty
+    was_put_back = is_unknown and place.is_dir() and not is_empty(place)
     if not (place.is_dir() and (is_current or was_put_back)):
         raise FailedPrecondition(
             f"the volume {volume.spec.name} is missing on this node; `swarmctl status` says how to go on"

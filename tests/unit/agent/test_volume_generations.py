@@ -154,7 +154,10 @@ async def test_a_home_that_has_lost_the_contents_makes_no_empty_volume(node: Nod
     assert 2 not in [about.generation for about in node.store.own()]
 
 
-async def test_files_that_somebody_put_back_are_the_volume_again(node: Node) -> None:
+@pytest.mark.parametrize("has_empty_note", [False, True])
+async def test_files_without_a_note_are_the_volume_again(node: Node, has_empty_note: bool) -> None:
     node.write("rescued")
+    if has_empty_note:
+        node.place.with_name(".data.about").touch()
     assert await node.take_up(volume(2, contents_at=timestamp(0.0), filled=True)) == "rescued"
     assert [about.generation for about in node.store.own()] == [2]
