@@ -140,7 +140,8 @@ class Homes:
             home, name = volume.home, volume.spec.name
             if home.node_id != self._node_id or volume.id in known or home.HasField("leaving_since"):
                 continue
-            if self._store.path(name).exists() if home.generation == 1 else self._store.copies.complete(name):
+            is_in_place = home.generation == 1 or home.filled
+            if self._store.path(name).exists() if is_in_place else self._store.copies.complete(name):
                 try:
                     await take_up(self._store, volume, self._node_id, self._clock)
                 except SwarmError as error:
@@ -293,7 +294,8 @@ class Homes:
         result = await self._freezer.runtime_of(container_id).exec(container_id, words, timeout=COMMAND_TIMEOUT)
         if result.exit_code != 0:
             said = result.output.decode(errors="replace").strip()[-200:]
-            raise FailedPrecondition(f"the command `{command}` ended with exit code {result.exit_code}: {said}")
+            ended = f"the command `{command}` ended with exit code {result.exit_code}"
+            raise FailedPrecondition(f"{ended}: {said}" if said else ended)
 
 
 def differs(told: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:

@@ -16,7 +16,7 @@ from swarm.specs.volumes import DRIVER, has_home
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.lookup import find, find_node, find_service, find_task
-from orchestrator.api.volumes import check_one_home, homes_of, mounts_volume
+from orchestrator.api.volumes import check_idle, check_one_home, homes_of, mounts_volume
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volume_copies import siblings
@@ -27,12 +27,14 @@ from orchestrator.scheduler.volumes import (
     NEEDS,
     begin,
     copies_of,
+    is_gone,
     is_lost,
     left_behind,
     newest_copy,
     to_allow,
     to_allow_users,
     way_out,
+    where_lost,
 )
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_live, is_wanted
@@ -40,11 +42,11 @@ from orchestrator.store.tables import node_name
 
 
 def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> list[Change]:
-    """Decides that the home of a volume is lost. Raises NotFound, FailedPrecondition, InvalidArgument."""
+    """Decides that the home of a volume is lost. Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
     if not _has_home(snapshot, request.reference):
         for service in snapshot.services:
             if mounts_volume(service.spec.task, request.reference):
-                way = _way_without_home(service, request.reference)
+                way = _way_without_home(snapshot, service, request.reference)
                 raise FailedPrecondition(f'volume "{request.reference}" has no copies; to go on elsewhere: {way}')
     volume = find(snapshot, kinds.VOLUME, request.reference)
     name, home = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
@@ -55,6 +57,8 @@ def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> li
             f'volume "{name}" is on node "{home}", which is up; to move it with all its data: '
             "swarmctl service move SERVICE NODE"
         )
+    if is_gone(snapshot, volume):  # its tasks may still have the files open
+        check_idle(snapshot, snapshot.nodes[volume.home.node_id], name)
     copies = copies_of(snapshot, volume)
     if request.node:
         node = find_node(snapshot, request.node)
@@ -64,7 +68,7 @@ def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> li
         newest = newest_copy(snapshot, volume)
         if newest is None:
             raise FailedPrecondition(
-                f'no node that is up has a copy of volume "{name}"; to go on without one: {way_out(snapshot, volume)}'
+                f'volume "{name}" has no copy that can take over; to go on without one: {way_out(snapshot, volume)}'
             )
         node = newest.node
     _check_can_receive(node)
@@ -127,11 +131,10 @@ def move(
             changes += _stay(changed)
             continue
         if is_lost(snapshot, changed):
-            way = way_out(snapshot, changed) if _has_home(snapshot, name) else _way_without_home(service, name)
-            raise FailedPrecondition(
-                f'volume "{name}" is on node "{snapshot.nodes.name_of(changed.home.node_id)}", which is down; wait for '
-                f"the node, or: {way}"
+            way = (
+                way_out(snapshot, changed) if _has_home(snapshot, name) else _way_without_home(snapshot, service, name)
             )
+            raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {way}')
         _check_can_receive(snapshot.nodes[changed.home.node_id])
         changed.home.next_node_id, changed.home.rate = node.id, request.rate
         changed.home.ClearField("leaving_since")
@@ -174,10 +177,11 @@ def _has_home(snapshot: Snapshot, name: str) -> bool:
     return has_home(snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume())
 
 
-def _way_without_home(service: types_pb2.Service, name: str) -> str:
+def _way_without_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     """Like `way_out`, for a volume that has no copies or backups and was never moved."""
+    down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
     return (
-        f"{command_to_move(service.spec.name, service.spec.task)} (without the data; if you have a backup, first: "
+        f"{command_to_move(service.spec, next(down, types_pb2.Node()))} (without the data; if you have a backup, first: "
         f"swarmctl volume restore --node NODE {name} < ARCHIVE)"
     )
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.host.restic import LOOK_TIMEOUT
+from swarm.names import is_volume_name
 from swarm.rpc.streams import first_of, relayed
 from swarm.since import level_of_node
 from swarm.specs.fields import label_matches
@@ -72,7 +73,7 @@ class NodeVolumes:
             nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
         else:
             check_unused(snapshot, f'volume "{name}"', lambda task: mounts_volume(task, name))
-            nodes = snapshot.nodes
+            nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
         for node in nodes:
             check_idle(snapshot, node, name)
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
@@ -138,12 +139,16 @@ class NodeVolumes:
         if volume is not None and volume.home.node_id in snapshot.nodes:
             return snapshot.nodes[volume.home.node_id]
         summaries, missing = await self._summaries(snapshot, sizes=False)
-        holders = [node for one in summaries if one.spec.name == start.name for node in one.nodes]
+        holders = {node.node_id for one in summaries if one.spec.name == start.name for node in one.nodes}
+        if missing:  # the contents that count may be on a node that did not answer
+            holders.update(node.id for node in snapshot.nodes.with_volume(start.name))
         if len(holders) == 1:
-            return snapshot.nodes[holders[0].node_id]
+            return snapshot.nodes[holders.pop()]
         if holders:
-            names = ", ".join(node.node_name for node in holders)
-            raise InvalidArgument(f'volume "{start.name}" is on several nodes ({names}); choose one with --node')
+            names = ", ".join(sorted(map(snapshot.nodes.name_of, holders)))
+            raise InvalidArgument(
+                f'volume "{start.name}" is on several nodes ({names}){_and_missing(missing)}; choose one with --node'
+            )
         advice = "; choose the node for it with --node" if start.restore else ""
         raise NotFound(f'volume "{start.name}" was not found on any node{_and_missing(missing)}{advice}')
 

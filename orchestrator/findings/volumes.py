@@ -14,12 +14,14 @@ from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.scheduler.volumes import (
     Copy,
     copies_of,
+    is_gone,
     is_lost,
     left_behind,
     newest_copy,
     report_of,
     to_allow_users,
     way_out,
+    where_lost,
 )
 from orchestrator.store import Snapshot, kinds
 
@@ -49,9 +51,9 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
     home, copy = snapshot.nodes.get(volume.home.node_id), newest_copy(snapshot, volume)
-    where = f"is on {snapshot.nodes.name_of(volume.home.node_id)}, which is {'gone' if home is None else 'down'}"
-    advice = f"bring the node back. Or go on elsewhere: {way_out(snapshot, volume)}"
-    since = seconds_of(home.status.since) if home is not None else 0.0
+    where, gone = where_lost(snapshot, volume), is_gone(snapshot, volume)
+    advice = f"bring the {'files' if gone else 'node'} back. Or go on elsewhere: {way_out(snapshot, volume)}"
+    since = seconds_of(home.status.since) if home is not None and not gone else 0.0
     is_leased = home is None or report_of(home, volume).leased
     goes_on = copy is not None and volume.spec.copies.HasField("failover") and is_leased
     if copy is not None and goes_on:
@@ -138,7 +140,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
     """Names the contents that other nodes have of a volume that is in use on this node."""
     others = sorted(
-        f"{snapshot.nodes.name_of(node.id)} (last used {show_time(seconds_of(used.used_at), '')})"
+        f"{snapshot.nodes.name_of(node.id)} ({_last_use(node, used)})"
         for node, used in _elsewhere(snapshot, name, node_id)
         if not used.empty
     )
@@ -151,6 +153,12 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             f"if you no longer need them: swarmctl volume rm --node NODE {name}",
             severity=NOTE,
         )
+
+
+def _last_use(node: types.Node, used: types.UsedVolume) -> str:
+    if node.status.state == types.NODE_STATE_DOWN:
+        return "down"  # it may have reported only when a task began, which can be months ago
+    return f"last used {show_time(seconds_of(used.used_at), '')}"
 
 
 def _elsewhere(snapshot: Snapshot, name: str, node_id: str) -> Iterator[tuple[types.Node, types.UsedVolume]]:

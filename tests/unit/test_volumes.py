@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import io
 import json
 import re
@@ -342,3 +343,41 @@ def test_the_list_shows_a_lost_home_a_leftover_and_the_true_age_of_a_copy(swarm:
     swarm.api.run(swarm.api.api.transactions.commit([Create(lost), Update(holder), Create(data)]))
     assert re.search(rb"w2 \(down\), w1 \(copy, [^)]*\), host1 \(used ", swarm.run("volume", "ls").output)
     assert b"1970-01-02" in swarm.run("volume", "inspect", "data").output
+
+
+def lose_a_node_with(swarm: Swarm, volume: str) -> None:
+    lost = types.Node(id="w2", number=3, spec=types.NodeSpec(name="w2"))
+    lost.status.state = types.NODE_STATE_DOWN
+    lost.description.used_volumes.add(name=volume)
+    swarm.api.run(swarm.api.api.transactions.commit([Create(lost)]))
+
+
+def test_a_backup_does_not_take_older_contents_because_a_node_is_down(swarm: Swarm) -> None:
+    lose_a_node_with(swarm, "data")
+    assert 'node "w2" is down' in swarm.run("volume", "backup", "data").errors
+    swarm.make("w1", "data")
+    for verb in ("backup", "restore"):
+        refused = swarm.run("volume", verb, "data")
+        assert not refused.output and "is on several nodes (w1, w2)" in refused.errors
+
+
+def test_a_restore_on_another_node_says_that_tasks_do_not_follow(swarm: Swarm) -> None:
+    swarm.make("m1", "data")
+    spec = mounting("web", "data")
+    spec.mode.replicated.replicas = 1
+    swarm.api.call("CreateService", control.CreateServiceRequest(spec=spec))
+    archive = swarm.run("volume", "backup", "data").output
+    said = swarm.run("volume", "restore", "--node", "w1", "data", stdin=archive).errors
+    assert "on host1 stay there" in said and "--constraint-add node.hostname==w1 web" in said
+
+
+def test_a_name_of_one_letter_is_refused_but_can_be_removed(swarm: Swarm) -> None:
+    assert "too short" in swarm.run("volume", "create", "a").errors
+    swarm.api.run(swarm.api.api.transactions.commit([Create(types.Volume(id="v", spec=types.VolumeSpec(name="a")))]))
+    assert swarm.run("volume", "rm", "a").code == 0 and not swarm.names()
+
+
+def test_a_compressed_archive_is_refused_with_advice(swarm: Swarm) -> None:
+    swarm.make("w1", "data")
+    archive = gzip.compress(swarm.run("volume", "backup", "data").output)
+    assert "zcat FILE |" in swarm.run("volume", "restore", "data", stdin=archive).errors

@@ -18,7 +18,7 @@ from orchestrator.cli.messages import as_json
 from orchestrator.cli.output import Cell
 from orchestrator.cli.session import Session
 from orchestrator.cli.target import Target
-from orchestrator.cli.words import about, plural
+from orchestrator.cli.words import about, plural, wrapped
 
 EXIT_PROBLEMS = 1
 PATIENCE = 1.0  # seconds to find a leader after a manager said that there is none
@@ -87,7 +87,7 @@ def finding_lines(finding: overview.Finding, columns: int) -> Iterator[str]:
     text = " ".join(filter(None, (finding.name and f"{finding.type} {finding.name}", finding.problem, for_long)))
     yield from textwrap.wrap(text, columns, initial_indent=f"{mark} ", subsequent_indent="  ", break_on_hyphens=False)
     if finding.advice:
-        advice = textwrap.wrap(finding.advice, columns - 5, break_on_hyphens=False)
+        advice = wrapped(finding.advice, columns - 5)
         yield from (f"  {'→ ' if number == 0 else '  '}{line}" for number, line in enumerate(advice))
 
 

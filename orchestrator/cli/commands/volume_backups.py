@@ -15,6 +15,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any
 import typer
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.rpc.messages import unpacked
+from swarm.specs.volumes import binds, has_lost
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -96,7 +97,7 @@ def _back_up_now(managers: Caller[ControlStub], name: str) -> None:
     number = volume.backup.requested
     output.waiting(f"Backing up {name}; this goes on if you interrupt the command")
     while volume.backup.served < number:
-        if not volume.spec.backups.target or _is_down(managers, volume.home.node_id):
+        if not volume.spec.backups.target or _is_lost(managers, volume):
             raise FailedPrecondition(f'volume "{name}" lost its node or its target; `swarmctl status` says more')
         time.sleep(PAUSE)
         volume = _VOLUMES.get(managers, volume.id)
@@ -147,8 +148,9 @@ def restore(
     start = control.VolumeTransfer.Start(name=volume, node=node, restore=True)
     start.staged = bool(at or restart or summary.home.node_id)
     node_id = _node(managers, node).id if node else summary.home.node_id
-    counts = summary.home.node_id in ("", node_id) or _is_down(managers, summary.home.node_id)
-    running = _running(managers, summary.services) if start.staged and counts else []
+    counts = summary.home.node_id in ("", node_id) or _is_lost(managers, _VOLUMES.get(managers, summary.id))
+    elsewhere = _used_elsewhere(summary, node_id)
+    running = _running(managers, summary.services) if start.staged and counts and not elsewhere else []
     if running and not restart:
         raise InUse(f'volume "{volume}" is used by {", ".join(running)}; add --restart to stop that for a moment')
     if summary.home.node_id not in ("", node_id) and not force:
@@ -175,7 +177,22 @@ def restore(
                 output.note(f"The old contents are now the volume {answer.aside}")
     if not counts:
         output.note(f"Tasks do not use these contents: {volume} is in use on another node")
+    elif elsewhere:
+        output.note(f"Tasks that used {volume} on {' or '.join(elsewhere)} stay there, without these contents")
+        request = control.GetRequest(reference=summary.services[0])
+        service = managers.call(lambda stub: stub.GetService, request).summary.service.spec
+        if service.mode.replicated.replicas == 1:  # the constraint would take other slots from their data
+            constraint = f"node.hostname=={_node(managers, node_id).description.hostname}"
+            output.note(f"To go on with them: swarmctl service update --constraint-add {constraint} {service.name}")
     output.line(volume)
+
+
+def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
+    """The other nodes that may bind the services of a volume without a home. Empty if tasks use it on this node."""
+    is_used_here = any(each.tasks for each in summary.nodes if each.node_id == node_id)
+    if summary.home.node_id or not node_id or not summary.services or is_used_here or not binds(summary.spec):
+        return []
+    return [*(each.node_name for each in summary.nodes if each.node_id != node_id), *summary.down_nodes]
 
 
 def _running(managers: Caller[ControlStub], services: Sequence[str]) -> list[str]:
@@ -208,7 +225,7 @@ def _bring_home(managers: Caller[ControlStub], summary: control.VolumeSummary, n
     volume: types.Volume = _VOLUMES.get(managers, summary.id)
     if volume.home.next_node_id:
         raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; restore it when it has arrived')
-    if volume.home.node_id == node_id:
+    if volume.home.node_id == node_id and not _is_lost(managers, volume):
         return volume
     empty = all(copy.node_id != node_id for copy in summary.copies)
     return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))
@@ -218,9 +235,9 @@ def _node(managers: Caller[ControlStub], reference: str) -> types.Node:
     return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
 
 
-def _is_down(managers: Caller[ControlStub], node_id: str) -> bool:
+def _is_lost(managers: Caller[ControlStub], volume: types.Volume) -> bool:
     try:
-        return _node(managers, node_id).status.state == types.NODE_STATE_DOWN
+        return has_lost(_node(managers, volume.home.node_id), volume)
     except NotFound:
         return True
 
