@@ -98,7 +98,8 @@ class ServiceCalls(Calls):
             await check_ports_free(self._store.snapshot(), new_ports, self._agent_channel)
         now = self._clock.wall()
         if request.dry_run:
-            answer = services.preview_change(await self._read(), request, now, ids=self._ids)
+            preview = partial(services.preview_change, request=request, now=now, ids=self._ids)
+            answer = await aside(await self._read(), preview)
             answer.warnings.extend(warnings)
             return answer
 

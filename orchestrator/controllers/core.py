@@ -150,6 +150,8 @@ class ControlCore:
             return snapshot.size()
         services = self._services | _due(self._service_wakes, now)
         slots = sum(1 + (self._agendas.get(id_) or Agenda()).size(snapshot, id_) for id_ in services)
+        anew = filter(None, map(snapshot.services.get, services - self._agendas.keys()))
+        slots += len(snapshot.nodes) * sum(mode_of(service).follows_nodes for service in anew)
         return slots + len(self._nodes) + snapshot.tasks.unplaced_count()
 
     def decide(self, snapshot: Snapshot, now: float, steady: float) -> Decision:

@@ -5,7 +5,8 @@ write, the core decides again from the newest snapshot. The loop ends when this 
 starts a new loop and needs nothing from the old one.
 
 Most rounds are short. But some look at all slots of a service, or at everything. If that is much, the core decides on a
-thread, and heartbeats and the API go on meanwhile.
+thread, and heartbeats and the API go on meanwhile. After a long round that changes little, the loop rests for as long.
+Otherwise each status of a wide update would start another, and they would fill the processor.
 """
 
 from __future__ import annotations
@@ -29,9 +30,12 @@ from swarm.ids import IdSource
 from orchestrator.controllers.core import ControlCore
 from orchestrator.store import Decision, Events, Store, Transactions, Watch
 from orchestrator.store.aside import LARGE
+from orchestrator.store.transactions import MANY_CHANGES
 
 BARRIER_TIMEOUT = 10.0  # seconds
 PAUSE = 0.5  # seconds before a retry if the disk or the queue was full
+LONG_ROUND = 0.02  # seconds
+LONGEST_REST = 0.15  # seconds
 MAX_CONFLICTS = 1000  # in a row; more means that the decision can never be committed
 
 log = logging.getLogger(__name__)
@@ -56,6 +60,7 @@ class ControlLoop:
         self._clock = clock
         self._new_id = new_id
         self._observer = observer
+        self._rest_until = 0.0
         self._snapshot = store.snapshot()  # the newest one that the core has heard of
 
     async def run(self) -> None:
@@ -72,6 +77,8 @@ class ControlLoop:
         """Decides and commits until there is nothing left to change. Returns False if this manager no longer leads."""
         conflicts = 0
         while True:
+            if (rest := self._rest_until - self._clock.monotonic()) > 0:
+                await asyncio.sleep(rest)
             began = self._clock.monotonic()
             decision = await self._decide(core, watch.take())
             if not decision.changes:
@@ -121,8 +128,13 @@ class ControlLoop:
                 core.touch(events.snapshot, events.changes)
         snapshot, now, steady = self._snapshot, self._clock.wall(), self._clock.monotonic()
         if core.effort(snapshot, now) < LARGE:
-            return core.decide(snapshot, now, steady)
-        return await asyncio.to_thread(core.decide, snapshot, now, steady)
+            decision = core.decide(snapshot, now, steady)
+        else:
+            decision = await asyncio.to_thread(core.decide, snapshot, now, steady)
+        took = self._clock.monotonic() - steady
+        if took >= LONG_ROUND and len(decision.changes) < MANY_CHANGES:
+            self._rest_until = steady + took + min(took, LONGEST_REST)
+        return decision
 
     async def _wait(self, core: ControlCore, watch: Watch) -> None:
         """Waits for the next event or the core's next wake-up time."""

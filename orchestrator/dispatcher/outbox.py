@@ -18,7 +18,7 @@ those of the next `PATIENCE` seconds are sent together. All other changes are se
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
@@ -141,10 +141,12 @@ class Outbox:
     def ended(self) -> bool:
         return self._end is not None
 
-    async def next(self) -> list[bytes]:
-        """Waits until there are messages to send. Returns an empty list after the end was sent."""
+    async def next(self, allowed: Callable[[], Awaitable[None]] | None = None) -> list[bytes]:
+        """Waits until there are messages to send, and then for `allowed`. Returns an empty list after the end was sent."""
         while not self._ended:
             await self._wake.wait()
+            if allowed is not None:
+                await allowed()
             messages = list(self.take())
             if messages:
                 return messages

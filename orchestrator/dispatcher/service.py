@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Callable
 
@@ -23,6 +24,7 @@ from orchestrator.dispatcher.relay import RelayClient
 from orchestrator.dispatcher.relay_service import RelayServicer
 from orchestrator.dispatcher.sessions import SessionServicer
 from orchestrator.dispatcher.slow_nodes import SlowNodes
+from orchestrator.dispatcher.turns import Turnstile
 from orchestrator.dispatcher.uplink import Uplink
 from orchestrator.store import Store, Transactions
 
@@ -61,7 +63,8 @@ class DispatcherService:
             clock=clock,
             ids=ids,
         )
-        self._sessions = SessionServicer(self.hub)
+        self._turnstile = Turnstile(transactions.right_of_way.give_way)
+        self._sessions = SessionServicer(self.hub, self._turnstile)
         self.shut_down = self._sessions.shut_down
         consensus.on_leadership(self.hub.leadership_changed)
 
@@ -71,7 +74,9 @@ class DispatcherService:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        await self.hub.run()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._turnstile.run())
+            group.create_task(self.hub.run())
 
     @property
     def session_count(self) -> int:

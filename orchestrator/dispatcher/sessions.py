@@ -31,6 +31,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.reports import check_description, check_hello
 from orchestrator.dispatcher.session import NO_MANAGER, Session
+from orchestrator.dispatcher.turns import Turnstile
 from orchestrator.identity.membership import check_move
 
 log = logging.getLogger(__name__)
@@ -68,8 +69,9 @@ async def _written(context: grpc.aio.ServicerContext[Any, Any], messages: list[b
 class SessionServicer:
     """The gRPC service `Dispatcher`. Its responses are already serialized, so `add_to` registers it by hand."""
 
-    def __init__(self, hub: Dispatcher) -> None:
+    def __init__(self, hub: Dispatcher, turnstile: Turnstile) -> None:
         self._hub = hub
+        self._turnstile = turnstile
         self._beginnings = RateLimit(*BEGINNINGS)
         self._messages = RateLimit(*MESSAGES)
         self._sendings = SharedRate(*SENDINGS)
@@ -110,7 +112,7 @@ class SessionServicer:
         session = self._hub.begin(node_id, hello)
         reader = asyncio.create_task(self._read(session, requests, check_caller))
         try:
-            while messages := await session.outbox.next():
+            while messages := await session.outbox.next(self._turnstile.enter):
                 check_caller()
                 if not await _written(context, messages):
                     return

@@ -151,7 +151,7 @@ class Editor(Generic[T]):
 class NodeTable(Table[Node]):
     """Nodes, by name and number. Several nodes may share a host name, but names given by users are unique."""
 
-    __slots__ = ()
+    __slots__ = ("__weakref__",)
 
     def by_number(self, number: int) -> Node | None:
         return next(iter(self._find("number", number)), None)

@@ -7,6 +7,7 @@ no new one. If a node is down, its slot stays, and the task continues when the n
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from weakref import WeakKeyDictionary
 
 from swarm.specs.constraints import parse_constraint
 from swarm.specs.platforms import runs_on
@@ -16,7 +17,10 @@ from orchestrator.controllers.modes.mode import Arrangement, Mode
 from orchestrator.controllers.service_view import ServiceView, Slot, stop
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.states import is_wanted
+from orchestrator.store.tables import NodeTable
 from orchestrator.store.task_table import SlotKey
+
+_SUITABLE: WeakKeyDictionary[NodeTable, dict[bytes, tuple[int, list[str]]]] = WeakKeyDictionary()
 
 
 class Global(Mode):
@@ -24,8 +28,8 @@ class Global(Mode):
     follows_nodes = True
 
     def desired(self, snapshot: Snapshot, service: Service) -> int:
-        used = {key for key, tasks in snapshot.tasks.slots(service.id) if any(map(is_wanted, tasks))}
-        return len(nodes_to_run_on(snapshot, service, used))
+        active, paused = _suitable(snapshot.nodes, service)
+        return active + sum(any(map(is_wanted, tasks)) for _, tasks in snapshot.tasks.slots(service.id, paused))
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         nodes = view.snapshot.nodes
@@ -43,6 +47,18 @@ class Global(Mode):
 def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotKey]) -> list[str]:
     """The ids of the nodes that should have a task now. `used` contains the nodes that have one."""
     return sorted(node_id for node_id, node in _allowed(snapshot.nodes, service).items() if _should_run(node, used))
+
+
+def _suitable(nodes: NodeTable, service: Service) -> tuple[int, list[str]]:
+    """Of the suitable nodes that are up: how many are active, and the ids of the paused ones.
+
+    Each list of services asks this, and nodes seldom change. So the answers are kept as long as the table."""
+    known, key = _SUITABLE.setdefault(nodes, {}), service.spec.task.placement.SerializeToString()
+    if key not in known:
+        up = [node for node in _allowed(nodes, service).values() if node.status.state == NODE_STATE_READY]
+        paused = [node.id for node in up if node.spec.availability == AVAILABILITY_PAUSE]
+        known[key] = len(up) - len(paused), paused
+    return known[key]
 
 
 def _allowed(nodes: Iterable[Node], service: Service) -> dict[str, Node]:

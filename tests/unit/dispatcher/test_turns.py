@@ -74,3 +74,27 @@ async def test_a_new_endpoint_does_not_wait_behind_tasks():
     tell(outbox, 2)
     outbox.add(1, 3, {wire.peer_key("n3"): peer("n3")}, may_wait=True)
     assert await asyncio.wait_for(outbox.next(), 10)
+
+
+async def test_many_sessions_pass_the_turnstile_in_order_and_in_groups() -> None:
+    passed, pauses = [], []
+
+    async def give_way() -> None:
+        await asyncio.sleep(0)
+        pauses.append(len(passed))
+
+    async def send(number: int) -> None:
+        await turnstile.enter()
+        passed.append(number)
+
+    turnstile = turns.Turnstile(give_way)
+    running = asyncio.create_task(turnstile.run())
+    sessions = [asyncio.create_task(send(number)) for number in range(3 * turns.GROUP)]
+    await asyncio.sleep(0)
+    sessions.pop().cancel()  # its agent has gone
+    await asyncio.gather(*sessions)
+    assert passed == list(range(len(sessions)))
+    assert pauses == [turns.GROUP, 2 * turns.GROUP]
+    await send(0)
+    assert len(pauses) == 2, "a single session waits for nothing"
+    running.cancel()
