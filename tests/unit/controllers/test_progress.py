@@ -249,6 +249,14 @@ def test_a_global_service_wants_a_task_on_each_node_that_qualifies() -> None:
     assert has_converged(subject, *nodes, first, second, lost)
 
 
+def test_a_paused_node_counts_for_a_global_service_while_it_has_a_task() -> None:
+    subject = everywhere()
+    before = snapshot(subject, node("n1"), node("n2", availability=types.AVAILABILITY_PAUSE))
+    with_task = before.with_changes([Create(task(0, node="n2"))])
+    with_node = with_task.with_changes([Create(node("n3"))])
+    assert [TaskCounts(each).of(subject).desired for each in (before, with_task, with_node)] == [1, 2, 3]
+
+
 def test_tasks_of_a_lost_node_are_not_counted_as_running() -> None:
     tasks = [task(0, node="n1"), task(0, node="n2")]
     lost = node("n2", state=types.NODE_STATE_DOWN)
