@@ -155,6 +155,7 @@ async def pull_plug(host: LabHost) -> None:
         if not alive:
             break
         kill(alive)
+        wiring.thaw_cgroups(host.cgroup)
         await asyncio.sleep(0.05)
     else:
         raise SwarmError(f"processes of {host.name} survive SIGKILL: {sorted(processes(host).all)}")

@@ -303,6 +303,13 @@ def _with_children(top: Path) -> list[Path]:
     return [*(child for entry in entries for child in _with_children(entry)), top]
 
 
+def thaw_cgroups(path: str) -> None:
+    """Thaws a cgroup and its children. In version 1, frozen processes do not end, even after SIGKILL."""
+    for directory in cgroups_of(path):
+        with contextlib.suppress(OSError), (directory / "freezer.state").open("r+") as state:
+            state.write("THAWED")
+
+
 def remove_cgroups(path: str) -> None:
     """Removes a cgroup with its children and parents. Cgroups that still have processes or other children stay."""
     while path:

@@ -1,0 +1,35 @@
+"""A host loses its power while a container is frozen, as for a copy of its volume."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+
+import pytest
+
+from orchestrator.lab import hosts, wiring
+from orchestrator.lab.layout import LabHost
+from tests.support.lab import eventually
+
+FREEZER = Path("/sys/fs/cgroup/freezer")
+
+
+@pytest.mark.skipif(not os.access(FREEZER, os.W_OK), reason="needs root and control groups of version 1")
+async def test_frozen_processes_end_too() -> None:
+    host = LabHost(f"f{os.getpid()}", "w1", "worker", "")
+    group = FREEZER / host.cgroup.lstrip("/") / "container"
+    group.mkdir(parents=True)
+    process = await asyncio.create_subprocess_exec("sleep", "60")
+    try:
+        (group / "cgroup.procs").write_text(str(process.pid))
+        (group / "freezer.state").write_text("FROZEN")
+        eventually(lambda: (group / "freezer.state").read_text() == "FROZEN\n")
+        await hosts.pull_plug(host)
+        assert not group.exists()
+    finally:
+        if group.exists():
+            (group / "freezer.state").write_text("THAWED")
+            hosts.kill([process.pid])
+        await process.wait()
+        wiring.remove_cgroups(host.cgroup)
