@@ -224,6 +224,7 @@ class Member:
         description.attachments.extend(self.data_plane.attachments.requests())
         description.volumes.extend(self.homes.held())
         description.used_volumes.extend(self.homes.used)
+        description.missing_volumes.extend(self.homes.missing)
         return description
 
     def hello(self) -> dispatcher.SessionHello:

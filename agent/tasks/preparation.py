@@ -17,6 +17,7 @@ from swarm.names import HOST_GATEWAY, STACK_LABEL
 from swarm.specs.networks import partner_of
 from swarm.specs.ports import port_key
 from swarm.specs.templates import expand_container, has_placeholders, values_of
+from swarm.specs.volumes import binds
 from swarm.v1 import types_pb2 as types
 
 from agent.engine import settings
@@ -187,6 +188,8 @@ async def _provide_mounts(
         if known is not None:
             await take_up(host.volumes, known, task.node_id, host.clock)
         spec.name = volume.name
+        if not binds(volume.options.spec):  # the mount may say that a declared volume is a cache
+            host.volumes.expected.discard(volume.name)
         content = None if volume.options.no_copy else within(places.rootfs, volume.target)
         await host.volumes.provide(task.id, spec, content)
         await check_source(f"the volume {volume.name}", places.volumes / volume.name)

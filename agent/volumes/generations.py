@@ -76,12 +76,13 @@ async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> No
     if choice is Choice.EMPTY:
         await keep_newer_copy(store, volume, clock)
     try:
+        store.path(name).parent.mkdir(parents=True, exist_ok=True)
         if choice is Choice.OWN:
             if own is None or own.generation < about.generation or own.volume_id != about.volume_id:
-                store.path(name).parent.mkdir(parents=True, exist_ok=True)
                 write_about(_about_file(store.path(name)), about)
             return
         async with store.unused(name) as place, store.copies.hold(name):
+            store.expected.discard(name)
             if place.exists():
                 store.rename(name, name_aside(store, name, clock.wall()))
             if choice is Choice.COPY:

@@ -95,7 +95,10 @@ class Homes:
         self._changed = asyncio.Event()
         self._told: Sequence[types.HeldVolume] = ()
         self._told_at = -NEVER
-        self.used = store.used()  # as the managers were told
+        self.used, self.missing = store.used(), store.missing()  # as the managers were told
+        for used in self.used:  # older versions made no notes
+            if not used.by_hand:
+                store.expected.add(used.name)
 
     def assigned(self) -> None:
         """Call this after new assignments. It costs nothing on a node without volumes."""
@@ -119,9 +122,11 @@ class Homes:
                     if volume.id not in running or running[volume.id].done():
                         running[volume.id] = group.create_task(self._keep(volume.id))
                 held, used = await asyncio.to_thread(lambda: (self.held(), self._store.used()))
+                missing = await asyncio.to_thread(self._store.missing)
                 age = self._clock.monotonic() - self._told_at
-                if used != self.used or differs(self._told, held, age) or self._has_untold_last_copy(held):
-                    self._told, self._told_at, self.used = held, self._clock.monotonic(), used
+                is_news = (used, missing) != (self.used, self.missing)
+                if is_news or differs(self._told, held, age) or self._has_untold_last_copy(held):
+                    self._told, self._told_at, self.used, self.missing = held, self._clock.monotonic(), used, missing
                     self._tell()
                 if not changed.is_set():
                     await self._wait(MOVE_PERIOD if any(each.home.next_node_id for each in mine) else CHECK_PERIOD)
@@ -314,6 +319,7 @@ def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bo
 def _without_times(held: types.HeldVolume) -> types.HeldVolume:
     rest = types.HeldVolume()
     rest.CopyFrom(held)
-    for name in ("contents_at", "froze"):
-        rest.ClearField(name)
+    rest.ClearField("contents_at")
+    if held.HasField("froze"):  # the first one is news
+        rest.froze.FromSeconds(0)
     return rest

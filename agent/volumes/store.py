@@ -32,6 +32,7 @@ from agent.host.disk import exchange, remove_tree, scratch, tree_sizes
 from agent.host.layout import Directories, is_local
 from agent.host.mounting import mount_points, unmount
 from agent.volumes.copies import About, CopyStore, read_about
+from agent.volumes.expected import ExpectedVolumes
 from agent.volumes.mounting import mount
 from agent.volumes.subpaths import release_subpaths
 
@@ -54,6 +55,7 @@ class VolumeStore:
         self._released = asyncio.Event()
         self._provided: set[str] = set()  # the containers that got volumes from this process
         self.copies = CopyStore(self._directory)
+        self.expected = ExpectedVolumes(directories.state / "volumes-expected")
         self.changed: Callable[[], None] = lambda: None  # called when `used` may have another answer
         self.admit: Callable[[str], Awaitable[None]] = welcome  # waits until containers may use the volume of this name
 
@@ -75,6 +77,7 @@ class VolumeStore:
                     self.changed()
                 else:
                     self._touch(spec.name)
+                    self._expect(spec.name)
             except OSError as error:
                 raise ResourceExhausted(f"the volume {spec.name} cannot be made: {error}") from error
 
@@ -100,6 +103,10 @@ class VolumeStore:
                     used.empty = all(map(is_local, users.get(name, ()))) and is_empty(self.path(name))
                     found.append(used)
         return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)[:MAX_REPORTED]
+
+    def missing(self) -> list[str]:
+        """The volumes that tasks have used here, and whose files are gone. Reads files."""
+        return self.expected.missing(self._names())[: MAX_REPORTED // 2]
 
     def taking_up(self, name: str) -> asyncio.Lock:
         """The lock for deciding which contents become the volume."""
@@ -171,11 +178,12 @@ class VolumeStore:
         Raises NotFound, InUse."""
         async with self.unused(name) as path:
             had_copy = not keep_copy and self.copies.complete(name) is not None
+            was_expected = self.expected.discard(name)
             if not keep_copy:
                 await self.copies.remove(name)
-                self.changed()
+            self.changed()
             if not path.exists():
-                if had_copy:
+                if had_copy or was_expected:
                     return 0
                 raise NotFound(f"there is no volume {name} on this node")
             await self._unmount(name)
@@ -232,6 +240,7 @@ class VolumeStore:
             self._write_spec(types.VolumeSpec(name=name))
             content.rename(self.path(name))
         self._touch(name)
+        self._expect(name)
 
     def rename(self, name: str, new: str) -> None:
         """The caller holds the volume with `unused`. Raises OSError."""
@@ -283,6 +292,10 @@ class VolumeStore:
                     os.utime(self._used_file(name), (at, at))
             self.changed()
 
+    def _expect(self, name: str) -> None:
+        if _REPORTED.fullmatch(name) and binds(self._spec(name)):
+            self.expected.add(name)
+
     def _used_at(self, name: str) -> float:
         """Older versions noted less, or nothing. Raises FileNotFoundError."""
         noted = (path for path in (self._used_file(name), self._spec_file(name)) if path.exists())
@@ -311,6 +324,8 @@ class VolumeStore:
         self._spec_file(spec.name).write_bytes(spec.SerializeToString())
 
     async def _make(self, spec: types.VolumeSpec, image: Path | None, *, by_hand: bool) -> None:
+        if binds(spec):
+            self.expected.check_new(spec.name)
         async with self.scratch() as directory:
             content = directory / "new"
             content.mkdir(mode=0o755)

@@ -226,6 +226,11 @@ def _with_home(
         volume = types_pb2.Volume(id=ids(), spec=types_pb2.VolumeSpec(name=name, driver=DRIVER, labels=labels))
     if not volume.home.node_id:
         begin(volume, _only_home(snapshot, service, name), now)
+        node = snapshot.nodes.get(volume.home.node_id)
+        if node is not None and name in node.description.missing_volumes:
+            raise FailedPrecondition(
+                f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to go on'
+            )
     return volume
 
 

@@ -141,7 +141,10 @@ def check_idle(snapshot: Snapshot, node: types.Node, name: str) -> None:
     tasks = [
         task
         for task in tasks_using(snapshot).get((node.id, name), ())
-        if is_wanted(task) and task.service_id in snapshot.services and not snapshot.services[task.service_id].removing
+        if task.status.state != types.TASK_STATE_PENDING  # a task of a global service has its node while it waits
+        and is_wanted(task)
+        and task.service_id in snapshot.services
+        and not snapshot.services[task.service_id].removing
     ]
     if tasks:
         raise InUse(

@@ -177,6 +177,8 @@ class NodeVolumes:
                 volume_there.tasks[:] = sorted(tasks.values())
                 summary = found.setdefault(name, control_pb2.VolumeSummary(spec=volume_there.spec))
                 summary.nodes.append(volume_there)
+        for name in {name for node in snapshot.nodes for name in node.description.missing_volumes} - found.keys():
+            found[name] = control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name))  # so that it can be removed
         services = services_using(snapshot)
         for name in services.keys() - found.keys():
             if any(node.status.state == types_pb2.NODE_STATE_DOWN for node in snapshot.nodes.with_volume(name)):

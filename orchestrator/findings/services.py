@@ -18,7 +18,7 @@ from orchestrator.controllers.restarts import STABLE_AFTER, ended_by_itself, fai
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.volumes import other_contents
 from orchestrator.scheduler import volumes
-from orchestrator.scheduler.homes import OTHERWISE, local_volumes
+from orchestrator.scheduler.homes import ANEW, OTHERWISE, local_volumes
 from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run, is_live, is_paused, is_wanted
 
@@ -28,6 +28,11 @@ RESTARTS_FOR = 3600.0  # seconds
 STALLED_AFTER = 600.0  # seconds that a starting task may stay in one state
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
 MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is mentioned
+_WAYS_OUT = {
+    volumes.OTHERWISE: "go on elsewhere",
+    OTHERWISE: "go on elsewhere, with an empty or a restored volume",
+    ANEW: "begin anew",
+}
 
 
 def service_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
@@ -54,28 +59,10 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             severity=severity,
             since=seconds_of(service.update_status.completed_at),
         )
-    elif homeless := [task.status.message for task in unplaced if volumes.OTHERWISE in task.status.message]:
-        where, _, way = homeless[0].removeprefix("no suitable node: ").partition(volumes.OTHERWISE)
-        yield finding(
-            "service",
-            name,
-            "waits-for-data",
-            f"waits for its data ({_running(found)}): {where}",
-            f"bring the node back. Or go on elsewhere: {way}",
-            severity=severity,
-            since=waits_since,
-        )
-    elif homeless := [task.status.message for task in unplaced if OTHERWISE in task.status.message]:
-        where, _, way = homeless[0].removeprefix("no suitable node: ").partition(OTHERWISE)
-        yield finding(
-            "service",
-            name,
-            "waits-for-data",
-            f"waits for its data ({_running(found)}): {where}",
-            f"bring the node back. Or go on elsewhere, with an empty or a restored volume: {way}",
-            severity=severity,
-            since=waits_since,
-        )
+    elif homeless := next(filter(None, map(_lacks_data, unplaced)), None):
+        where, advice = homeless
+        problem = f"waits for its data ({_running(found)}): {where}"
+        yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
     elif failed := _crashing(tasks, now):
         why, newest = failed
         yield finding(
@@ -124,6 +111,15 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         waits = "waits for another service" if service.waiting else f"is starting ({_running(found)})"
         yield finding("service", name, "starting", waits, f"swarmctl service ps {name}", severity=NOTE)
     yield from _history(snapshot, service, tasks, now)
+
+
+def _lacks_data(task: types.Task) -> tuple[str, str] | None:
+    """Where the data of a waiting task is, and what to do. None if it waits for something else."""
+    for separator, otherwise in _WAYS_OUT.items():
+        where, found, way = task.status.message.removeprefix("no suitable node: ").partition(separator)
+        if found:
+            return where, f"bring the {'files' if volumes.MISSING in where else 'node'} back. Or {otherwise}: {way}"
+    return None
 
 
 def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float) -> Iterator[Finding]:

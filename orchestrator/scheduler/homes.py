@@ -5,6 +5,7 @@ their label `swarm.fresh=true` says that an empty one elsewhere will do. Volumes
 neither do anonymous volumes and directories of the host: the task only prefers the node where its slot ran last.
 
 Nodes report their volumes. So a new slot finds a volume that a removed service left, or that somebody restored.
+They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
 """
 
 from __future__ import annotations
@@ -19,13 +20,14 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Node, NodeDescription, Service
 
 from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.nodes import NodeTally
-from orchestrator.scheduler.volumes import copies_of, volume_sets, volumes_with_home
+from orchestrator.scheduler.volumes import MISSING, copies_of, volume_sets, volumes_with_home
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import SlotKey, slot_key
 
 OTHERWISE = "; to begin anew elsewhere: "  # between the reason and the command that helps
+ANEW = "; to begin anew: "  # the same if the task stays on its node
 _NAMES_ONE = ("node.hostname==", "node.id==")
 
 
@@ -135,6 +137,19 @@ def waits_for(node: Node, why: str, volume: str, service: ServiceSpec) -> str:
     """The status of a task that waits for its data. `why` completes a sentence that begins with the node."""
     reason = f"no suitable node: its volume {volume} is on {node_name(node)}, which {why}"
     return f"{reason}{OTHERWISE}{command_to_move(service, node)}"
+
+
+def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> str:
+    """The status of a task whose node has lost the files of one of its volumes. Empty if it has lost none."""
+    names = (
+        in_slot(source, task.service_name, task.slot) for source in local_volumes(snapshot, spec, with_fresh=False)
+    )
+    name = next((name for name in names if name in node.description.missing_volumes), "")
+    there = node_name(node)
+    return name and (
+        f"no suitable node: its volume {name} {MISSING} {there}{ANEW}swarmctl volume rm --node {there} {name}, "
+        f"or with a backup: swarmctl volume restore --node {there} {name} < ARCHIVE"
+    )
 
 
 def command_to_move(service: ServiceSpec, source: Node) -> str:

@@ -40,7 +40,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.scheduler.census import Census
 from orchestrator.scheduler.companions import Companions, companions
 from orchestrator.scheduler.filters import Refusals, demand_of, explain, explain_one
-from orchestrator.scheduler.homes import home_of, is_sent_away, waits_for
+from orchestrator.scheduler.homes import home_of, is_sent_away, waits_for, why_missing
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.spread import Seeker, avoided_nodes
 from orchestrator.scheduler.volumes import NEEDS, begin, volumes_with_home, waits_at_home, why_not_at_home
@@ -178,6 +178,9 @@ class _Group:
         if found is None:
             yield from waiting_because(self.now, task, "its node is no longer part of the swarm")
             return
+        if message := self._why_missing(task, found):
+            yield from waiting_because(self.now, task, message)
+            return
         assigned = self._assign_to(task, found, refusals, has_data=keeps_data(self.revision.spec.task))
         if assigned is not None:
             yield assigned
@@ -197,6 +200,8 @@ class _Group:
         ):
             # The node was lost and is back. Two tasks must not write to one volume at the same time.
             return list(waiting_because(self.now, task, f"waits for its old task on {node_name(found.node)} to stop"))
+        if not is_sent_away(found, self.demand) and (message := self._why_missing(task, found)):
+            return list(waiting_because(self.now, task, message))
         assigned = self._assign_to(task, found, refusals, has_data=True)
         if assigned is not None:
             return [assigned]
@@ -206,6 +211,10 @@ class _Group:
         service = self.snapshot.services.get(task.service_id) or self.revision
         message = waits_for(found.node, explain_one(reason, refusals, self.demand), home.volume, service.spec)
         return list(waiting_because(self.now, task, message))
+
+    def _why_missing(self, task: Task, found: NodeTally) -> str:
+        is_up = found.node.status.state == NODE_STATE_READY  # the ways out need the node
+        return why_missing(self.snapshot, task, self.revision.spec.task, found.node) if is_up else ""
 
     def _assign_to(self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False) -> Change | None:
         """Assigns a task to a given node. If the node cannot run it, adds the reason to `refusals` and returns None."""

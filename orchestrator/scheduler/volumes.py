@@ -37,6 +37,7 @@ from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import slot_key
 
 OTHERWISE = "; to go on elsewhere: "  # between the reason and the command that helps
+MISSING = "is missing on"  # between a volume and a node that is up
 NEEDS = Need(4, "copies of volumes")  # older agents make no copies, and do not know that a volume has left them
 
 
@@ -105,7 +106,7 @@ def where_lost(snapshot: Snapshot, volume: Volume) -> str:
     """Completes a sentence that begins with a lost volume."""
     home = snapshot.nodes.name_of(volume.home.node_id)
     if is_gone(snapshot, volume):
-        return f"is missing on {home}"
+        return f"{MISSING} {home}"
     return f"is on {home}, which is {'down' if volume.home.node_id in snapshot.nodes else 'gone'}"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 from tests.support.lab import TestLab, eventually
@@ -37,6 +38,30 @@ def test_a_volume_outlives_its_task_moves_to_another_host_and_goes_with_its_serv
     lab.swarmctl("service", "rm", "reader")
     assert lab.swarmctl("service", "rm", "--volumes", "db").splitlines() == ["db", "data"]
     assert lab.json("volume", "ls") == []
+
+
+def test_a_task_waits_if_its_node_has_lost_its_volume(lab: TestLab) -> None:
+    mount = ("--mount", "type=volume,source=lost,target=/data")
+    lab.swarmctl(
+        "service",
+        "create",
+        "--name",
+        "db",
+        "--constraint",
+        "node.hostname==w1",
+        "--update-monitor",
+        "0s",
+        *mount,
+        "web",
+    )
+    lab.swarmctl("service", "scale", "db=0")
+    shutil.rmtree(lab.host("w1").state_directory / "volumes/lost")
+    lab.swarmctl("service", "scale", "--detach", "db=1")
+    eventually(lambda: "bring the files back" in lab.run("status").stdout, timeout=60)
+    assert not lab.running("db")
+    lab.swarmctl("volume", "rm", "--node", "w1", "lost")
+    eventually(lambda: lab.running("db"), timeout=60)
+    lab.swarmctl("service", "rm", "--volumes", "db")
 
 
 def test_a_declared_volume_is_mounted_while_tasks_use_it(lab: TestLab) -> None:

@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.api import plain
 from orchestrator.scheduler.homes import data_on
-from orchestrator.store import kinds
+from orchestrator.store import Update, copy_of, kinds
 from orchestrator.store.states import is_live
 from tests.simulation.control_plane.world import World, service_spec
 
@@ -238,3 +238,58 @@ def test_a_slot_finds_its_volume_again_after_the_service_had_fewer() -> None:
     world.run(60)
     assert homes(world, db) == before
     world.rules.at_rest(world)
+
+
+def report_missing(world: World, node_id: str, *names: str) -> None:
+    node = copy_of(world.snapshot.nodes[node_id])
+    node.description.missing_volumes[:] = names
+    world.commit("api", [Update(node)])
+
+
+def restart_without(world: World, service_id: str, node_id: str, *names: str) -> None:
+    """The node has lost these volumes, and the service's task there ends."""
+    report_missing(world, node_id, *names)
+    (task,) = [task for task in world.serving(service_id) if task.node_id == node_id]
+    world.container_ends(world.agents[node_id], task.id)
+    world.run(60)
+
+
+def test_a_task_waits_while_its_node_misses_its_volume() -> None:
+    world, db, home = a_database()
+    restart_without(world, db, home, "data")
+    assert f"its volume data is missing on {home}; to begin anew: swarmctl volume rm --node {home}" in waits(world, db)
+    report_missing(world, home)  # the files are back, or somebody gave them up
+    world.run(60)
+    assert homes(world, db) == {1: home}
+
+
+def test_a_constraint_sends_a_task_away_from_its_missing_volume() -> None:
+    world, db, home = a_database()
+    restart_without(world, db, home, "data")
+    world.update_service(db, lambda spec: spec.task.placement.constraints.append(f"node.id != {home}"))
+    world.run(60)
+    assert homes(world, db)[1] != home
+
+
+@pytest.mark.parametrize(("labels", "missing"), [({FRESH_LABEL: "true"}, "data"), ({}, "other")])
+def test_no_task_waits_for_a_missing_cache_or_for_the_volume_of_others(labels: dict[str, str], missing: str) -> None:
+    world, db, home = a_database(**labels)
+    restart_without(world, db, home, missing)
+    assert homes(world, db) == {1: home}
+
+
+@pytest.mark.parametrize("is_global", [False, True])
+def test_only_the_task_whose_volume_is_missing_waits(is_global: bool) -> None:
+    world, spec = World(3, nodes=3), with_volume(3)
+    if is_global:
+        getattr(spec.mode, "global").SetInParent()
+    else:
+        spec.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source="log-{{.Task.Slot}}", target="/log")
+    db = world.create_service("db", spec)
+    world.run(10)
+    first, *others = world.serving(db)
+    restart_without(world, db, first.node_id, "data" if is_global else f"log-{first.slot}")
+    assert {task.id for task in world.serving(db)} == {task.id for task in others}
+    report_missing(world, first.node_id)
+    world.run(60)
+    assert len(world.serving(db)) == 3

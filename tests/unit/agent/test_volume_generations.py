@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from swarm.clock import ManualClock, timestamp
+from swarm.clock import ManualClock, duration, timestamp
 from swarm.errors import FailedPrecondition
 from swarm.v1 import types_pb2 as types
 
@@ -85,6 +85,12 @@ async def test_who_begins_anew_gets_an_empty_volume(node: Node) -> None:
     assert await node.take_up(volume(2, contents_at=timestamp(0.0))) == ""
 
 
+async def test_a_home_that_lost_its_disk_may_begin_anew(node: Node) -> None:
+    node.store.expected.add("data")
+    await node.take_up(volume(2, contents_at=timestamp(0.0)))
+    await node.store.provide("t1", types.VolumeSpec(name="data"), None)
+
+
 async def test_a_container_never_begins_with_other_contents_than_expected(node: Node) -> None:
     with pytest.raises(FailedPrecondition, match="no longer has its copy"):
         await node.take_up(volume(2, contents_at=COPIED_AT))
@@ -113,6 +119,12 @@ def test_a_newer_copy_alone_is_told_rarely() -> None:
     assert differs([before], [after], 120.0)
     assert not differs([after], [after], 120.0)
     assert differs([before], [types.HeldVolume(name="data", problem="disk full")], 0.0)
+
+
+def test_the_first_freeze_is_told_at_once() -> None:
+    first, second = (types.HeldVolume(name="data", froze=duration(seconds)) for seconds in (0.2, 0.3))
+    assert differs([types.HeldVolume(name="data")], [first], 0.0)
+    assert not differs([first], [second], 60.0)
 
 
 def test_the_last_copy_of_a_lost_home_is_told_at_once() -> None:

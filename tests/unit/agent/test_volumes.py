@@ -158,6 +158,20 @@ async def test_a_declared_volume_is_made_as_it_was_declared(host: FakeHost, task
     assert dict(volume.spec.labels) == {"owner": "me"}
 
 
+async def test_a_mount_may_say_that_a_missing_declared_volume_is_a_cache(host: FakeHost, tasks: TaskSupervisor) -> None:
+    revision = with_volume()
+    revision.spec.task.container.mounts[0].declared.id = "v1"
+    revision.spec.task.container.mounts[0].volume.spec.labels["swarm.fresh"] = "true"
+    host.volumes.expected.add("data")
+    declared = types.Volume(id="v1", spec=types.VolumeSpec(name="data", labels={"owner": "me"}))
+    mirror = mirror_of(revision, declared, make_task("t1"))
+    host.objects.update(mirror)
+    tasks.apply(mirror)
+    await host.sink.until("t1", RUNNING)
+    (volume,) = await host.volumes.listed(sizes=False)
+    assert dict(volume.spec.labels) == {"owner": "me"}
+
+
 def mounted(host: FakeHost) -> bool:
     return f" {host.state / 'volumes' / 'data'} " in Path("/proc/self/mountinfo").read_text()
 

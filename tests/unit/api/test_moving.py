@@ -161,6 +161,15 @@ def test_a_drain_leaves_volumes_that_cannot_move() -> None:
     assert not drain(world(node(1), node(2), node(3), service(), task(1, "n1"), task(2, "n2")))
 
 
+def test_a_missing_volume_does_not_move() -> None:
+    home = node(1)
+    home.description.missing_volumes.append("data")
+    snapshot = world(home, node(2), service(), task(1, "n1"))
+    assert not drain(snapshot)
+    with pytest.raises(FailedPrecondition, match="is missing on w1"):
+        move(snapshot, where="w2")
+
+
 def test_a_move_ends_with_the_drain_or_with_a_move_back() -> None:
     drained, leaving = node(1), volume()
     drained.spec.availability, leaving.home.next_node_id = types.AVAILABILITY_DRAIN, "n2"

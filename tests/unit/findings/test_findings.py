@@ -14,7 +14,7 @@ from agent.runtime.observation import MONITOR_LOST
 from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.nodes import losses
-from orchestrator.scheduler.homes import waits_for
+from orchestrator.scheduler.homes import waits_for, why_missing
 from orchestrator.store import Create, Snapshot
 from orchestrator.store.history import History
 from orchestrator.store.objects import StoreObject
@@ -246,6 +246,16 @@ def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named
     waiting.status.message = waits_for(three()[1], "is not ready", "rows", db.spec)
     (found,) = of_service(db, waiting)
     assert "update --constraint-rm 'node.hostname == m2' --constraint-add node.hostname==NODE db" in found.advice
+
+
+def test_the_node_is_not_asked_back_if_only_its_files_are_missing() -> None:
+    waiting, db, home = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows"), node("m2")
+    home.description.missing_volumes.append("rows")
+    plain = why_missing(swarm(), waiting, db.spec.task, home)
+    for waiting.status.message in (plain, "its volume rows is missing on m2; to go on elsewhere: swarmctl volume"):
+        (found,) = of_service(db, waiting)
+        assert found.problem == "waits for its data (0 of 1 running): its volume rows is missing on m2"
+        assert found.advice.startswith("bring the files back. Or ")
 
 
 def test_other_contents_of_a_volume_are_named_also_if_the_service_never_used_them() -> None:

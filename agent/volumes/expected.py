@@ -1,0 +1,43 @@
+"""Remembers which volumes tasks have used on this node, so that a lost one does not begin empty.
+
+STATE/volumes may be a disk of its own, which can be replaced or fail to mount. So the notes lie outside of it: one empty file
+for each volume. A volume is missing if it has a note but no directory. Removing a volume removes its note.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from swarm.errors import FailedPrecondition
+
+
+class ExpectedVolumes:
+    """The notes in one directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def add(self, name: str) -> None:
+        with suppress(OSError):  # a full disk must not keep a container from starting
+            self._directory.mkdir(exist_ok=True)
+            (self._directory / name).touch()
+
+    def discard(self, name: str) -> bool:
+        """Lets the volume begin anew. Returns whether it was expected. Raises OSError."""
+        found = (self._directory / name).exists()
+        (self._directory / name).unlink(missing_ok=True)
+        return found
+
+    def missing(self, present: Collection[str]) -> list[str]:
+        """The sorted names of the expected volumes that are not `present`."""
+        return sorted({path.name for path in self._directory.glob("*")}.difference(present))
+
+    def check_new(self, name: str) -> None:
+        """Call this before making a volume. Raises FailedPrecondition if the node should have it already."""
+        if (self._directory / name).exists():
+            raise FailedPrecondition(
+                f"the volume {name} is missing on this node; bring its files back, or begin anew: "
+                f"swarmctl volume rm --node NODE {name}"
+            )
