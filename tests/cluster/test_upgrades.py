@@ -125,6 +125,26 @@ def fill(level: int, program: Program, lab: TestLab, directory: Path) -> None:
     at_once = ["--update-monitor", "0s", "--update-parallelism", "0", "--replicas", "3", "--publish", f"{PORT}:80"]
     run("service create --quiet --name web", *at_once, *settings, "tiny")
     run("service update --quiet --env-add V=2 web")
+    for volume in volumes_on_hosts(lab):
+        (volume / "rows").write_text(str(volume))
+
+
+def volumes_on_hosts(lab: TestLab) -> list[Path]:
+    return [path for host in lab.layout.hosts for path in host.state_directory.glob("volumes/data")]
+
+
+def check_volumes(lab: TestLab) -> None:
+    """New tasks find what the volumes of the release held, each on its node."""
+    for volume in volumes_on_hosts(lab):
+        assert (volume.parent.with_name("volumes-expected") / "data").exists(), "the node would not miss it"
+    before = {task.id: task.node for task in lab.running("web")}
+    lab.swarmctl("service", "update", "--quiet", "--force", "web")
+    after = lab.running("web")
+    assert sorted(task.node for task in after) == sorted(before.values())
+    for task in after:
+        assert task.id not in before
+        volume = lab.host(task.node).state_directory / "volumes/data"
+        assert lab.inside(task.id, "/bin/busybox", "cat", "/data/rows") == str(volume)
 
 
 def contents(level: int, lab: TestLab, node: str = "") -> dict[str, Any]:
@@ -186,6 +206,8 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     assert {node["description"]["engine_version"] for node in lab.nodes().values()} == {VERSION}
     if level == 1:
         check_old_client(program, lab, tmp_path)
+    else:
+        check_volumes(lab)
     check_old_manager(program, lab)
 
 
