@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -129,4 +130,4 @@ EXTRA_HOSTS = Codec(lambda lines: list(map(_show_host, lines)), lambda texts: li
 DEVICES = messages(_device, _read_device)
 DEVICE_REQUESTS = messages(_device_request, _read_device_request)
 LIMIT = Codec(lambda value: value, lambda value: max(value, 0))  # -1: none
-SECONDS = Codec(lambda span: span.seconds, lambda seconds: nanoseconds(seconds * 10**9))
+SECONDS = Codec(lambda span: span.seconds, lambda seconds: nanoseconds(operator.index(seconds) * 10**9))

@@ -176,3 +176,10 @@ def test_any_document_is_understood_or_refused(seed: int) -> None:
 def test_an_error_names_the_field_in_dockers_words(host: dict[str, Any], name: str) -> None:
     with pytest.raises(InvalidArgument, match=f"^{name}"):
         read({"Image": "a", "HostConfig": host})
+
+
+@pytest.mark.parametrize("value", ["ten seconds" * 1000, [0] * 1000])
+def test_a_stop_timeout_that_is_no_number_is_refused_before_it_is_multiplied(value: object) -> None:
+    """Python would repeat the text a billion times."""
+    with pytest.raises(InvalidArgument, match="StopTimeout: a value has the wrong type"):
+        read({"Image": "a", "StopTimeout": value})
