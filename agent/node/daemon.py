@@ -2,6 +2,9 @@
 
 The local socket opens at the start. `Membership` starts everything else, either at once if the node is already a
 member, or when it becomes one.
+
+Neither the socket nor the agent port answers before the engine has taken up the containers of an earlier process. Callers
+wait in the kernel's queue meanwhile, so no service has to wait itself.
 """
 
 from __future__ import annotations
@@ -88,6 +91,7 @@ class Daemon:
         volumes = VolumeStore(directories)
         freezer = Freezer(lambda id_: local_runtime if is_local(id_) else runtime, options.run / "frozen")
         feed = Feed(clock)
+        self._may_serve = asyncio.Event()
         parts = NodeParts(
             options=options,
             runtime=runtime,
@@ -101,6 +105,7 @@ class Daemon:
             freezer=freezer,
             announce=partial(feed.tell, "container"),
             partner=lambda name, _: self._partner(name),
+            until_serving=self._may_serve.wait,
             manager_program=manager_program,
         )
         self.membership = Membership(parts, self._add_services)
@@ -148,6 +153,7 @@ class Daemon:
             loop.add_signal_handler(number, self.stop)
         self.membership.resume()
         taking_up = asyncio.create_task(self._take_up_containers())
+        await self._may_serve.wait()
         await server.start()
         endpoint = await self._metrics.serve(self.membership, self._runtime)
         reaping = asyncio.create_task(self._reap(abandoned))
@@ -200,11 +206,16 @@ class Daemon:
         return self.membership.member
 
     async def _take_up_containers(self) -> None:
-        await keep_trying(
-            self._engine.start,
-            lambda error: log.error("containers that people run by hand cannot be taken up yet: %s", error),
-            rng=random.Random(),
-        )
+        """After a failure the daemon serves without them, because people need it to repair the host."""
+
+        def failed(error: Exception) -> None:
+            log.error("containers that people run by hand cannot be taken up yet: %s", error)
+            self._may_serve.set()
+
+        try:
+            await keep_trying(self._engine.start, failed, rng=random.Random())
+        finally:
+            self._may_serve.set()
 
     async def _reap(self, abandoned: Iterable[Path]) -> None:
         """Background work: removes abandoned files at the start, then regularly reaps orphans and returns free

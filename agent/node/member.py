@@ -148,11 +148,13 @@ class Member:
         await self._insist(self._write_boot, ResourceExhausted)
         self._parts.use_registry(self.record.default_registry)
         self._parts.images.logins.expect()
-        server = await self._listen()
+        server = self._listen()
         self.volumes.admit = self._leases.admit
         self.volumes.changed = self.homes.changed
         try:
             async with asyncio.TaskGroup() as group:
+                if server is not None:
+                    group.create_task(self._serve(server))
                 group.create_task(self.role.run())
                 await self._insist(self._take_up, SwarmError, OSError)
                 group.create_task(self.assigned.networks.run())
@@ -194,7 +196,7 @@ class Member:
         await self.tasks.prepare_recovery()
         await self.assigned.load()
 
-    async def _listen(self) -> RpcServer | None:
+    def _listen(self) -> RpcServer | None:
         """Opens the agent port. A node also works without it, but others cannot reach its logs and images."""
         server = RpcServer(is_revoked=lambda peer: is_stranger(peer, self.record.manager_ids))
         self._add_services(server)
@@ -213,8 +215,11 @@ class Member:
             self.problem = f"managers cannot reach this node's logs and images: {error}"
             log.error("%s", self.problem)
             return None
-        await server.start()
         return server
+
+    async def _serve(self, server: RpcServer) -> None:
+        await self._parts.until_serving()
+        await carried_through(server.start())
 
     # --------------------------------------------------------------------------------------- what the session brings
 

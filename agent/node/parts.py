@@ -39,6 +39,7 @@ class NodeParts:
     announce: Callable[[str, str, Mapping[str, str]], None] = lambda action, container, attributes: (
         None
     )  # for `docker events`
+    until_serving: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)  # waits until the services may answer
     manager_program: tuple[str, ...] = ()  # tests replace the manager program with this
     new_session: type[SessionClient] = SessionClient
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep  # waits between two attempts

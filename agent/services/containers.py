@@ -19,7 +19,6 @@ from swarm.v1.containers_pb2_grpc import NodeContainersServicer
 
 from agent.engine import changes, copies
 from agent.engine.engine import Engine
-from agent.engine.life import Life
 from agent.runtime import files
 from agent.tasks import by_hand
 from agent.tasks.worker import TaskWorker
@@ -34,30 +33,25 @@ class NodeContainersService(NodeContainersServicer):
         found = self._worker(task_id)
         return found if found is not None and found.status.container.pid and not found.ended.is_set() else None
 
-    async def _find(self, reference: str) -> Life:
-        return (await self._engine.started()).find(reference)
-
     # ---------------------------------------------------------------------------------------------------- containers
 
     async def Create(
         self, request: containers.CreateContainerRequest, context: Any
     ) -> containers.CreateContainerResponse:
-        await self._engine.started()
         return await self._engine.create(request)
 
     async def Get(self, request: ContainerRequest, context: Any) -> LocalContainer:
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         return (await self._engine.with_sizes([life.record]))[0] if request.sizes else life.record
 
     async def List(self, request: containers.ListContainersRequest, context: Any) -> containers.ListContainersResponse:
-        await self._engine.started()
         found = list(self._engine.records.values())
         return containers.ListContainersResponse(
             containers=await self._engine.with_sizes(found) if request.sizes else found
         )
 
     async def Start(self, request: ContainerRequest, context: Any) -> LocalContainer:
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         await life.start()
         return life.record
 
@@ -65,14 +59,14 @@ class NodeContainersService(NodeContainersServicer):
         if task := self._task(request.reference):
             await by_hand.stop(task, _timeout(request), request.signal)
             return LocalContainer(id=task.task_id, finished_at=task.status.at)
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         await life.stop(_timeout(request), request.signal)
         return life.record
 
     async def Restart(self, request: containers.StopContainerRequest, context: Any) -> LocalContainer:
         if self._task(request.reference):
             return await self.Stop(request, context)  # the managers start the next one
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         await life.restart(_timeout(request), request.signal)
         return life.record
 
@@ -80,29 +74,28 @@ class NodeContainersService(NodeContainersServicer):
         if task := self._task(request.reference):
             await by_hand.kill(task, request.signal)
             return LocalContainer(id=task.task_id, finished_at=task.status.at)
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         await life.signal(request.signal)
         return life.record
 
     async def Pause(self, request: ContainerRequest, context: Any) -> LocalContainer:
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         await life.pause()
         return life.record
 
     async def Unpause(self, request: ContainerRequest, context: Any) -> LocalContainer:
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         await life.unpause()
         return life.record
 
     async def Rename(self, request: containers.RenameContainerRequest, context: Any) -> LocalContainer:
-        await self._engine.started()
         return await self._engine.rename(request.reference, request.name)
 
     async def Update(
         self, request: containers.UpdateContainerRequest, context: Any
     ) -> containers.UpdateContainerResponse:
         return containers.UpdateContainerResponse(
-            warnings=await changes.update(await self._find(request.reference), request.spec, self._engine.parts)
+            warnings=await changes.update(self._engine.find(request.reference), request.spec, self._engine.parts)
         )
 
     async def Remove(self, request: containers.RemoveContainerRequest, context: Any) -> LocalContainer:
@@ -113,14 +106,14 @@ class NodeContainersService(NodeContainersServicer):
                 raise FailedPrecondition(f"container {task.name} is running: scale its service down, or force remove")
             await by_hand.kill(task, "")
             return LocalContainer(id=task.task_id, finished_at=task.status.at)
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         await life.remove(force=request.force, volumes=request.volumes)
         return life.record
 
     async def Wait(
         self, request: containers.WaitContainerRequest, context: Any
     ) -> AsyncIterator[containers.WaitContainerResponse]:
-        engine = await self._engine.started()
+        engine = self._engine
         if request.reference in engine.last_exit_codes:
             yield containers.WaitContainerResponse(ended=True, exit_code=engine.last_exit_codes[request.reference])
             return
@@ -134,7 +127,7 @@ class NodeContainersService(NodeContainersServicer):
     async def Attach(
         self, requests: AsyncIterator[containers.AttachRequest], context: Any
     ) -> AsyncIterator[containers.AttachResponse]:
-        life = await self._find((await first_request(requests)).reference)
+        life = self._engine.find((await first_request(requests)).reference)
         async with life.guests.coming(is_running=life.is_running) as guest:
             spec = life.record.spec
             yield containers.AttachResponse(id=life.id, terminal=spec.task.container.tty, stdin=spec.stdin)
@@ -143,24 +136,24 @@ class NodeContainersService(NodeContainersServicer):
             await anext(aiter(requests), None)
 
     async def Changes(self, request: ContainerRequest, context: Any) -> containers.ChangesResponse:
-        found = await self._engine.parts.images.changes((await self._find(request.reference)).id)
+        found = await self._engine.parts.images.changes(self._engine.find(request.reference).id)
         return containers.ChangesResponse(
             changes=[containers.ChangesResponse.Change(path=one.path, kind=int(one.kind)) for one in found]
         )
 
     async def Commit(self, request: containers.CommitRequest, context: Any) -> containers.CommitResponse:
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         return containers.CommitResponse(image_id=await changes.commit(life, request, self._engine.parts))
 
     async def Export(self, request: ContainerRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
-        async for piece in self._engine.parts.images.export((await self._find(request.reference)).id):
+        async for piece in self._engine.parts.images.export(self._engine.find(request.reference).id):
             yield containers.FileChunk(data=piece)
 
     async def ReadFiles(self, request: containers.FilesRequest, context: Any) -> AsyncIterator[containers.FileChunk]:
         if task := self._task(request.reference):
             chunks = files.read(_files_of(task), request.path, only_status=request.only_status, pipe=request.pipe)
         else:
-            chunks = copies.read((await self._find(request.reference)).record, request, self._engine.parts)
+            chunks = copies.read(self._engine.find(request.reference).record, request, self._engine.parts)
         async with aclosing(chunks):
             async for chunk in chunks:
                 yield chunk
@@ -173,7 +166,7 @@ class NodeContainersService(NodeContainersServicer):
         if task := self._task(options.reference):
             await files.write(_files_of(task), options.path, pieces, replace=not options.keep_kinds, pipe=options.pipe)
         else:
-            await copies.write((await self._find(options.reference)).record, options, pieces, self._engine.parts)
+            await copies.write(self._engine.find(options.reference).record, options, pieces, self._engine.parts)
         return containers.WriteFilesResponse()
 
     async def Events(
@@ -201,12 +194,12 @@ class NodeContainersService(NodeContainersServicer):
         return containers.ListLocalNetworksResponse(networks=(await self._engine.networks()).networks())
 
     async def Connect(self, request: containers.ConnectNetworkRequest, context: Any) -> LocalContainer:
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         await changes.connect(life, request.endpoint, self._engine.parts)
         return life.record
 
     async def Disconnect(self, request: containers.DisconnectNetworkRequest, context: Any) -> LocalContainer:
-        life = await self._find(request.reference)
+        life = self._engine.find(request.reference)
         await changes.disconnect(life, request.network, self._engine.parts)
         return life.record
 

@@ -323,6 +323,9 @@ class FakeDataPlane:
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:
         return {port: program for port, program in self.programs.items() if ports is None or port in ports}
 
+    async def port_users(self, ports: Collection[object]) -> dict[object, str]:
+        return {}
+
     async def used_services(self) -> set[str]:
         await asyncio.sleep(0.5)
         return set()

@@ -10,7 +10,10 @@ from pathlib import Path
 
 import pytest
 from swarm.clock import SystemClock
+from swarm.errors import ResourceExhausted
+from swarm.rpc.servers import RpcServer
 
+from agent.engine.engine import Engine
 from agent.host import mounting
 from agent.node import children, daemon
 from agent.node.daemon import Daemon
@@ -91,3 +94,25 @@ async def test_orphans_are_reaped_after_a_moment_without_descriptors(
     await asyncio.wait({reaping, asyncio.create_task(looked.wait())}, timeout=20, return_when=asyncio.FIRST_COMPLETED)
     assert looked.is_set() and not reaping.done()
     reaping.cancel()
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_the_daemon_serves_when_it_has_tried_to_take_up_its_containers(
+    tmp_path: Path, abandoned: list[Path], monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
+    steps, start = [], RpcServer.start
+
+    async def take_up(_: Engine) -> None:
+        await asyncio.to_thread(steps.append, "take up")
+        steps.append("tried")
+        if fails:
+            raise ResourceExhausted("the disk is full")
+
+    async def serve(server: RpcServer) -> None:
+        steps.append("serve")
+        await start(server)
+
+    monkeypatch.setattr(Engine, "start", take_up)
+    monkeypatch.setattr(RpcServer, "start", serve)
+    await until_removed(daemon_of(tmp_path), *abandoned)
+    assert steps[:3] == ["take up", "tried", "serve"]
