@@ -16,7 +16,7 @@ from agent.images import confined
 from agent.images.build_arguments import build_arguments, with_cache_keys, without_cache_keys
 from agent.images.commands import BUILD_TIMEOUT
 from agent.images.complaints import PULLED, explain_build
-from agent.images.instructions import for_buildah
+from agent.images.instructions import DOCUMENTS, File, for_buildah
 from agent.images.interface import NO_INPUTS, BuildInputs, ErrorLine
 from agent.images.layers import Layers
 from agent.images.reference import Reference
@@ -85,7 +85,8 @@ class Builds:
             if instructions is None:
                 instructions = scratch / "instructions"
                 instructions.write_bytes(inputs.instructions)
-            text = for_buildah(instructions.read_bytes().decode(errors="surrogateescape"))
+            text, files = for_buildah(instructions.read_bytes().decode(errors="surrogateescape"))
+            words += _write_documents(files, scratch / DOCUMENTS)
             # buildah preprocesses files that end in .in, and `#include` could then read any file of the host.
             copied = scratch / "Containerfile"
             copied.write_bytes(with_cache_keys(text, build_args).encode(errors="surrogateescape"))
@@ -158,6 +159,16 @@ class Builds:
             async for line in lines:
                 last = line
             return last
+
+
+def _write_documents(files: list[File], directory: Path) -> list[str]:
+    """Returns the option that makes the directory a build context, if there are files."""
+    for file in files:
+        path = directory / file.path
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(file.text.encode(errors="surrogateescape"))
+        path.chmod(file.mode)
+    return [f"--build-context={DOCUMENTS}={directory}"] if files else []
 
 
 def _shown(line: str) -> str:

@@ -140,7 +140,10 @@ def explain_build(subject: str, complaint: str) -> SwarmError:
     why = why.removeprefix("while running runtime: ")
     why = _COPIED.sub(r"there is no \1 in what it copies from", why)
     if '"/<<' in why:
-        why = "this host's buildah knows no here-documents in COPY; write `RUN cat <<EOF > FILE` instead"
+        why = (
+            "this host's buildah copies here-documents only without variables and without other files; "
+            "write <<'EOF' to keep each $, or `RUN cat <<EOF > FILE` to fill variables in"
+        )
     shown = [progress_of(line) for line in said.splitlines()]
     useful = [line for line in shown if line and not line.startswith(("Trying to pull ", *PULLED))]
     ended = re.search(r"exit status \d+$", why) is not None

@@ -23,6 +23,7 @@ from swarm.errors import InternalError, SwarmError
 
 from agent.images import build_network, step_runtime
 from agent.images.build_network import BuildNetworks
+from agent.images.instructions import DOCUMENTS
 from agent.images.interface import HOST_NETWORK
 from agent.runtime import cgroups, host
 from agent.runtime.interface import ContainerSettings
@@ -86,10 +87,9 @@ class Steps:
                 host.facts(self._apparmor_profile), namespace, f"/{self._cgroup_parent.strip('/')}/{group}"
             )
             described["runtime"] = runtime
-            # Steps may mount the context, volumes of images, and the layers of the vfs driver.
-            described["places"] = [
-                str(path) for path in (context, store / f"{driver}-containers", store / "vfs" / "dir")
-            ]
+            # Steps may mount the contexts, volumes of images, and the layers of the vfs driver.
+            places = (context, scratch / DOCUMENTS, store / f"{driver}-containers", store / "vfs" / "dir")
+            described["places"] = [str(path) for path in places]
             described["layers"] = str(store)
             file = scratch / "confinement.json"
             file.write_text(json.dumps(described))

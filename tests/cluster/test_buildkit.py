@@ -24,7 +24,14 @@ ARG WORDS
 RUN --mount=type=secret,id=token echo "$WORDS $(cat /run/secrets/token)" > /said
 FROM base
 COPY . /context
-RUN cat /said && ls -A /context
+COPY <<EOF /written
+in the instructions
+EOF
+RUN <<EOF
+#!/bin/sh -e
+cat /said /written
+ls -A /context
+EOF
 """
 COMPOSE = """
 services:
@@ -72,6 +79,7 @@ def test_buildx_and_compose_build_on_a_node(docker: Docker, tmp_path: Path) -> N
         "--metadata-file", "metadata", "context",
     )  # fmt: skip
     assert "it is hidden" in shown and "kept" in shown and "left-out" not in shown
+    assert "in the instructions" in shown
     image = (tmp_path / "id").read_text()
     assert json.loads((tmp_path / "metadata").read_text())["containerimage.config.digest"] == image
     for name in ("said:1", "said:2"):

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from swarm.errors import InvalidArgument
 
-from agent.images.instructions import check_changes, for_buildah
+from agent.images.instructions import DOCUMENTS, File, check_changes, for_buildah
 
 
 def test_changes_of_a_commit_only_set_the_configuration() -> None:
@@ -19,7 +19,7 @@ def test_changes_of_a_commit_only_set_the_configuration() -> None:
 
 def test_copies_lose_their_link_flag() -> None:
     text = "COPY --link a b\nadd --chmod=755 \\\n  # why\n  --link=true --from=x a --link b\n"
-    assert for_buildah(text) == "COPY a b\nadd --chmod=755   --from=x a --link b\n"
+    assert for_buildah(text)[0] == "COPY a b\nadd --chmod=755   --from=x a --link b\n"
 
 
 @pytest.mark.parametrize(
@@ -32,13 +32,13 @@ def test_copies_lose_their_link_flag() -> None:
     ],
 )
 def test_a_script_becomes_one_line_that_does_the_same(instruction: str, printed: str) -> None:
-    first, run, last = for_buildah(f"FROM a\n{instruction}USER b").split("\n")
+    first, run, last = for_buildah(f"FROM a\n{instruction}USER b")[0].split("\n")
     assert (first, last) == ("FROM a", "USER b")
     assert subprocess.check_output(["sh", "-c", run.removeprefix("RUN ")], text=True) == printed
 
 
 def test_a_script_keeps_the_flags_of_its_step() -> None:
-    assert for_buildah("RUN --mount=type=secret,id=a <<E\ntrue\nE").startswith("RUN --mount=type=secret,id=a eval ")
+    assert for_buildah("RUN --mount=type=secret,id=a <<E\ntrue\nE")[0].startswith("RUN --mount=type=secret,id=a eval ")
 
 
 @pytest.mark.parametrize(
@@ -48,9 +48,24 @@ def test_a_script_keeps_the_flags_of_its_step() -> None:
         "RUN echo ' <<E' \" <<E\" $((1 << 2))\nE\n",
         "RUN cat <<UNFINISHED\nUSER a\n",
         "RUN echo \\\n  COPY --link a b\n",
-        "COPY <<E /file\nCOPY --link a b\nE\n",
-        "RUN <<E\n#!/usr/bin/python3\nE\n",
+        "COPY <<E /file\nCOPY --link $A b\nE\n",
+        "COPY a <<E /directory/\nb\nE\n",
     ],
 )
 def test_everything_else_stays(text: str) -> None:
-    assert for_buildah(text) == text
+    assert for_buildah(text) == (text, [])
+
+
+def test_copied_documents_become_files() -> None:
+    text, files = for_buildah(
+        "ADD --link --chmod=600 <<-a.txt <<'b' /etc/\n\t\\$A costs 5$\n\ta.txt\n\t$B\\n\nb\nUSER a\n"
+    )
+    assert files == [File("a.txt", "$A costs 5$\n"), File("b", "\t$B\\n\n")]
+    assert text == f"COPY --chmod=600 --from={DOCUMENTS} {files[0].path} {files[1].path} /etc/\nUSER a\n"
+
+
+def test_a_script_that_names_its_interpreter_is_mounted_and_its_step_changes_with_it() -> None:
+    text, (file,) = for_buildah("RUN <<E\n#!/usr/bin/python3\nprint('$A')\nE\n")
+    assert file == File("E", "#!/usr/bin/python3\nprint('$A')\n", 0o755)
+    assert f"from={DOCUMENTS},source={file.path}," in text
+    assert for_buildah("RUN <<E\n#!/usr/bin/python3\nprint('$B')\nE\n")[0] != text
