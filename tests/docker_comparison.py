@@ -125,7 +125,6 @@ MISSING = (
     (_RUN, "--cpu-count --cpu-percent --io-maxbandwidth --io-maxiops --isolation", "for Windows only"),
     ("start", "--checkpoint --checkpoint-dir", "processes cannot be saved"),
     ("rm", "--link", _ONLY_DOCKER),
-    ("cp", "--follow-link", "copy the file that the link names"),
     ("cp", "--quiet", "there is no progress to hide"),
     ("stats", "--all", "ended tasks use nothing"),
     ("stats", "--no-trunc", "ids are not shown"),

@@ -1,5 +1,5 @@
-"""Copies files out of a container or into it: `archiver pack|unpack|extract PID GROUP PATH`. For a container that does not run,
-GROUP is empty, and instead of PID there are the arguments of `copier.enter` as JSON.
+"""Copies files out of a container or into it: `archiver pack|follow|unpack|extract PID GROUP PATH`. `follow` packs what a
+link leads to. For a container that does not run, GROUP is empty, and PID is the arguments of `copier.enter` as JSON.
 
 The archive is read from standard input or written to standard output. This program enters the container's mount
 namespace, so it sees the volumes, and links cannot lead out of the container. It works with any image, because it runs
@@ -50,8 +50,8 @@ def main() -> None:
             from agent.runtime import copier
 
             copier.enter(**json.loads(place))
-        if action == "pack":
-            copying.pack(path, sys.stdout.buffer)
+        if action in ("pack", "follow"):
+            copying.pack(path, sys.stdout.buffer, follow_link=action == "follow")
             sys.stdout.buffer.flush()
         else:
             owner, permissions = (None, EXACT) if action == "extract" else ((0, 0), SHARED)

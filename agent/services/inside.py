@@ -134,7 +134,10 @@ class InsideService(NodeInsideServicer):
                 )
                 return self._runtime_of(task_id).program(task_id, settings)
             case "copy":
-                action = "pack" if not opening.copy.into_task else "extract" if opening.copy.keep_owner else "unpack"
+                if opening.copy.into_task:
+                    action = "extract" if opening.copy.keep_owner else "unpack"
+                else:
+                    action = "follow" if opening.copy.follow_link else "pack"
                 life = self._life(task_id)
                 if life is not None and self._engine is not None and not life.is_running:
                     places = json.dumps((await file_view(life.record, self._engine.parts)).places())

@@ -155,8 +155,10 @@ def test_the_life_of_a_container(node: TestLab, tmp_path: Path) -> None:
     run("stop", "-t", "0", "one")
     assert run("wait", "one") == "137\n"
     (tmp_path / "in").write_text("new\n")
+    (tmp_path / "link").symlink_to("file")
     run("cp", str(tmp_path / "in"), "one:/file")
-    run("cp", "one:/file", str(tmp_path / "out"))
+    run("cp", str(tmp_path / "link"), "one:/link")
+    run("cp", "-L", "one:/link", str(tmp_path / "out"))
     assert (tmp_path / "out").read_text() == "new\n", "files go in and out while it does not run"
     run("rename", "one", "two")
     run("commit", "two", "changed")

@@ -7,6 +7,7 @@ import sys
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated
 
 import typer
@@ -25,6 +26,9 @@ class CopyFlags:
     """The flags of `cp`."""
 
     archive: Annotated[bool, typer.Option("--archive", "-a", help="Keep the owners of files")] = False
+    follow_link: Annotated[
+        bool, typer.Option("--follow-link", "-L", help="If SOURCE is a link, copy what it leads to")
+    ] = False
     node: OnNode = ""
 
 
@@ -53,7 +57,7 @@ def cp(
     if target == "-" and sys.stdout.isatty():
         raise InvalidArgument("an archive would not look good in a terminal; name a directory, or use a pipe")
     if task:
-        opening = inside.Opening(reference=task, copy=inside.CopyFiles(path=path))
+        opening = inside.Opening(reference=task, copy=inside.CopyFiles(path=path, follow_link=options.follow_link))
         owner = None if options.archive else (os.geteuid(), os.getegid())
         name = copying.archived_name(path)
         work = None if target == "-" else lambda stream: copying.unpack(stream, other_path, owner, expected=name)
@@ -62,8 +66,8 @@ def cp(
         copy = inside.CopyFiles(path=other_path, into_task=True, keep_owner=keep)
         opening = inside.Opening(reference=other_task, stdin=True, copy=copy)
         if source != "-":
-            os.lstat(path)
-        work = None if source == "-" else lambda stream: copying.pack(path, stream)
+            Path(path).stat(follow_symlinks=options.follow_link)
+        work = None if source == "-" else lambda stream: copying.pack(path, stream, follow_link=options.follow_link)
     raise typer.Exit(_copy(context, opening, work, options.node))
 
 

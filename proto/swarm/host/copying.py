@@ -32,12 +32,13 @@ def writing(stream: IO[bytes]) -> tarfile.TarFile:
     return tar
 
 
-def pack(source: str, stream: IO[bytes]) -> None:
-    """Writes a file, or a directory with its content, to `stream`. For `DIR/.` it writes only the content. Raises
-    OSError."""
-    os.lstat(source)  # fails before anything is written
+def pack(source: str, stream: IO[bytes], *, follow_link: bool = False) -> None:
+    """Writes a file, or a directory with its content, to `stream`. For `DIR/.` it writes only the content. `follow_link`
+    is about `source` itself; links below it stay links. Raises OSError."""
+    place = os.path.realpath(source) if follow_link else source
+    os.lstat(place)  # fails before anything is written
     with writing(stream) as tar:
-        tar.add(source, arcname=archived_name(source))
+        tar.add(place, arcname=archived_name(source))
 
 
 def unpack(

@@ -195,3 +195,12 @@ def test_a_named_link_leads_to_the_target(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to("there/file")
     unpacked(tar([("hosts", tarfile.REGTYPE, "")]), tmp_path / "link")
     assert (tmp_path / "there/file").read_text() == "x"
+
+
+def test_only_the_named_link_is_followed_and_the_copy_has_its_name(tree: Path) -> None:
+    (tree.parent / "link").symlink_to("tree")
+    stream = io.BytesIO()
+    copying.pack(str(tree.parent / "link"), stream, follow_link=True)
+    stream.seek(0)
+    with tarfile.open(fileobj=stream) as archive:
+        assert archive.getmember("link").isdir() and archive.getmember("link/away").issym()
