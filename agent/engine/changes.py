@@ -14,6 +14,7 @@ from agent.engine import launch, restarts
 from agent.engine.life import RUNNING, Life
 from agent.engine.parts import Parts
 from agent.engine.places import write_own_addresses
+from agent.engine.processors import check_processors
 from agent.engine.settings import Places
 from agent.network.local import wanted_endpoints
 from agent.network.local_store import NONE
@@ -22,6 +23,7 @@ from agent.network.local_store import NONE
 async def update(life: Life, spec: containers.LocalContainerSpec, parts: Parts) -> tuple[str, ...]:
     """Gives the container the limits and the restart policy of `spec`. Returns what the host cannot give."""
     restarts.check_rule(spec.restart)
+    check_processors(spec.host)
     changed = containers.LocalContainerSpec()
     changed.CopyFrom(life.record.spec)
     for part in ("limits", "reservations"):
@@ -115,6 +117,8 @@ async def disconnect(life: Life, reference: str, parts: Parts) -> None:
         network_id, name = parts.networks.identify(reference)
     except NotFound:  # the host left the swarm to which it belonged
         network_id, name, is_there = reference, reference, False
+    # Another network may have got the name since the container joined.
+    network_id = next((one.network_id for one in record.endpoints if one.network == reference), network_id)
     wanted = wanted_endpoints(record.spec)
     kept = [one for one in wanted if one.network not in (network_id, name)]
     if len(kept) == len(wanted):

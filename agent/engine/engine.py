@@ -16,7 +16,7 @@ from pathlib import Path
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import is_volume_name
-from swarm.specs.platforms import architecture_of
+from swarm.specs.platforms import check_image_platform
 from swarm.specs.volumes import check_volume_spec
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -26,8 +26,9 @@ from agent.engine import launch, links, names, restarts, settings
 from agent.engine.life import CREATED, Life
 from agent.engine.mounted import mount_points
 from agent.engine.parts import Parts
+from agent.engine.processors import check_processors
 from agent.host.layout import LOCAL_ID_LENGTH
-from agent.images.interface import HOST_NETWORK, ImageConfig, ImageDetails
+from agent.images.interface import HOST_NETWORK, ImageConfig
 from agent.network.local import LocalNetworks
 
 log = logging.getLogger(__name__)
@@ -42,23 +43,13 @@ class Engine:
         self._taken: set[str] = set()  # names of containers that are being created
         # Of the containers from an earlier process that removed themselves. Their clients may not have connected again yet.
         self.last_exit_codes: dict[str, int] = {}
-        self._starting = asyncio.Lock()
         self._beginning = asyncio.Lock()
         self._has_networks = False
 
     # ------------------------------------------------------------------------------------------------------- process
 
     async def start(self) -> None:
-        """Takes up the containers of an earlier process."""
-        async with self._starting:
-            await self._take_up()
-
-    async def started(self) -> Engine:
-        """Waits for a `start` that is under way. Until it ends, containers seem to be missing and their names free."""
-        async with self._starting:
-            return self
-
-    async def _take_up(self) -> None:
+        """Takes up the containers of an earlier process. Until then they seem to be missing, and their names free."""
         parts = self.parts
         marker = parts.directories.engine_run / BOOTED
         booted = not marker.exists()
@@ -214,11 +205,12 @@ class Engine:
         parts, spec = self.parts, containers.LocalContainerSpec()
         spec.CopyFrom(request.spec)
         restarts.check_rule(spec.restart)
+        check_processors(spec.host)
         if spec.auto_remove and spec.restart.name not in ("", restarts.NO):
             raise InvalidArgument("can't create 'AutoRemove' container with restart policy")
         box = spec.task.container
         image = await parts.images.inspect(box.image)
-        _check_platform(request.platform, box.image, image)
+        check_image_platform(request.platform, box.image, image.system, image.architecture)
         record = LocalContainer(
             id=self._new_id(),
             name=name,
@@ -280,13 +272,3 @@ class Engine:
         record.rootfs = str(rootfs)
         await launch.provide_mounts(record.id, record.spec.task.container, rootfs, parts)
         await asyncio.to_thread(parts.records.write, record, safely=True)
-
-
-def _check_platform(wanted: str, name: str, image: ImageDetails) -> None:
-    """`wanted` is like `linux/arm64/v8`, `linux` or `arm64`; variants do not count. Raises InvalidArgument."""
-    has = (image.system or "linux", architecture_of(image.architecture))
-    if image.architecture and any(architecture_of(word) not in ("", *has) for word in wanted.lower().split("/")[:2]):
-        raise InvalidArgument(
-            f"image {name} is for {'/'.join(has)} on this host, not for {wanted[:80]}; "
-            "leave out the platform, or use a host with that processor"
-        )

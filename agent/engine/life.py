@@ -141,7 +141,8 @@ class Life:
             if isinstance(error, FailedPrecondition) and "permission denied" in str(error):
                 code = NOT_EXECUTABLE
             state = CREATED if self.record.state == CREATED else EXITED
-            self.note(state=state, exit_code=code, error=str(error), pid=0, endpoints=[], ports=[])
+            endpoints = [_without_address(endpoint) for endpoint in self.record.endpoints]
+            self.note(state=state, exit_code=code, error=str(error), pid=0, endpoints=endpoints, ports=[])
             raise
         self.record, self.ended = launched, asyncio.Event()
         self.note(state=RUNNING, started_at=timestamp(self._parts.clock.wall()), error="", exit_code=0)

@@ -41,9 +41,9 @@ def write_own_addresses(hosts: Path, hostname: str, addresses: Iterable[str]) ->
         hosts.write_text("\n".join([*kept, *own]) + "\n")
 
 
-async def check_source(subject: str, source: Path) -> None:
-    """Raises InvalidArgument if the source of a mount does not exist. The check has its own thread that can be abandoned:
-    it hangs for ever if the path is on a file server that is gone."""
+async def check_source(subject: str, source: Path, advice: str = "create it there") -> None:
+    """Raises InvalidArgument with the `advice` if the source of a mount does not exist. The check has its own thread that
+    can be abandoned: it hangs for ever if the path is on a file server that is gone."""
     found: Future[bool] = Future()
     found.set_running_or_notify_cancel()
 
@@ -64,7 +64,7 @@ async def check_source(subject: str, source: Path) -> None:
     except OSError as error:
         raise InvalidArgument(f"{subject} cannot be used on this node: {error.strerror}") from error
     if not there:
-        raise InvalidArgument(f"{subject} does not exist on this node; create it there or constrain the placement")
+        raise InvalidArgument(f"{subject} does not exist on this node; {advice}")
 
 
 def within(rootfs: Path, target: str) -> Path | None:

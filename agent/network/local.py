@@ -25,6 +25,7 @@ from swarm.errors import (
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
+from agent.host.layout import LOCAL_ID_LENGTH
 from agent.network.interface import ContainerNetwork
 from agent.network.local_bridge import LocalBridge
 from agent.network.local_choice import check_spec, choose_subnet, choose_subnet6
@@ -137,6 +138,8 @@ class LocalNetworks:
         if spec.name in PREDEFINED:
             raise PermissionDenied(f"operation is not permitted on predefined {spec.name} network")
         check_spec(spec)
+        if self._overlay(spec.name) is not None:
+            raise AlreadyExists(f"network with name {spec.name} already exists")
         return await self._add(spec)
 
     async def _add(self, spec: containers.LocalNetworkSpec) -> containers.LocalNetwork:
@@ -224,7 +227,7 @@ class LocalNetworks:
         """
         if container_id in self._held:
             raise FailedPrecondition(f"container {container_id[:12]} has its networks already")
-        endpoints = self._merged(endpoints)
+        endpoints = self._merged(endpoints, before)
         held = self._held[container_id] = Held(name, hostname)
         try:
             for wanted in endpoints:
@@ -250,13 +253,19 @@ class LocalNetworks:
             raise
         return LocalAttachment(network, tuple(held.endpoints.values()), tuple(map(_shown_port, held.ports)))
 
-    def _merged(self, endpoints: Iterable[containers.LocalEndpointSpec]) -> list[containers.LocalEndpointSpec]:
-        """One for each network, which may appear under its name and its id."""
+    def _merged(
+        self, endpoints: Iterable[containers.LocalEndpointSpec], before: Sequence[containers.LocalEndpoint]
+    ) -> list[containers.LocalEndpointSpec]:
+        """One for each network, which may appear under its name and its id.
+
+        A bridge may have the name of an overlay. A container that was in the overlay stays there, and asks for it by its id."""
+        overlays = {one.network: one.network_id for one in before if len(one.network_id) != LOCAL_ID_LENGTH}
+        hidden = {name: id_ for name, id_ in overlays.items() if self._store.by_name(name) is not None}
         merged: dict[str, containers.LocalEndpointSpec] = {}
         for wanted in endpoints:
-            network_id, name = self.identify(wanted.network)
+            network_id, name = self.identify(hidden.get(wanted.network, wanted.network))
             merged.setdefault(network_id, containers.LocalEndpointSpec()).MergeFrom(wanted)
-            merged[network_id].network = name
+            merged[network_id].network = name if self.identify(name)[0] == network_id else network_id
         return list(merged.values())
 
     async def detach(self, container_id: str) -> None:

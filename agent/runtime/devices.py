@@ -28,9 +28,15 @@ class DeviceNode:
     access: str
 
 
-def find_devices(wanted: Iterable[types.Device]) -> tuple[DeviceNode, ...]:
-    """Returns the device nodes to create. Raises InvalidArgument if this host lacks a device."""
-    return tuple(node for device in wanted for node in _nodes(device))
+def find_devices(wanted: Iterable[types.Device], advice: str = "check its path") -> tuple[DeviceNode, ...]:
+    """Returns the device nodes to create. Raises InvalidArgument with the `advice` if this host lacks a device."""
+    found: list[DeviceNode] = []
+    for device in wanted:
+        nodes = list(_nodes(device))
+        if not nodes:
+            raise InvalidArgument(f"there is no device {device.host} on this node; {advice}")
+        found += nodes
+    return tuple(found)
 
 
 def _nodes(device: types.Device) -> Iterator[DeviceNode]:
@@ -39,7 +45,6 @@ def _nodes(device: types.Device) -> Iterator[DeviceNode]:
         places = {path: f"{device.container.rstrip('/')}/{path.relative_to(host)}" for path in sorted(host.rglob("*"))}
     else:
         places = {host: device.container}
-    found = False
     for path, target in places.items():
         try:
             status = path.stat()
@@ -47,14 +52,9 @@ def _nodes(device: types.Device) -> Iterator[DeviceNode]:
             continue
         kind = "c" if stat.S_ISCHR(status.st_mode) else "b" if stat.S_ISBLK(status.st_mode) else ""
         if kind:
-            found = True
             major, minor = os.major(status.st_rdev), os.minor(status.st_rdev)
             mode = stat.S_IMODE(status.st_mode)
             yield DeviceNode(target, kind, major, minor, mode, status.st_uid, status.st_gid, device.access)
-    if not found:
-        raise InvalidArgument(
-            f"there is no device {device.host} on this node; constrain the service to nodes that have it"
-        )
 
 
 def all_devices() -> tuple[DeviceNode, ...]:

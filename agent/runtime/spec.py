@@ -109,12 +109,12 @@ def specification(settings: ContainerSettings, who: Identity, host: HostFacts, c
     """Returns the container's config.json and warnings. Raises InvalidArgument if a setting is invalid."""
     warnings: list[str] = []
     if not settings.arguments:
-        raise InvalidArgument("neither the service nor the image names a command; give one")
+        raise InvalidArgument("the image names no command; give one after the image")
     capabilities = _capabilities(settings, host, warnings)
     arguments = list(settings.arguments)
     if settings.init:
         if host.init_program is None:
-            raise InvalidArgument("the service asks for an init, but this host has none; install the package tini")
+            raise InvalidArgument("the container needs an init, but this host has none; install the package tini")
         arguments = [INIT_TARGET, "--", *arguments]
     process: dict[str, Any] = {
         "terminal": settings.terminal,

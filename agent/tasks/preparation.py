@@ -96,7 +96,7 @@ async def _create(
         namespace,
         host.directories.files / task.id,
     )
-    nodes = await asyncio.to_thread(find_devices, container.devices)
+    nodes = await asyncio.to_thread(find_devices, container.devices, "constrain the service to nodes that have it")
     wanted = container_settings(task, spec, image.config, places, nodes)
     await _provide_mounts(task, container, image, places, host)  # may take minutes, so it holds no start slot
     await files.provide(places.files, container, values_of(task, spec, host.node()), host.objects)
@@ -175,9 +175,10 @@ async def _provide_mounts(
     task: types.Task, container: types.ContainerSpec, image: Image, places: settings.Places, host: TaskHost
 ) -> None:
     """Prepares the volumes, and refuses mounts whose source does not exist or does not answer."""
+    advice = "create it there or constrain the placement"
     for mount in container.mounts:
         if mount.type in (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED):
-            await check_source(f"the bind mount {mount.source}", Path(mount.source))
+            await check_source(f"the bind mount {mount.source}", Path(mount.source), advice)
     for volume in settings.volumes_of(task.id, container, image.config):
         spec = types.VolumeSpec()
         spec.CopyFrom(volume.options.spec)
@@ -189,7 +190,7 @@ async def _provide_mounts(
         spec.name = volume.name
         content = None if volume.options.no_copy else within(places.rootfs, volume.target)
         await host.volumes.provide(task.id, spec, content)
-        await check_source(f"the volume {volume.name}", places.volumes / volume.name)
+        await check_source(f"the volume {volume.name}", places.volumes / volume.name, advice)
 
 
 async def release_files(task_id: str, host: TaskHost) -> None:

@@ -14,6 +14,7 @@ from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker_api.buildkit import endpoints as buildkit
 from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.images import refuse_other_platform
 from orchestrator.docker_api.logins import logins_in
 from orchestrator.docker_api.router import Routes, streamed
 
@@ -27,6 +28,7 @@ async def build(call: Call) -> Document:
         return await buildkit.build_with_session(call)
     if call.query.get("remote"):
         raise InvalidArgument("this host fetches no build contexts; send the directory with the request")
+    refuse_other_platform(call)
     network = call.query.get("networkmode", "")
     tags = [as_typed(tag) for tag in call.query.every("t") if tag]
     with understood("the build"):

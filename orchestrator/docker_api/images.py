@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import os
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
@@ -26,6 +27,7 @@ from swarm.docker.parts import Json
 from swarm.docker.wording import moment
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.host.http_messages import Document
+from swarm.specs.platforms import check_image_platform, is_platform
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker_api.call import Call
@@ -89,10 +91,31 @@ async def _found(call: Call) -> node.InspectImageResponse:
 @routes.add("POST", "/images/create")
 async def create(call: Call) -> Document:
     if call.query.get("fromSrc"):
+        refuse_other_platform(call)
         return await streamed(_imported(call))
     if not call.query.get("fromImage"):
         raise InvalidArgument("name an image: ?fromImage=NAME&tag=TAG")
-    return await streamed(_pulled(call, tagged(call.query["fromImage"], call.query.get("tag", ""))))
+    name = tagged(call.query["fromImage"], call.query.get("tag", ""))
+    if _wants_other_platform(call):
+        # A host pulls the variant for its own platform if there is one. Only the result shows what it got.
+        async for _ in _pulled(call, name):
+            pass
+        with known(name):
+            found = await call.node.images.Inspect(node.InspectImageRequest(reference=name))
+        check_image_platform(call.query["platform"], name, found.os, found.architecture)
+    return await streamed(_pulled(call, name))
+
+
+def _wants_other_platform(call: Call) -> bool:
+    return not is_platform(call.query.get("platform", ""), "linux", os.uname().machine)
+
+
+def refuse_other_platform(call: Call) -> None:
+    """For requests that make an image. Raises InvalidArgument."""
+    if _wants_other_platform(call):
+        raise InvalidArgument(
+            f"this host makes images for its own platform only, not for {call.query['platform'][:80]}"
+        )
 
 
 async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:

@@ -10,15 +10,16 @@ from typing import Annotated
 
 import typer
 from swarm.docker.networks import BUILTIN, is_wanted
-from swarm.errors import SwarmError
+from swarm.errors import AlreadyExists, SwarmError
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
-from swarm.v1.control_pb2 import Filter
+from swarm.v1.control_pb2 import Filter, GetRequest
 
 from orchestrator.cli import completion
 from orchestrator.cli.commands.containers import TIMEOUT, Container
 from orchestrator.cli.container_host import ContainerHost, OnNode
 from orchestrator.cli.invocation import session
+from orchestrator.cli.session import Session
 
 BRIDGE, OVERLAY = "bridge", "overlay"
 Network = Annotated[
@@ -27,7 +28,9 @@ Network = Annotated[
 
 
 def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, str]) -> str:
-    """Returns the id of the new network."""
+    """Returns the id of the new network. Raises AlreadyExists, also if a network of the swarm has the name."""
+    if spec.name not in BUILTIN and _is_in_swarm(host.session, spec.name):
+        raise AlreadyExists(f"network with name {spec.name} already exists in the swarm; choose another name")
     wanted = containers.LocalNetworkSpec(
         name=spec.name,
         driver=BRIDGE,
@@ -40,6 +43,15 @@ def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, s
     )
     request = containers.CreateLocalNetworkRequest(spec=wanted)
     return host.containers.call(lambda stub: stub.CreateNetwork, request, timeout=TIMEOUT).id
+
+
+def _is_in_swarm(made: Session, name: str) -> bool:
+    """False if no manager answers. A host makes its own networks without the swarm, too."""
+    try:
+        found = made.control(stale=True).call(lambda stub: stub.GetNetwork, GetRequest(reference=name))
+    except SwarmError:
+        return False
+    return found.network.spec.name == name
 
 
 def networks(host: ContainerHost, wanted: Iterable[Filter], *, alone: bool) -> list[types.Network]:

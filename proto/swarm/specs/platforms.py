@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from swarm.errors import InvalidArgument
 from swarm.v1.types_pb2 import NodeDescription, Platform
 
 # The kernel's names, which Docker uses for nodes → those of image indexes
@@ -37,6 +38,21 @@ def runs_on(platforms: Collection[Platform], node: NodeDescription) -> bool:
 def _fits(image: str, node: str) -> bool:
     wanted, found = architecture_of(image).casefold(), architecture_of(node).casefold()
     return not wanted or not found or wanted == found or (wanted, found) in _ALSO_RUNS
+
+
+def is_platform(wanted: str, system: str, architecture: str) -> bool:
+    """`wanted` is like `linux/arm64/v8`, `linux` or `arm64`. Whatever is unknown counts as fitting."""
+    known = ("", system or "linux", architecture_of(architecture))
+    return not architecture or all(architecture_of(word) in known for word in wanted.lower().split("/")[:2])
+
+
+def check_image_platform(wanted: str, name: str, system: str, architecture: str) -> None:
+    """Raises InvalidArgument if a host's image `name` is for another platform than the user asked for."""
+    if not is_platform(wanted, system, architecture):
+        raise InvalidArgument(
+            f"image {name} is for {system or 'linux'}/{architecture_of(architecture)} on this host, not for {wanted[:80]}; "
+            "leave out the platform, or use a host with that processor"
+        )
 
 
 def show_platform(platform: Platform | NodeDescription) -> str:

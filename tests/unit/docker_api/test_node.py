@@ -230,6 +230,15 @@ async def test_pulls(api: Any) -> None:
     assert (await ask(api, "POST", "/images/create", fromImage="nginx", tag="1")).status == 404
 
 
+async def test_another_platform_is_not_ignored(api: Any, host: Any) -> None:
+    host.images.Inspect = AsyncMock(return_value=node.InspectImageResponse(image=IMAGE, architecture="mips"))
+    assert await streamed(api, "POST", "/images/create", fromImage="alpine", platform="linux/mips")
+    refused = await ask(api, "POST", "/images/create", fromImage="alpine", platform="linux/s390x")
+    assert refused.status == 400 and "is for linux/mips on this host, not for linux/s390x" in refused.json["message"]
+    for path in ("/images/create?fromSrc=-&platform=linux/s390x", "/build?platform=linux/s390x"):
+        assert "its own platform only" in (await ask(api, "POST", path)).json["message"]
+
+
 async def test_images_and_volumes(api: Any) -> None:
     assert [each["RepoTags"] for each in (await ask(api, "GET", "/images/json")).json] == [["alpine:latest"]]
     assert (await ask(api, "GET", "/images/alpine/json")).json["Id"] == IMAGE.id

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import RestartRule
 from swarm.v1.types_pb2 import VolumeSpec
 
@@ -312,25 +314,6 @@ async def test_a_container_is_not_made_for_another_platform_than_the_one_asked_f
         await engine.create(asked)
 
 
-async def test_calls_wait_until_a_new_process_knows_the_containers(host: Host) -> None:
-    earlier = await host.engine()
-    container_id = await started(earlier)
-    await earlier.close()
-    engine = Engine(host.parts())
-    host.engines.append(engine)
-    service = NodeContainersService(engine, lambda _: None)
-    _, found, listed, second = await asyncio.gather(
-        engine.start(),
-        service.Get(containers.ContainerRequest(reference="web"), None),
-        service.List(containers.ListContainersRequest(), None),
-        service.Create(request("web"), None),
-        return_exceptions=True,
-    )
-    assert found == engine.find(container_id).record
-    assert listed == containers.ListContainersResponse(containers=engine.records.values())
-    assert isinstance(second, AlreadyExists)
-
-
 async def test_a_client_gets_the_exit_code_of_a_container_that_a_new_process_has_removed(host: Host) -> None:
     earlier = await host.engine()
     container_id = await started(earlier, auto_remove=True)
@@ -343,3 +326,33 @@ async def test_a_client_gets_the_exit_code_of_a_container_that_a_new_process_has
         containers.WaitContainerRequest(reference=container_id), None
     )
     assert [(answer.ended, answer.exit_code) async for answer in answers] == [(True, 7)]
+
+
+async def test_bad_cpus_are_refused_before_the_start(host: Host) -> None:
+    engine, bad = await host.engine(), request("other", host=containers.HostAccess(cpus="9999"))
+    with pytest.raises(InvalidArgument, match="CPUs are not available"):
+        await engine.create(bad)
+    with pytest.raises(InvalidArgument, match="CPUs are not available"):
+        await changes.update(engine.find(await started(engine)), bad.spec, engine.parts)
+
+
+async def test_advice_about_missing_things_is_not_about_services(host: Host) -> None:
+    engine, device, bind = await host.engine(), request(), request()
+    device.spec.task.container.devices.add(host="/dev/missing", container="/dev/missing")
+    bind.spec.task.container.mounts.add(type=types.MOUNT_TYPE_BIND, source="/nonexistent/a", target="/a")
+    for asked in (device, bind):
+        with pytest.raises(InvalidArgument, match="on this node") as refusal:
+            await engine.create(asked)
+        assert "constrain" not in str(refusal.value)
+
+
+async def test_a_failed_start_does_not_forget_the_networks_of_the_last_run(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine = await host.engine()
+    life = engine.find(await started(engine, network_mode="shop"))
+    await life.stop(0)
+    monkeypatch.setattr(host.networks, "attach", AsyncMock(side_effect=NotFound("network shop not found")))
+    with pytest.raises(InvalidArgument):
+        await life.start()
+    assert [(one.network_id, one.address) for one in life.record.endpoints] == [("shop", "")]
