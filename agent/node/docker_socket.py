@@ -16,11 +16,13 @@ import logging
 import os
 import random
 import shutil
+import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
+from itertools import pairwise
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, SwarmError
@@ -63,7 +65,7 @@ class DockerSocket:
             log.warning("Docker's API is off: %s", error)
             return
         log.info("Docker's clients find this host at %s", path)
-        over_tls = self._opened_address()
+        over_tls = self._agreed(self._opened_address())
         with listening, over_tls or nullcontext():
             keeping = asyncio.create_task(self._replace_keepers(listening))
             try:
@@ -96,12 +98,39 @@ class DockerSocket:
         command += ["--hostname", options.hostname or socket.gethostname()]
         if over_tls is not None:
             passed.append(over_tls.fileno())
-            command += ["--tls-fd", str(over_tls.fileno()), "--tls", str(options.docker_tls or options.certificates)]
+            command += ["--tls-fd", str(over_tls.fileno()), "--tls", self._tls_directory]
             command += ["--authority", str(TlsFiles(options.certificates).ca)]
         log_path = options.state / "logs" / "docker-api.log"
         process = await processes.start(command, log_path, timeout=START_TIMEOUT, pass_fds=passed)
         (self._options.run / SERVER).write_text(str(process.pid))
         return process
+
+    @property
+    def _tls_directory(self) -> str:
+        return str(self._options.docker_tls or self._options.certificates)
+
+    def _agreed(self, opened: socket.socket | None) -> socket.socket | None:
+        """The TCP socket to use. The process of an earlier `swarmd` would accept nobody on a new one.
+
+        If that process serves the same address with the same certificate, its socket replaces `opened`. Otherwise it only
+        finishes its requests, and a new process gets the next clients."""
+        process = self._running()
+        if process is None:
+            return opened
+        with process:
+            given = dict(pairwise(processes.command_line(process.pid)))
+            if opened is None and "--tls" not in given:
+                return None
+            if opened is not None and given.get("--tls") == self._tls_directory:
+                theirs = _taken(process, int(given["--tls-fd"]))
+                if theirs is not None and theirs.getsockname() == opened.getsockname():
+                    opened.close()
+                    return theirs
+                if theirs is not None:
+                    theirs.close()
+            process.send(signal.SIGTERM)
+        (self._options.run / SERVER).unlink(missing_ok=True)
+        return opened
 
     def _running(self) -> processes.Handle | None:
         """The process that an earlier `swarmd` started."""

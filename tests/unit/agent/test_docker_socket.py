@@ -6,9 +6,11 @@ import asyncio
 import logging
 import os
 import signal
+import socket
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -26,6 +28,16 @@ os.write(int(options["--ready-fd"]), b"ready\\n")
 client, _ = listening.accept()
 client.sendall(str(os.getpid()).encode())
 """
+# Serves all clients of both sockets.
+LASTING = """
+import os, select, socket, sys
+options = dict(zip(sys.argv[1::2], sys.argv[2::2]))
+sockets = [socket.socket(fileno=int(options[name])) for name in ("--socket-fd", "--tls-fd") if name in options]
+os.write(int(options["--ready-fd"]), b"ready\\n")
+while True:
+    with select.select(sockets, [], [])[0][0].accept()[0] as client:
+        client.sendall(str(os.getpid()).encode())
+"""
 
 
 @pytest.fixture
@@ -38,9 +50,9 @@ def options(tmp_path: Path) -> Iterator[Options]:
 
 
 @asynccontextmanager
-async def serving(options: Options) -> AsyncIterator[asyncio.Task[None]]:
+async def serving(options: Options, program: str = PROGRAM) -> AsyncIterator[asyncio.Task[None]]:
     """As `swarmd` does it, until the end of the block."""
-    serving = asyncio.create_task(DockerSocket(options, (sys.executable, "-c", PROGRAM)).run())
+    serving = asyncio.create_task(DockerSocket(options, (sys.executable, "-c", program)).run())
     async with asyncio.timeout(20):
         while not serving.done() and not (options.run / KEEPER).exists():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
@@ -87,3 +99,25 @@ async def test_another_daemon_keeps_its_socket(options: Options, caplog: pytest.
 async def test_without_the_directory_there_is_no_socket(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     await DockerSocket(Options(run=tmp_path, docker_socket=tmp_path / "none" / "docker.sock")).run()
     assert "there is no directory" in caplog.text
+
+
+async def test_the_next_daemon_serves_the_address_that_it_is_given(options: Options) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+
+    async def served(options: Options) -> set[bytes]:
+        """The processes that answer. The kernel would spread the clients over all sockets at the address."""
+        async with serving(options, LASTING):
+            await asyncio.sleep(0)  # the daemon opens its sockets
+            found = {await answer(options)}
+            for _ in range(16 if options.docker_address else 0):
+                reader, writer = await asyncio.open_connection("127.0.0.1", port)
+                found.add(await reader.read())
+                writer.close()
+            while not (options.run / SERVER).exists():  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            return found
+
+    with_address = replace(options, docker_address=f"127.0.0.1:{port}")
+    first, second, third, fourth = [await served(each) for each in (options, with_address, with_address, options)]
+    assert first != second == third != fourth
