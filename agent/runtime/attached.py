@@ -62,7 +62,9 @@ class Attached:
         return frames
 
     def leave(self) -> None:
-        """Gives up, because nobody reads the output."""
+        """Gives up, because nobody reads the output. Does nothing if the output has ended."""
+        if not self.outputs:
+            return
         self.complaint = (
             f"nobody read the container's output for {self.patience:g} s, so it goes on without this client; "
             "`swarmctl attach` comes back"

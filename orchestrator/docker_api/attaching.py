@@ -16,7 +16,7 @@ from typing import Any, Protocol
 from swarm.docker import detach_keys
 from swarm.docker.containers import is_up
 from swarm.docker.detach_keys import DetachKeys
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from swarm.host import attaching
 from swarm.host.attaching import Attachment
 from swarm.host.http_messages import Document, Pairs
@@ -106,8 +106,11 @@ async def _connected(
     """Carries bytes until the container ends or the client types the detach keys. `typing`: None without input."""
 
     async def show() -> None:
-        while (piece := await monitor.read()) is not None:
-            await write(*piece)
+        try:
+            while (piece := await monitor.read()) is not None:
+                await write(*piece)
+        except DeadlineExceeded as error:  # the client would take the end of the stream for the end of the output
+            await write(2, f"Error: {error}\n".encode())
 
     async def listen() -> None:
         """Returns when the client detaches."""

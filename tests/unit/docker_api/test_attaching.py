@@ -8,7 +8,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
+import pytest
+from swarm.errors import DeadlineExceeded
+from swarm.host.attaching import Attachment
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker_api.attaching import routes
@@ -89,3 +93,12 @@ async def test_the_detach_keys_end_the_connection_but_not_the_container(tmp_path
     client = Client(b"ls\n\x10\x11more")
     assert await session(tmp_path, client, terminal=True, ends=False) == b"ls\n"
     assert client.heard == b""
+
+
+async def test_a_client_that_read_too_slowly_hears_that_output_is_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Attachment, "read", AsyncMock(side_effect=DeadlineExceeded("too slow")))
+    client = Client()
+    await session(tmp_path, client, ends=False, query="stdout=1&stderr=1")
+    assert client.heard == b"\x02\0\0\0\0\0\0\x10Error: too slow\n"

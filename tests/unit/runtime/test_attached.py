@@ -86,8 +86,19 @@ def test_a_client_that_reads_nothing_loses_its_place() -> None:
     ours, monitor = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     attached = Attached(ours, "", 0, stdin=True, terminal=False)
     attached.leave()
+    attached.leave()  # the holder repeats it until the client reads again
     assert monitor.recv(99) == b"", "the monitor does not wait for us any more"
     assert attached.exit_code() == 1 and "goes on without this client" in attached.complaint
     assert not attached.outputs and attached.write(b"x") == 1
     os.close(attached.ended)
     monitor.close()
+
+
+def test_a_slow_client_loses_nothing_if_the_output_has_ended() -> None:
+    ours, monitor = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    attached = Attached(ours, "", 0, stdin=False, terminal=False)
+    monitor.close()
+    attached.read(0)
+    attached.leave()
+    assert attached.exit_code() == 0
+    os.close(attached.ended)
