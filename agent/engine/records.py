@@ -11,6 +11,7 @@ from google.protobuf.message import DecodeError
 from swarm.errors import ResourceExhausted, is_host_exhausted
 from swarm.v1.containers_pb2 import LocalContainer
 
+from agent.host.disk import disk_error
 from agent.host.layout import Directories
 
 log = logging.getLogger(__name__)
@@ -21,11 +22,11 @@ class Records:
         self._directories = directories
 
     def reserve(self, container_id: str) -> None:
-        """Makes the container's directory. Without a record, `unknown` finds it. Raises ResourceExhausted."""
+        """Makes the container's directory. Without a record, `unknown` finds it. Raises SwarmError."""
         try:
             self._directories.container(container_id).mkdir(parents=True, mode=0o711)
         except OSError as error:
-            raise ResourceExhausted(f"the directory of a container cannot be made: {error}") from error
+            raise disk_error(error, self._directories.local_containers) from error
 
     def write(self, container: LocalContainer, *, safely: bool = False) -> None:
         """Replaces the record in one step. With `safely` it also survives a power failure. Raises ResourceExhausted."""

@@ -224,7 +224,10 @@ def explain(message: str, otherwise: str = "the container cannot be created") ->
     # runc nests its error messages; the innermost one says what happened.
     for start in ("unable to start container process: ", "runc create failed: ", "container_linux.go: "):
         text = text.rpartition(start)[2]
-    text = text.strip().removeprefix("error during container init: ").strip() or "the monitor ended without a word"
+    text = (
+        text.strip().removeprefix("error during container init: ").strip()
+        or "the runtime or its monitor ended without a word; was it killed?"
+    )
     for pattern, words in _WORDS_OF_CRUN:
         text = pattern.sub(words, text)
     lower = text.lower()

@@ -4,14 +4,30 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from io import FileIO
 from pathlib import Path
 
-from swarm.errors import ResourceExhausted
+from swarm.errors import ResourceExhausted, SwarmError
 
 from agent.host.disk import check_room, disk_error
 
 MAX_ARCHIVE_BYTES = 16 << 30
+DISCARD_TIMEOUT = 10.0  # seconds
+
+
+@asynccontextmanager
+async def heard_out(requests: AsyncIterator[object]) -> AsyncIterator[None]:
+    """Discards the rest of an upload before an error leaves the block. While an asynchronous gRPC client still sends, it
+    often reports a broken connection instead of our error."""
+    try:
+        yield
+    except SwarmError:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(DISCARD_TIMEOUT):
+                async for _ in requests:
+                    pass
+        raise
 
 
 async def receive(pieces: AsyncIterator[bytes], path: Path, limit: int) -> int:

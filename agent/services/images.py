@@ -53,7 +53,7 @@ class ImagesService(ImagesServicer):
         options = (await first_of(requests, "options")).options
         if not options.tags and not options.nameless:
             raise InvalidArgument("a build needs at least one name for its image; give it with --tag")
-        async with scratch(self._uploads) as directory:
+        async with archives.heard_out(requests), scratch(self._uploads) as directory:
             archive, root = directory / "context.tar", directory / "root"
             await archives.receive(_pieces(requests, "context"), archive, MAX_CONTEXT_BYTES)
             root.mkdir()
@@ -185,7 +185,7 @@ class ImagesService(ImagesServicer):
         options = (await first_of(requests, "options")).options
         if not options.reference and not options.nameless:
             raise InvalidArgument("the imported image needs a name")
-        async with scratch(self._uploads) as directory:
+        async with archives.heard_out(requests), scratch(self._uploads) as directory:
             archive = directory / "rootfs.tar"
             await archives.receive(_pieces(requests, "archive"), archive, archives.MAX_ARCHIVE_BYTES)
             yield node.ImageProgress(line=f"importing {options.reference}")
@@ -198,7 +198,7 @@ class ImagesService(ImagesServicer):
                     yield message
 
     async def Load(self, requests: AsyncIterator[node.ImageChunk], context: Any) -> AsyncIterator[node.ImageProgress]:
-        async with scratch(self._uploads) as directory:
+        async with archives.heard_out(requests), scratch(self._uploads) as directory:
             archive = directory / "images.tar"
             await archives.receive(_data(requests), archive, archives.MAX_ARCHIVE_BYTES)
             for reference in await self._images.load(archive):

@@ -327,3 +327,11 @@ async def test_a_task_that_is_not_here_is_noted(tmp_path: Path) -> None:
     serve = NodeAgentService(lambda task_id: None, lambda task_id: tmp_path / task_id, ManualClock(NOW))
     (record,) = await collected(serve.TaskLogs(node.TaskLogsRequest(task_ids=["t9"], tail=-1), None))
     assert record.task_id == "t9" and "no log" in record.notice
+
+
+async def test_a_refused_upload_is_read_to_its_end_so_that_its_sender_gets_the_error(tmp_path: Path) -> None:
+    upload = pieces(b"too much", b"more", b"last")
+    with pytest.raises(ResourceExhausted):
+        async with archives.heard_out(upload):
+            await archives.receive(upload, tmp_path / "file", 1)
+    assert await anext(upload, None) is None

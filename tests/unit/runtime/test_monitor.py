@@ -51,7 +51,11 @@ from agent.runtime import monitor
             FailedPrecondition,
             'a mount failed: error mounting "/a" to rootfs at "/b": not a directory',
         ),
-        ("", InternalError, "the container cannot be created: the monitor ended without a word"),
+        (
+            "",
+            InternalError,
+            "the container cannot be created: the runtime or its monitor ended without a word; was it killed?",
+        ),
     ],
 )
 def test_what_the_runtime_prints_becomes_a_sentence(message: str, kind: type[SwarmError], sentence: str) -> None:
