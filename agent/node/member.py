@@ -145,8 +145,8 @@ class Member:
 
     async def run(self) -> None:
         """Raises NodeRemoved if the managers say that this node is no longer a member."""
+        self._parts.use_registry(self.record.default_registry)  # first: on a full disk the next step waits
         await self._insist(self._write_boot, ResourceExhausted)
-        self._parts.use_registry(self.record.default_registry)
         self._parts.images.logins.expect()
         server = self._listen()
         self.volumes.admit = self._leases.admit

@@ -62,6 +62,9 @@ class Node:
         self.options.run.mkdir()
         self.tls = TlsFiles(self.options.certificates)
         self.manager_lock = self.options.run / manager_process.PID_FILE
+        self.registries: list[str] = []
+        self.may_serve = asyncio.Event()
+        self.may_serve.set()
         self.parts = NodeParts(
             self.options,
             self.host.runtime,
@@ -71,7 +74,8 @@ class Node:
             Freezer(lambda _: self.host.runtime, self.options.run / "frozen"),
             self.host.clock,
             random.Random(1),
-            use_registry=lambda _: None,
+            use_registry=self.registries.append,
+            until_serving=self.may_serve.wait,
             manager_program=(sys.executable, "-c", LOCKED_MANAGER, str(self.manager_lock)),
             new_session=Session,
             sleep=briefly,

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from swarm.errors import DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unauthenticated
+from swarm.rpc.servers import RpcServer
 
 from agent.host import processes
 from agent.host.layout import Directories
@@ -213,6 +214,7 @@ async def test_a_node_that_waits_for_room_says_so(node: Node, monkeypatch: pytes
         while node.membership.local_state().message != "the disk is full":  # noqa: ASYNC110 – bounded; nothing tells
             await asyncio.sleep(0.01)
         assert not session.begun.is_set()
+        assert node.registries, "short names of images must not lead to Docker Hub meanwhile"
         has_room.set()
         await session.begun.wait()
     assert not node.membership.local_state().message
@@ -257,3 +259,22 @@ async def test_a_node_that_leaves_by_force_does_not_come_back_for_a_moment(
     assert session.said == [True, False]
     await node.membership.leave(True)
     assert session.said == [True, False, True] and not node.host.runtime.held
+
+
+async def test_the_agent_port_answers_only_when_the_daemon_may_serve(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serves, start = asyncio.Event(), RpcServer.start
+
+    async def serve(server: RpcServer) -> None:
+        await start(server)
+        serves.set()
+
+    monkeypatch.setattr(RpcServer, "start", serve)
+    node.may_serve.clear()
+    _, session = node.begin()
+    async with asyncio.timeout(10):
+        await session.begun.wait()
+        assert not serves.is_set()
+        node.may_serve.set()
+        await serves.wait()
