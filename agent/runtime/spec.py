@@ -109,7 +109,7 @@ def specification(settings: ContainerSettings, who: Identity, host: HostFacts, c
     """Returns the container's config.json and warnings. Raises InvalidArgument if a setting is invalid."""
     warnings: list[str] = []
     if not settings.arguments:
-        raise InvalidArgument("the image names no command; give one after the image")
+        raise InvalidArgument("neither the container nor its image names a command; give one")
     capabilities = _capabilities(settings, host, warnings)
     arguments = list(settings.arguments)
     if settings.init:
