@@ -22,14 +22,17 @@ class CollectorRelief:
 
     def __init__(self) -> None:
         self._written = 0
+        # The first time, the older generations hold every session, and scanning them would take half a second.
+        self._generation = 0
 
     def wrote(self, objects: int, store_size: Callable[[], int]) -> None:
         """Notes that `objects` objects were written to a store that now has `store_size()` objects."""
         self._written += objects
         if self._written >= WRITES_BETWEEN and store_size() >= LARGE:
             self._written = 0
-            gc.collect()  # otherwise garbage in cycles would be frozen and never freed
+            gc.collect(self._generation)  # otherwise garbage in cycles would be frozen and never freed
             gc.freeze()
+            self._generation = 2
 
 
 @contextlib.contextmanager

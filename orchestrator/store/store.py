@@ -122,7 +122,6 @@ class Store:
         self._requests = {request.request_id: request for request in requests}
         self._request_order = deque(self._requests)
         self._publish(snapshot, None)
-        self._relief.wrote(snapshot.size(), snapshot.size)
 
     def _publish(self, snapshot: Snapshot, effects: Iterable[ObjectChange] | None) -> None:
         changes = None if effects is None else tuple(effects)

@@ -19,7 +19,7 @@ def thaw():
 @pytest.fixture
 def frozen(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     calls: list[str] = []
-    monkeypatch.setattr(collector.gc, "collect", lambda: calls.append("collect"))
+    monkeypatch.setattr(collector.gc, "collect", lambda _generation: calls.append("collect"))
     monkeypatch.setattr(collector.gc, "freeze", lambda: calls.append("freeze"))
     return calls
 
