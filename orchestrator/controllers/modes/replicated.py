@@ -1,6 +1,7 @@
 """Replicated services have as many slots as their spec says.
 
-New slots get the lowest free numbers. Scaling down first stops tasks that do not run, then tasks on the nodes with the most
+New slots get the lowest free numbers. A slot whose task still stops is not free. But a service with data waits for it, because
+another slot would not find that data. Scaling down first stops tasks that do not run, then tasks on the nodes with the most
 tasks of the service, then the highest slot numbers.
 """
 
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import count, filterfalse, islice
 
+from swarm.specs.volumes import keeps_data
 from swarm.v1.types_pb2 import Service
 
 from orchestrator.controllers.modes.mode import Arrangement, Mode
@@ -32,9 +34,12 @@ class Replicated(Mode):
             keys = {slot.key for slot in victims}
             changes = [stop(task) for slot in victims for task in slot.current]
             return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])
-        busy = {slot.key for slot in slots if slot.current or slot.leaving}
+        stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in claimed}
+        if not keeps_data(view.revision.spec.task):
+            busy |= stopping
         free = (number for number in filterfalse(view.resting.__contains__, count(1)) if number not in busy)
-        numbers = islice(free, min(-surplus, view.room))  # the next round creates the rest
+        ready = filterfalse(stopping.__contains__, islice(free, -surplus))
+        numbers = islice(ready, view.room)  # the next round creates the rest
         created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]
         return Arrangement(created, claimed)
 

@@ -141,7 +141,7 @@ def large(disk: Path, monkeypatch: pytest.MonkeyPatch) -> int:
     for module in (capture, rounds):
         monkeypatch.setattr(module, "LARGE", 10_000)
     monkeypatch.setattr(capture, "_COMPARED_BYTES", 4096)
-    monkeypatch.setattr(capture, "CLOCK_TICK", 0.3)
+    monkeypatch.setattr(capture, "CLOCK_TICK", 3600)  # so all files count as changing
     monkeypatch.setattr(rounds, "SLOW", float("inf"))
     return 10_000
 
@@ -150,6 +150,7 @@ def large(disk: Path, monkeypatch: pytest.MonkeyPatch) -> int:
 async def test_busy_files_that_are_sent_after_the_thaw_show_the_same_moment(
     copying: Copying, large: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(capture, "CLOCK_TICK", 0.3)
     monkeypatch.setattr(rounds, "MAX_PASSES", 2)
     monkeypatch.setattr(rounds, "SHORT", 0)
     writer = Writer(copying.source, seed)

@@ -6,6 +6,7 @@ import sys
 from collections import Counter
 from unittest import mock
 
+import pytest
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -109,3 +110,29 @@ def test_services_share_a_round_and_a_small_one_does_not_wait_for_large_ones():
     rounds = Counter(task.meta.created_index for task in leader.snapshot.tasks)
     assert rounds.total() == 1503 and max(rounds.values()) == 200
     assert {task.meta.created_index for task in leader.snapshot.tasks if task.service_name == "small"} == {min(rounds)}
+
+
+@pytest.mark.parametrize(("has_volume", "meanwhile", "later"), [(False, [2], [2]), (True, [], [1])])
+def test_a_service_with_data_waits_for_its_slot_if_it_is_scaled_down_and_up_at_once(has_volume, meanwhile, later):
+    """Another slot would begin with an empty volume on another node."""
+    leader = Leader(3)
+    leader.create("db", 0)
+
+    def scale(replicas):
+        service = leader.snapshot.services.by_name("db")
+        spec = copy_of(service.spec)
+        spec.mode.replicated.replicas = replicas
+        if has_volume and not spec.task.container.mounts:
+            spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")
+        leader.commit(update_service(leader.snapshot, service, spec, service.meta.version, ids=leader.ids))
+
+    def wanted_slots():
+        return [task.slot for task in leader.snapshot.tasks if task.desired_state == types.TASK_STATE_RUNNING]
+
+    scale(1)
+    leader.commit(obeyed(leader))
+    scale(0)
+    scale(1)
+    assert wanted_slots() == meanwhile
+    leader.commit(obeyed(leader))
+    assert wanted_slots() == later
