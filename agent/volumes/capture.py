@@ -78,7 +78,7 @@ class Capture:
     They raise ResourceExhausted if there is no room, or another SwarmError."""
 
     def __init__(self, source: Path, scratch: Path, clock: Clock, only: Collection[str] = ()) -> None:
-        self.only = only
+        self._only = only
         self._source, self._clock = source, clock
         self._pool = _Pool(source, scratch / "pool", only)
         self._thread = ThreadPoolExecutor(1)
@@ -92,8 +92,9 @@ class Capture:
 
     async def prepare(self) -> None:
         source, scratch = self._source, self._pool.directory.parent
-        if not await asyncio.to_thread(has_reflinks, source, scratch):
-            check_room(scratch, sum(await tree_sizes([source / name for name in self.only] or [source])))
+        shared = await asyncio.to_thread(has_reflinks, source, scratch)
+        paths = [source / name for name in self._only] or [source]
+        check_room(scratch, 0 if shared else sum(await tree_sizes(paths)))
         for _ in range(MAX_PASSES):
             began = self._clock.monotonic()
             await self._step(self._pool.add_ahead, await settle(source, self._clock))
@@ -111,7 +112,7 @@ class Capture:
             raise DeadlineExceeded(
                 f"the volume {self._source.name} changes too fast: its last differences took longer than {MAX_FROZEN:g} s"
             ) from error
-        return [name for name in self.only if f"./{name}" in self._pool.separate]
+        return [name for name in self._only if f"./{name}" in self._pool.separate]
 
     async def build(self, target: Path) -> None:
         await self._step(self._pool.build, target)

@@ -34,9 +34,8 @@ class CopyStore:
     def __init__(self, volumes: Path) -> None:
         self._directory = volumes / ".copies"
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._moments: dict[
-            str, str
-        ] = {}  # volume → `About.moment` of the last pass, while `incoming` is as that left it
+        # Volume → `About.moment` of its last pass. The entry goes when anything else touches `incoming`.
+        self._moments: dict[str, str] = {}
 
     def held(self) -> Sequence[About]:
         """What this node's complete copies are, sorted by volume."""
