@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import os
 import subprocess
+import time
 from pathlib import Path
 
-from tests.support.lab import SWARMCTL, TestLab
+from swarm.rpc.keepalive import GIVEN_UP_AFTER, QUIET
+
+from tests.support.lab import SWARMCTL, TestLab, eventually
 
 
 def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: TestLab, tmp_path: Path) -> None:
@@ -36,6 +39,17 @@ def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: T
         assert shell.stdout.read() == b"got two\n"
         assert shell.wait(60) == 5
         lab.wait_ready("w1")
+
+
+def test_the_first_command_after_a_short_outage_reaches_its_task(lab: TestLab) -> None:
+    lab.swarmctl("service", "create", "--name", "web", "--constraint", "node.hostname==w1", "web")
+    assert lab.swarmctl("exec", "web", "echo", "before", node="m2") == "before\n"
+    with lab.patient():
+        lab.cut("w1")
+        time.sleep(GIVEN_UP_AFTER + 3 * QUIET)  # the agent's kernel drops idle connections, and nobody hears of it
+        lab.heal("w1")
+        eventually(lambda: lab.swarmctl("exec", "web", "true", node="m3") == "")  # the network is back
+        assert lab.swarmctl("exec", "web", "echo", "after", node="m2") == "after\n"
 
 
 def test_who_attaches_to_a_task_sees_it_print_and_ends_it(lab: TestLab) -> None:
