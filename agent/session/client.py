@@ -138,8 +138,10 @@ class SessionClient:
     # ------------------------------------------------------------------------------------------- what is to be said
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
+        due = self._outbox.due_at()
         self._outbox.put(task_id, status, self._clock.monotonic(), urgent=urgent)
-        self._wake.set()
+        if self._outbox.due_at() != due:
+            self._wake.set()
 
     def forgotten(self, task_id: str) -> None:
         self._outbox.drop(task_id)

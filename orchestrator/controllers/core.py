@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm.v1.types_pb2 import (
+    TASK_STATE_ASSIGNED,
+    TASK_STATE_RUNNING,
     AttachmentRequest,
     Cluster,
     ClusterSpec,
@@ -47,6 +49,7 @@ from orchestrator.store import (
 )
 from orchestrator.store.changes import key_of_change
 from orchestrator.store.snapshot import apply_changes
+from orchestrator.store.states import is_serving
 from orchestrator.store.task_table import SlotKey, slot_key
 
 MAX_ADDED = 200  # replicas of all services in one round; all other writes wait while its entry is applied
@@ -95,8 +98,7 @@ class ControlCore:
         for change in changes:
             obj = change.old if change.new is None else change.new
             if isinstance(obj, Task):
-                self._touch_slot(obj.service_id, slot_key(obj))
-                self._census.touch(obj.node_id)
+                self._touch_task(snapshot, change, obj)
                 continue
             if isinstance(obj, ServiceRevision):
                 self._services.add(obj.service_id)
@@ -121,6 +123,13 @@ class ControlCore:
                 self.touch_all(snapshot)
         if nodes:
             self._touch_nodes(snapshot, nodes)
+
+    def _touch_task(self, snapshot: Snapshot, change: ObjectChange, task: Task) -> None:
+        if _has_only_started(snapshot, change):
+            self._services.add(task.service_id)
+        else:
+            self._touch_slot(task.service_id, slot_key(task))
+            self._census.touch(task.node_id)
 
     def _touch_nodes(self, snapshot: Snapshot, node_ids: set[str]) -> None:
         """Touches nodes and the services that they affect. Takes all nodes at once, because a thousand may fail together."""
@@ -244,6 +253,25 @@ class ControlCore:
                 self._agendas[service_id] = agenda
             (self._dependent.add if service is not None and service.waiting else self._dependent.discard)(service_id)
         return changes
+
+
+def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
+    """Whether a task that is alone in its slot has started to serve, while its service has no update.
+
+    Its slot rested before or is still open, and its node's tally is the same. In a large deployment this is every
+    second change."""
+    old, new = change.old, change.new
+    if not isinstance(old, Task) or not isinstance(new, Task):
+        return False
+    service = snapshot.services.get(new.service_id)
+    return (
+        TASK_STATE_ASSIGNED <= old.status.state < TASK_STATE_RUNNING
+        and is_serving(new)
+        and old.desired_state == new.desired_state
+        and service is not None
+        and not service.update_status.state
+        and len(snapshot.tasks.in_slot(service.id, slot_key(new))) == 1
+    )
 
 
 def _is_large(snapshot: Snapshot, service_id: str) -> bool:

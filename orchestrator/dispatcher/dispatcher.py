@@ -163,6 +163,7 @@ class Dispatcher:
         """Forgets a session whose stream has ended."""
         if self._sessions.pop(session.session_id, None) is None:
             return
+        session.outbox.close()
         remaining = self._by_node[session.node_id]
         remaining.discard(session.session_id)
         if not remaining:

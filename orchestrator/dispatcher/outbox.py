@@ -137,6 +137,10 @@ class Outbox:
             self._end = dispatcher.SessionEnd(reason=reason, message=message)
         self._wake.set()
 
+    def close(self) -> None:
+        """Nobody takes messages any more. Drops `complete`, which would keep the session in a cycle, and so in memory."""
+        del self._make_complete
+
     @property
     def ended(self) -> bool:
         return self._end is not None

@@ -129,6 +129,8 @@ def status_changes(snapshot: Snapshot, batch: StatusBatch) -> list[SetTaskStatus
 
 def _differs(stored: types.TaskStatus, reported: types.TaskStatus) -> bool:
     """Whether the reported status differs from the stored one, ignoring the fields that the store adds."""
+    if stored.state != reported.state:
+        return True
     bare = types.TaskStatus()
     bare.CopyFrom(stored)
     bare.ClearField("recorded_at")

@@ -18,7 +18,8 @@ from orchestrator.dispatcher.contents import Contents
 from orchestrator.dispatcher.endpoints import Phase, endpoints_of, phase_of
 from orchestrator.dispatcher.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.needs import Needs
-from orchestrator.store import Key, Snapshot, kinds
+from orchestrator.store import Key, Snapshot, copy_of, kinds
+from orchestrator.store.collector import acyclic
 
 
 class _Uses(NamedTuple):
@@ -29,6 +30,7 @@ class _Uses(NamedTuple):
     networks: tuple[str, ...]
 
 
+@acyclic
 class _Record(NamedTuple):
     node_id: str
     signature: int
@@ -199,8 +201,7 @@ def _signature(task: types.Task, phase: Phase) -> int:
     The version is left out, and so is the status, because the agent reports it. The end of a task is included: another
     component may have written it, and the task's ports are then free.
     """
-    bare = types.Task()
-    bare.CopyFrom(task)
+    bare = copy_of(task)
     bare.ClearField("meta")
     bare.ClearField("status")
     if not phase.placed:

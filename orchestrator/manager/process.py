@@ -23,7 +23,7 @@ from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
 from swarm.host import footprint
 from swarm.identity.peers import Peer, Role, check_not_revoked, write_atomically
 from swarm.identity.tokens import new_secret
-from swarm.ids import id_source
+from swarm.ids import id_source, stocked_id_source
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.probe import Probe
 from swarm.rpc.retry import Backoff
@@ -67,7 +67,7 @@ from orchestrator.notifications.notifier import Notifier
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import join_cluster, supported_level
 from orchestrator.raft.config import CompactionPolicy
-from orchestrator.store import Store, Transactions, features
+from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
 from orchestrator.web.server import MonitoringServer
 
@@ -291,7 +291,7 @@ class Manager:
         await self._events.record(leader_event(self.store.snapshot(), self._node_id, self.consensus.leadership().term))
 
     async def _control_loop(self) -> None:
-        loop = ControlLoop(self.store, self._transactions, clock=self._clock, new_id=id_source())
+        loop = ControlLoop(self.store, self._transactions, clock=self._clock, new_id=stocked_id_source())
         await loop.run()
 
     def _say_leadership(self, leadership: Leadership) -> None:
@@ -314,6 +314,7 @@ class Manager:
         try:
             await self._cluster.start()
             await self.consensus.start()
+            collector.relieve()
             coroutines = [
                 self._dispatcher.run(),
                 self._leader_work.run(),
@@ -321,6 +322,7 @@ class Manager:
                 self._health.watch(self.store, self._clock),
                 self._health.keep(),
                 footprint.keep_small(),
+                collector.keep_collecting(),
                 self._notifier.watch_leader(self._node_id),
                 AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run(),
             ]

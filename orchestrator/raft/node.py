@@ -16,7 +16,6 @@ import collections
 import concurrent.futures
 import contextlib
 import fcntl
-import gc
 import logging
 import os
 import sys
@@ -72,7 +71,6 @@ _SWITCH_INTERVAL = 0.001
 # Seconds that the snapshot thread rests after each block, about as long as the block took. Without a pause it would
 # delay the other threads by up to a switch interval each time they need the interpreter.
 _BREATH = 0.0005
-_GC_THRESHOLDS = (50_000, 20, 50)
 
 
 class RaftNode(Consensus):
@@ -111,10 +109,6 @@ class RaftNode(Consensus):
         self._loop = asyncio.get_running_loop()
         sys.setswitchinterval(_SWITCH_INTERVAL)
         self._core = await asyncio.to_thread(self._load)
-        # The restored state lives long: exclude it from garbage collection, which would delay ticks.
-        gc.collect()
-        gc.freeze()
-        gc.set_threshold(*_GC_THRESHOLDS)
         self._links.started(self._loop)
         self._presence.start()
         self._thread = threading.Thread(target=self._run, name="raft-tick", daemon=True)

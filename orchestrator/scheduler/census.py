@@ -56,6 +56,12 @@ class Census:
         for _, outdated in self._trees.values():
             outdated.add(node_id)
 
+    def put(self, found: NodeTally) -> None:
+        """Ranks a changed node again in the tree that was used last."""
+        tree, outdated = next(reversed(self._trees.values()))
+        tree.put(found)
+        outdated.discard(found.node.id)
+
     def nodes_with(self, service_id: str) -> list[NodeTally]:
         """The nodes with live tasks of the service."""
         return [self.tallies[node_id] for node_id in self._nodes_of.get(service_id, ())]

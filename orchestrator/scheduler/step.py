@@ -238,7 +238,7 @@ class _Group:
             found = tree.best(lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None)
             if found is not None:
                 yield self._assign(task, found)
-                tree.put(found)
+                self.census.put(found)
                 continue
             leaving = self._predecessor_with_room(task, lambda each: not demand.static_refusal(each.node, unread))
             if leaving is not None:

@@ -20,22 +20,24 @@ from orchestrator.store.features import NewerVersion
 from orchestrator.store.kinds import Key, Kind, key_of
 from orchestrator.store.objects import StoreObject, copy_of
 
+_FRAMING = 16  # bytes of tags and lengths around a change, at most
 
-@dataclass(frozen=True)
+
+@dataclass(frozen=True, slots=True)
 class Create:
     """Adds an object. Fails if its id or its unique name exists already."""
 
     object: StoreObject
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class Update:
     """Replaces the object with the same id. Fails if the stored version differs from `object.meta.version`."""
 
     object: StoreObject
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class Remove:
     """Removes an object, if it still exists. Fails if `version` is given and the stored version differs."""
 
@@ -44,7 +46,7 @@ class Remove:
     version: int = 0
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class SetTaskStatus:
     """Sets the observed status of a task. Ignored if it would move the state back, or if the task is gone or has ended."""
 
@@ -52,7 +54,7 @@ class SetTaskStatus:
     status: TaskStatus
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class SetDesiredState:
     """Sets the desired state of a task: READY → RUNNING → SHUTDOWN → REMOVE. Ignored if it would move back."""
 
@@ -151,7 +153,7 @@ def split_changes(changes: Sequence[Change], limit_bytes: int) -> Iterator[list[
     group: list[Change] = []
     size = 0
     for change in changes:
-        cost = to_action(change).ByteSize() + 8
+        cost = _size_of(change)
         if group and size + cost > limit_bytes:
             yield group
             group, size = [], 0
@@ -159,3 +161,12 @@ def split_changes(changes: Sequence[Change], limit_bytes: int) -> Iterator[list[
         size += cost
     if group:
         yield group
+
+
+def _size_of(change: Change) -> int:
+    """At least the bytes that the change adds to an entry."""
+    if isinstance(change, SetTaskStatus):
+        return change.status.ByteSize() + len(change.task_id) + _FRAMING
+    if isinstance(change, Create | Update) and isinstance(change.object, Task):
+        return change.object.ByteSize() + _FRAMING
+    return to_action(change).ByteSize() + _FRAMING

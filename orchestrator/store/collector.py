@@ -2,37 +2,75 @@
 
 A store with a hundred thousand tasks has half a million objects. A full collection would scan them for a second, and nothing
 else runs in the process meanwhile. That is long enough to lose an election. The scan is also useless: the objects form no
-cycles, so reference counting frees them. Therefore a large store is regularly excluded from collection with `gc.freeze`.
+cycles, so reference counting frees them. Therefore each collection first takes the new ones off the collector's lists.
+
+`gc.freeze` cannot do this job, because it freezes all objects of the moment. A call that ends with an exception leaves a cycle,
+and a frozen cycle would keep its snapshot in memory for ever.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import ctypes
 import gc
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from typing import TypeVar
 
-LARGE = 20_000  # objects in the store
-# Objects written between two freezes. A collection after 20,000 writes took 120 to 320 ms, half an election timeout, because
-# each write also creates new inner nodes of the tables.
-WRITES_BETWEEN = 4_000
+from immutables import Map
+from swarm.v1.types_pb2 import Node, Task
+
+T = TypeVar("T", bound=type)
+
+THRESHOLDS = (20_000, 1 << 30, 1 << 30)  # short collections of young objects; `keep_collecting` looks at the others
+WRITES_BETWEEN = 1_000  # objects that a store writes between two young collections, at most
+FULL_PERIOD = 600.0  # seconds; a full collection takes about 0.1 s for each thousand sessions
+
+_untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
+_exempt: set[type] = {Task, Node, Map}
+_MAP_NODES = frozenset({"map_bitmap_node", "map_array_node"})  # `immutables` does not export these types
 
 
-class CollectorRelief:
-    """Counts the objects that the store writes, and calls `gc.freeze` after every `WRITES_BETWEEN`."""
+def acyclic(kind: T) -> T:
+    """Marks a class with an object for each task, which is never part of a cycle."""
+    _exempt.add(kind)
+    return kind
+
+
+def relieve() -> None:
+    """From now on, the collector ignores all that exists now, and the objects of stores. Call it when a manager has started."""
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(*THRESHOLDS)
+    if _hide_new not in gc.callbacks:
+        gc.callbacks.append(_hide_new)
+
+
+def _hide_new(phase: str, _: object) -> None:
+    if phase == "start":
+        for new in gc.get_objects(0):
+            if (kind := type(new)) in _exempt or kind.__name__ in _MAP_NODES:
+                _untrack(new)
+
+
+class WriteCounter:
+    """Keeps young collections short. Python counts new objects minus freed ones, so it misses writes that replace objects."""
 
     def __init__(self) -> None:
         self._written = 0
-        # The first time, the older generations hold every session, and scanning them would take half a second.
-        self._generation = 0
 
-    def wrote(self, objects: int, store_size: Callable[[], int]) -> None:
-        """Notes that `objects` objects were written to a store that now has `store_size()` objects."""
+    def wrote(self, objects: int) -> None:
         self._written += objects
-        if self._written >= WRITES_BETWEEN and store_size() >= LARGE:
+        if self._written >= WRITES_BETWEEN:
             self._written = 0
-            gc.collect(self._generation)  # otherwise garbage in cycles would be frozen and never freed
-            gc.freeze()
-            self._generation = 2
+            gc.collect(0)
+
+
+async def keep_collecting() -> None:
+    """Frees old garbage until cancelled. The collector cannot tell when that is due: it does not see what the garbage holds."""
+    while True:
+        await asyncio.sleep(FULL_PERIOD)
+        gc.collect()
 
 
 @contextlib.contextmanager

@@ -123,9 +123,11 @@ class _Draft:
         self.stamp = stamp
         self.editors: dict[Kind[Any], Editor[Any]] = {}
         self.effects: list[ObjectChange] = []
-        self.meta = Meta()  # for created objects; made only once because an entry may create thousands
+        self.created = Meta()  # made only once because an entry may create thousands of objects
         if stamp is not None:
-            self.meta = Meta(version=stamp.index, updated_at=stamp.at, created_index=stamp.index, created_at=stamp.at)
+            self.created = Meta(
+                version=stamp.index, updated_at=stamp.at, created_index=stamp.index, created_at=stamp.at
+            )
 
     def editor(self, kind: Kind[Any]) -> Editor[Any]:
         found = self.editors.get(kind)
@@ -181,10 +183,11 @@ class _Draft:
         self.effects.append(ObjectChange(key[0], key[1], old, None))
 
     def _set_status(self, task: Task, status: Any) -> None:
-        stored = task.status.state
+        before = task.status
+        stored = before.state
         if stored == TASK_STATE_ORPHANED and is_final(status.state) and status.state <= TASK_STATE_REJECTED:
             # The node is back, and its agent confirms that the orphaned task has stopped. This frees its addresses.
-            if task.status.stopped:
+            if before.stopped:
                 return
             confirmed = copy_of(task)
             confirmed.status.stopped = True
@@ -193,10 +196,11 @@ class _Draft:
         if status.state < stored or (is_final(stored) and status.state != TASK_STATE_ORPHANED):
             return
         moved = copy_of(task)
-        moved.status.CopyFrom(status)
-        moved.status.recorded_at.CopyFrom(task.status.recorded_at)
-        moved.status.stopped = task.status.stopped
-        if moved.status != task.status:
+        report = moved.status
+        report.CopyFrom(status)
+        report.recorded_at.CopyFrom(before.recorded_at)
+        report.stopped = before.stopped
+        if status.state != stored or report != before:
             self._put(task, moved)
 
     def _put(self, old: StoreObject | None, new: StoreObject) -> None:
@@ -215,10 +219,12 @@ class _Draft:
 
     def _stamp(self, new: StoreObject, old: StoreObject | None, stamp: Stamp) -> None:
         meta = new.meta
-        meta.CopyFrom(self.meta)
-        if old is not None:
-            meta.created_index = old.meta.created_index
-            meta.created_at.CopyFrom(old.meta.created_at)
+        if old is None:
+            meta.CopyFrom(self.created)
+        else:
+            meta.CopyFrom(old.meta)
+            meta.version = stamp.index
+            meta.updated_at.CopyFrom(stamp.at)
         if isinstance(new, Task):
             before = old.status.state if isinstance(old, Task) else None
             if before != new.status.state:

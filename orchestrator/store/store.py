@@ -20,7 +20,7 @@ from swarm.v1.store_pb2 import Command, CommandResult
 
 from orchestrator.store import features, persistence
 from orchestrator.store.changes import from_action
-from orchestrator.store.collector import CollectorRelief, paused
+from orchestrator.store.collector import WriteCounter, paused
 from orchestrator.store.encoding import wrap_key
 from orchestrator.store.events import events_of
 from orchestrator.store.history import History
@@ -42,7 +42,7 @@ class Store:
         self._request_order: deque[str] = deque()
         self._watches: set[Watch] = set()
         self.history = History()
-        self._relief = CollectorRelief()
+        self._writes = WriteCounter()
         # Held while a snapshot is published and while a watch begins, so that a new watch misses no change.
         self._lock = threading.Lock()
 
@@ -106,7 +106,7 @@ class Store:
             self._remember(Request(entry.request_id, index, written))
         self._publish(snapshot, effects)
         self.history.add(index, entry.at, [*events_of(effects, snapshot), *entry.events])
-        self._relief.wrote(len(effects), snapshot.size)
+        self._writes.wrote(len(effects))
         return _result(index, written=written)
 
     def capture(self) -> Callable[[], Iterable[bytes]]:

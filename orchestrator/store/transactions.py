@@ -70,10 +70,17 @@ class Transactions:
         FailedPrecondition (an older manager could not read the entry), Unavailable (this manager does not lead, and nothing
         was written), OutcomeUnknown (the entry may still be applied).
         """
+        result = await self._propose(changes, events, request_id, timeout)
+        if result.replayed:
+            return self._replayed(result)
+        return Result(result.index, tuple(self._as_stored(changes, result.index)))
+
+    async def _propose(
+        self, changes: Sequence[Change], events: Iterable[Event], request_id: str, timeout: float
+    ) -> CommandResult:
         at = timestamp(self._clock.wall())
         level = features.level_of(self._store.snapshot().cluster)
-        for change in changes:
-            kind, _ = key_of_change(change)
+        for kind in {key_of_change(change)[0] for change in changes}:
             features.check_writable(kind.since, level, f"a {kind.name}")
         command = Command(schema=level, request_id=request_id, proposer=self._proposer, at=at, events=events)
         for change in changes:
@@ -87,16 +94,14 @@ class Transactions:
         result = CommandResult.FromString(committed.result)
         if result.error_kind:
             raise kind_named(result.error_kind)(result.error)
-        if result.replayed:
-            return self._replayed(result)
-        return Result(result.index, tuple(self._as_stored(changes, result.index)))
+        return result
 
     async def commit_in_parts(self, changes: Sequence[Change]) -> None:
         """Commits `changes` in order, in as many short entries as they need. Raises what `commit` raises.
 
         The later entries may be lost, so the caller must be able to decide them again."""
         for part in split_changes(changes, SHORT_ENTRY_BYTES):
-            await self.commit(part)
+            await self._propose(part, (), "", DEFAULT_TIMEOUT)
             if len(part) >= MANY_CHANGES:
                 await self.right_of_way.give_way()
 

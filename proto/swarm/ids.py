@@ -5,22 +5,25 @@ The random generator is passed in, so that a simulation draws the same ids from 
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import Callable
 
 ID_LENGTH = 25
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
+_PAIRS = [first + second for first in _ALPHABET for second in _ALPHABET]
+_STOCK = 256  # ids
 
 IdSource = Callable[[], str]
 
 
 def format_id(number: int) -> str:
     """128 bits as 25 characters; 36**25 > 2**128."""
-    digits = []
-    for _ in range(ID_LENGTH):
-        number, digit = divmod(number, 36)
-        digits.append(_ALPHABET[digit])
-    return "".join(reversed(digits))
+    pairs = []
+    for _ in range(ID_LENGTH // 2):
+        number, pair = divmod(number, len(_PAIRS))
+        pairs.append(_PAIRS[pair])
+    return _ALPHABET[number] + "".join(reversed(pairs))
 
 
 def is_id(text: str) -> bool:
@@ -37,3 +40,18 @@ def id_source(rng: random.Random | None = None) -> IdSource:
     """Returns a function that draws a new id at each call. Without `rng` it uses the system's random generator."""
     generator = rng if rng is not None else random.SystemRandom()
     return lambda: format_id(generator.getrandbits(128))
+
+
+def stocked_id_source() -> IdSource:
+    """Like `id_source()`, for a process that needs thousands of ids and never forks.
+
+    It asks the system for many at once. Each such call lets other threads take the interpreter for a while."""
+    stock: list[int] = []
+
+    def draw() -> str:
+        if not stock:
+            data = os.urandom(16 * _STOCK)
+            stock.extend(int.from_bytes(data[first : first + 16]) for first in range(0, len(data), 16))
+        return format_id(stock.pop())
+
+    return draw

@@ -36,7 +36,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.consensus import Member
 from orchestrator.controllers.loop import ControlLoop
 from orchestrator.raft import RaftConfig, RaftNode
-from orchestrator.store import Change, Create, Remove, SetTaskStatus, Store, Transactions, kinds
+from orchestrator.store import Change, Create, Remove, SetTaskStatus, Store, Transactions, collector, kinds
 from orchestrator.store.states import is_final
 from tests.support.json_lines import serve
 
@@ -145,6 +145,7 @@ class MemberProcess:
         await self.server.start()
         began = time.monotonic()
         await self.node.start()
+        collector.relieve()
         self.loaded = time.monotonic() - began
         self.ticks.attach(self.node)
         self.node.on_leadership(lambda leadership: self.terms.add(leadership.term))

@@ -24,8 +24,8 @@ _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
     ("grpc.keepalive_time_ms", 2000),
     ("grpc.keepalive_timeout_ms", 1500),
-    # Servers drop a connection when its client is out of reach for a moment (`keepalive`). Without pings an idle client would not
-    # hear of that, and its next call would fail.
+    # Servers drop a connection when its client is out of reach for a moment (`keepalive`). Without pings an idle client
+    # would not hear of that, and its next call would fail.
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", 50),

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
-SHORT = 0.1  # seconds; nobody gives way to a call that is older
+SHORT = 0.2  # seconds; nobody gives way to a call that is older
 GAP = 0.001  # seconds in which a call that has just arrived shows up
 
 

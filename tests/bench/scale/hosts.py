@@ -19,10 +19,9 @@ import socket
 import struct
 import sys
 import time
-import zlib
 from collections import Counter
 from dataclasses import dataclass
-from functools import cache
+from functools import cached_property
 from pathlib import Path
 
 from swarm.clock import SystemClock, timestamp
@@ -47,16 +46,23 @@ class Plan:
     managers: list[str]
     size: int  # of the swarm; real agents know it from the assignments on their disk
     hosts: list[tuple[str, TlsMaterial, bytes]]  # the node's id, its certificates, its serialized description
+    peers: dict[str, bytes]  # the fragment of each node; these too are on a real agent's disk
 
+    def sections_of(self, node_id):
+        """The digests of the peers that a node holds, which are all but itself."""
+        own = peer_section(node_id)
+        return self._digests | {own: digest(each for id_, each in self._sections[own].items() if id_ != node_id)}
 
-@cache
-def peers_in(packed):
-    """The name and digest of a packed section of peers. All hosts get the same bytes, so only one unpacks them."""
-    changes = dispatcher.Assignments.FromString(zlib.decompress(packed)).changes
-    if not changes[0].HasField("peer"):
-        return {}
-    fragments = (dispatcher.Assignments(changes=[change]).SerializeToString() for change in changes)
-    return {peer_section(changes[0].peer.node_id): digest(fragments)}
+    @cached_property
+    def _sections(self):
+        sections = {}
+        for node_id, fragment in self.peers.items():
+            sections.setdefault(peer_section(node_id), {})[node_id] = fragment
+        return sections
+
+    @cached_property
+    def _digests(self):
+        return {name: digest(fragments.values()) for name, fragments in self._sections.items()}
 
 
 class Host:
@@ -71,7 +77,7 @@ class Host:
         self.tasks = {}  # id → the state that was last reported
         self.fresh = None  # the tasks of a complete set that is still arriving
         self.seen = (0, 0)
-        self.sections = {}  # digests of the peers that came packed; a real agent keeps all sections
+        self.sections = plan.sections_of(node_id)
         self.free_at = 0.0
         self.client = SessionClient(
             self,
@@ -120,8 +126,6 @@ class Host:
     async def assignments(self, message):
         if message.complete and self.fresh is None:
             self.fresh = set()
-        for packed in message.packed:
-            self.sections.update(peers_in(packed))
         for change in message.changes:
             if change.HasField("task"):
                 if self.fresh is not None:

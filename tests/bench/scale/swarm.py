@@ -23,7 +23,10 @@ from swarm.since import known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
+from swarm.v1.dispatcher_pb2 import AssignedObject
 
+from orchestrator.dispatcher import wire
+from orchestrator.dispatcher.endpoints import peer_of
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.identity.membership import new_node
 from orchestrator.manager.bootstrap import read_bootstrap, write_bootstrap
@@ -105,13 +108,13 @@ class Swarm:
         self._unplugged = Counter()
 
     def start(self):
-        cluster_id, hosts = self._found()
+        cluster_id, hosts, peers = self._found()
         for manager in self.managers:
             manager.start(self.addresses)
         rest = [hosts[first : first + HOSTS_OF_A_PROCESS] for first in range(1, len(hosts), HOSTS_OF_A_PROCESS)]
         for number, part in enumerate([hosts[:1], *rest]):
             path = self.directory / f"hosts-{number}"
-            path.write_bytes(pickle.dumps(Plan(cluster_id, self.addresses, self.hosts, part)))
+            path.write_bytes(pickle.dumps(Plan(cluster_id, self.addresses, self.hosts, part, peers)))
             command = [sys.executable, "-m", "tests.bench.scale.hosts", path]
             with path.with_suffix(".log").open("w") as log:
                 pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log}
@@ -162,7 +165,9 @@ class Swarm:
             )
             hosts.append((node.id, tls, node.description.SerializeToString()))
         write_bootstrap(path, changes)
-        return cluster.id, hosts
+        nodes = [change.object for change in changes if isinstance(change.object, types.Node)]
+        peers = {node.id: wire.changed(AssignedObject(peer=peer)) for node in nodes if (peer := peer_of(node))}
+        return cluster.id, hosts, peers
 
     def close(self):
         for process in filter(None, [*self.processes, *(manager.process for manager in self.managers)]):

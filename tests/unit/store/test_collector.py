@@ -1,44 +1,51 @@
-"""A large store is frozen out of the collector's rounds; a small one is not."""
+"""The garbage collector does not scan the store, and still frees all cycles."""
 
 from __future__ import annotations
 
 import gc
+import weakref
 
 import pytest
+from swarm.v1.types_pb2 import Task
 
-from orchestrator.store import collector
-from orchestrator.store.collector import WRITES_BETWEEN, CollectorRelief, paused
+from orchestrator.store import Create, Snapshot
+from orchestrator.store.collector import paused, relieve
 
 
 @pytest.fixture(autouse=True)
-def thaw():
+def as_before():
+    thresholds, callbacks = gc.get_threshold(), list(gc.callbacks)
     yield
     gc.unfreeze()
+    gc.set_threshold(*thresholds)
+    gc.callbacks[:] = callbacks
 
 
-@pytest.fixture
-def frozen(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    calls: list[str] = []
-    monkeypatch.setattr(collector.gc, "collect", lambda _generation: calls.append("collect"))
-    monkeypatch.setattr(collector.gc, "freeze", lambda: calls.append("freeze"))
-    return calls
+def with_tasks(count: int) -> Snapshot:
+    tasks = (Task(id=f"t{slot}", service_id="web", slot=slot + 1, node_id=f"n{slot % 50}") for slot in range(count))
+    return Snapshot().with_changes(map(Create, tasks))
 
 
-def test_a_large_store_is_frozen_after_many_writes(frozen: list[str]) -> None:
-    relief = CollectorRelief()
-    relief.wrote(WRITES_BETWEEN - 1, lambda: 50_000)
-    assert frozen == []
-    relief.wrote(1, lambda: 50_000)
-    assert frozen == ["collect", "freeze"]
-    relief.wrote(WRITES_BETWEEN - 1, lambda: 50_000)
-    assert len(frozen) == 2
+def test_the_work_of_the_collector_does_not_grow_with_the_store() -> None:
+    relieve()
+    snapshot = with_tasks(20_000)
+    gc.collect()
+    gc.collect()
+    assert len(gc.get_objects()) < len(snapshot.tasks) / 10
 
 
-def test_a_small_store_never_is(frozen: list[str]) -> None:
-    relief = CollectorRelief()
-    for _ in range(10):
-        relief.wrote(50_000, lambda: 1_000)
-    assert frozen == []
+def test_a_cycle_that_lived_through_many_writes_is_freed_with_its_snapshot() -> None:
+    class Call:
+        pass
+
+    relieve()
+    call = Call()
+    call.itself, call.snapshot = call, with_tasks(5_000)
+    gc.collect(0)
+    alive = weakref.ref(call)
+    del call
+    gc.collect()
+    assert alive() is None
 
 
 def test_the_collector_pauses_and_goes_on_also_after_an_error() -> None:
@@ -48,7 +55,7 @@ def test_the_collector_pauses_and_goes_on_also_after_an_error() -> None:
     assert gc.isenabled()
 
 
-def test_what_was_made_meanwhile_is_frozen_before_the_collector_goes_on(frozen: list[str]) -> None:
+def test_what_a_restore_made_is_frozen_before_the_collector_goes_on() -> None:
     with paused():
-        pass
-    assert frozen == ["freeze"]
+        snapshot = with_tasks(1_000)
+    assert len(gc.get_objects()) < len(snapshot.tasks) / 10
