@@ -135,10 +135,9 @@ def list_tasks(snapshot: Snapshot, request: control_pb2.ListTasksRequest, now: f
         request.page_token,
     )
     page = control_pb2.ListTasksResponse(next_page_token=token)
-    add_task, add_names = page.tasks.add, page.names.add
     for task in shown:  # the constructor would serialize and parse each one
-        add_task().CopyFrom(task)
-        add_names().CopyFrom(names_of(snapshot, task, now))
+        page.tasks.add().CopyFrom(task)
+        names_of(snapshot, task, now, page.names.add())
     return page
 
 
@@ -171,11 +170,14 @@ def _sorted_after(tasks: Iterable[types_pb2.Task], after: tuple[str, str]) -> li
     return sorted((task for task in tasks if _task_key(task) > after), key=_task_key)
 
 
-def names_of(snapshot: Snapshot, task: types_pb2.Task, now: float) -> control_pb2.TaskNames:
-    """The names of the task, its node and its image, and what keeps it from running."""
+def names_of(
+    snapshot: Snapshot, task: types_pb2.Task, now: float, names: control_pb2.TaskNames | None = None
+) -> control_pb2.TaskNames:
+    """The names of the task, its node and its image, and what keeps it from running. Fills `names`, or a new message."""
+    names = control_pb2.TaskNames() if names is None else names
     node = snapshot.nodes.get(task.node_id)
     revision = snapshot.revisions.get(task.revision_id)
-    names = control_pb2.TaskNames(task=name_of_task(task), node=snapshot.nodes.name_of(task.node_id))
+    names.task, names.node = name_of_task(task), task.node_id if node is None else node_name(node)
     if revision is not None:
         names.image = revision.spec.task.container.image
     if not is_ended(task):

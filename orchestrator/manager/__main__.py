@@ -95,7 +95,7 @@ async def _manager(options: RunOptions) -> None:
 
 def exit_code(error: SwarmError) -> int:
     """The exit code of the process if it ends with `error`."""
-    from orchestrator.raft.journal import JournalDamaged
+    from orchestrator.raft.replay import JournalDamaged
     from orchestrator.raft.snapshots import SnapshotDamaged
     from orchestrator.store.features import NewerVersion
 

@@ -24,9 +24,7 @@ from swarm.host import footprint
 from swarm.identity.peers import Peer, Role, check_not_revoked, write_atomically
 from swarm.identity.tokens import new_secret
 from swarm.ids import id_source, stocked_id_source
-from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.probe import Probe
-from swarm.rpc.retry import Backoff
 from swarm.rpc.servers import RpcServer
 from swarm.v1.control_pb2_grpc import add_ManagerLockServicer_to_server
 from swarm.v1.enrolment_pb2_grpc import add_CertificatesServicer_to_server, add_EnrolmentServicer_to_server
@@ -56,6 +54,7 @@ from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import commit_bootstrap, is_founder
 from orchestrator.manager.images import AgentImages
+from orchestrator.manager.joining import Joining
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.leadership import LeaderWork
 from orchestrator.manager.offline import commit_cut
@@ -65,7 +64,7 @@ from orchestrator.manager.scheduled_backups import ScheduledBackups
 from orchestrator.manager.upgrades import FeatureKeeper
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.raft import RaftConfig, RaftNode
-from orchestrator.raft.admission import join_cluster, supported_level
+from orchestrator.raft.admission import supported_level
 from orchestrator.raft.config import CompactionPolicy
 from orchestrator.store import Store, Transactions, collector, features
 from orchestrator.store.events import leader_event
@@ -74,10 +73,7 @@ from orchestrator.web.server import MonitoringServer
 log = logging.getLogger(__name__)
 
 READY_TIMEOUT = 20.0  # seconds to wait for the cluster's state before reporting that this manager is ready
-JOIN_TIMEOUT = 30.0  # seconds for one attempt to become a member, which is repeated until it succeeds
-LEADERLESS_TIMEOUT = 6.0  # seconds without a leader after which a manager asks the others to add it again
 ASK_TIMEOUT = 3.0  # seconds in which another manager must report its feature level
-_JOIN_BACKOFF = Backoff(first=0.5, maximum=10.0)
 
 
 class Manager:
@@ -318,7 +314,7 @@ class Manager:
             coroutines = [
                 self._dispatcher.run(),
                 self._leader_work.run(),
-                self._stay_member(),
+                Joining(self.consensus, options.join, self._tls, self._rng).run(),
                 self._health.watch(self.store, self._clock),
                 self._health.keep(),
                 footprint.keep_small(),
@@ -372,45 +368,6 @@ class Manager:
         await asyncio.gather(self._cluster.stop(), self._enrolment.stop(), self._local.stop())
         await self._channels.close()
         await self._images.close()
-
-    async def _stay_member(self) -> None:
-        """Asks to be added to the log until the log names this manager as it is: with its address and its log.
-
-        It also asks if it has heard no leader for a while. It may have been removed without noticing: its node was demoted,
-        and promoted again before the agent stopped it. If it still is a member, the request changes nothing.
-        """
-        changed = asyncio.Event()
-        self.consensus.on_leadership(lambda _: changed.set())
-        self.consensus.on_members(lambda _: changed.set())
-        delays = _JOIN_BACKOFF.delays(self._rng)
-        named = False
-        while True:
-            changed.clear()
-            before, named = named, self.consensus.member in self.consensus.members()
-            if named:
-                if not before:
-                    log.info("this manager is a member of the log, at %s", self.consensus.member.address)
-                delays = _JOIN_BACKOFF.delays(self._rng)
-                leaderless = not self.consensus.leadership().leader_id
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(LEADERLESS_TIMEOUT if leaderless else None):
-                        await changed.wait()
-                    continue
-            try:
-                await self._ask_for_membership()
-            except SwarmError as error:
-                raise_if_cancelled()
-                log.warning("this manager asks again to be a member of the log: %s", error)
-            await asyncio.sleep(next(delays))
-
-    async def _ask_for_membership(self) -> None:
-        """Adds this manager to the log, or updates its address and its log there."""
-        member, others = self.consensus.member, [*self._manager_addresses()[1:], *self._options.join]
-        others = [address for address in dict.fromkeys(others) if address != member.address]
-        if self.consensus.leadership().ready:
-            await self.consensus.add_member(member, timeout=JOIN_TIMEOUT)
-        elif others:
-            await join_cluster(others, self._tls(), member, JOIN_TIMEOUT, feature_level=features.SUPPORTED)
 
     async def _announce_ready(self) -> None:
         """Reports that this manager serves, once it has the cluster's state or READY_TIMEOUT has passed."""

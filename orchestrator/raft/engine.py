@@ -29,8 +29,9 @@ from pysyncobj.node import Node
 from swarm.errors import InternalError
 
 from orchestrator.raft.config import Timings
-from orchestrator.raft.journal import Entry, Journal, install_in_library
+from orchestrator.raft.journal import Journal, install_in_library
 from orchestrator.raft.patience import Patience
+from orchestrator.raft.replay import Entry
 
 # SHA-256 of the library's files (0.3.17) that we replace or rely on.
 AUDITED = {

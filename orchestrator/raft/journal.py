@@ -17,43 +17,27 @@ entry that was applied long ago. Only its index and term matter.
 from __future__ import annotations
 
 import logging
-from collections import deque
-from dataclasses import dataclass, replace
 from typing import Any, overload
 
 from pysyncobj.journal import Journal as LibraryJournal
-from swarm.errors import FailedPrecondition, InternalError, is_disk_full
+from swarm.errors import InternalError, is_disk_full
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.raft.disk import Directory, DiskFull, StoredFile
-from orchestrator.raft.records import Damaged, Kind, Record, Scan, UnknownSchema, encode, encoded_size
-from orchestrator.raft.sealing import OVERHEAD_BYTES, Sealed, Sealer, open_sealed
+from orchestrator.raft.records import Kind, Record, Scan, encode, encoded_size
+from orchestrator.raft.replay import FIRST_INDEX, NO_OP, SUFFIX, Entry, JournalDamaged, Replay, Segment
+from orchestrator.raft.sealing import OVERHEAD_BYTES, Sealer
 
 log = logging.getLogger(__name__)
 
-Entry = tuple[bytes, int, int]  # command, index, term: the library's order
-
-NO_OP = b"\x01"
-FIRST_INDEX = 1
 SEGMENT_BYTES = 8 << 20
 ALLOCATION_STEP = 1 << 20
 MARGIN_BYTES = 64 << 10
 _SMALL_SEGMENT = 256 << 10  # after a snapshot, a smaller segment continues to be used
-_SUFFIX = ".journal"
-
-
-class JournalDamaged(InternalError):
-    """The journal cannot be trusted, so the member must not take part."""
-
-
-@dataclass
-class _Segment:
-    name: str
-    highest_index: int = 0  # of the segment's entries
 
 
 def _name(sequence: int) -> str:
-    return f"{sequence:020d}{_SUFFIX}"
+    return f"{sequence:020d}{SUFFIX}"
 
 
 class Journal(LibraryJournal):  # type: ignore[misc]
@@ -65,25 +49,26 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         """Reads the journal, or founds one with `configuration` if there is none. Raises JournalDamaged."""
         self._directory = directory
         self._sealer = sealer
-        self._entries: list[Entry] = []
-        self._term = 0
-        self._voted_for: str | None = None
-        self._commit_index = FIRST_INDEX
-        self._stored_commit_index = FIRST_INDEX
-        self.base_configuration = pb.RaftConfiguration()
+        stored = Replay(directory, sealer)
+        scan = stored.read()
+        self._segments, self._entries = stored.segments, stored.entries
+        self._term, self._voted_for = stored.term, stored.voted_for
+        self._commit_index = self._stored_commit_index = stored.commit_index
+        self.base_configuration = stored.base_configuration
         self._next_sequence = 1
         self._synced_sequence = 0
         self._pending: list[bytes] = []
         self._pending_bytes = 0
         self._hard_state_dirty = False
-        self._segments: deque[_Segment] = deque()
         self._file: StoredFile | None = None
         self._offset = 0
         self._allocated = 0
         self.entries_synced = 0
         self.bytes_in_memory = 0
-        self.founded = not self._load()
-        if self.founded:
+        self.founded = scan is None
+        if scan is not None:
+            self._reopen(scan)
+        else:
             self.base_configuration.CopyFrom(configuration)
             self._entries = [(NO_OP, FIRST_INDEX, 0)]
             self._open_segment(self._checkpoint(configuration))
@@ -318,7 +303,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
             self._file.close()
         self._file, self._offset, self._allocated = file, len(data), ALLOCATION_STEP
         self._next_sequence, self._synced_sequence = sequence + 1, sequence
-        self._segments.append(_Segment(name))
+        self._segments.append(Segment(name))
 
     def _roll(self) -> None:
         """Starts a new segment if the disk has room for one, and frees the unused space of the old one."""
@@ -332,50 +317,12 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         """Removes the oldest segments if all their entries are older than the log's base (defects F and G)."""
         removed = False
         while len(self._segments) > 1 and self._segments[0].highest_index <= self._entries[0][1]:
-            # The next segment holds the base, or names it in its checkpoint; `_load` reads both.
+            # The next segment holds the base, or names it in its checkpoint; `Replay` reads both.
             self._directory.remove(self._segments[0].name)
             self._segments.popleft()
             removed = True
         if removed:
             self._directory.sync()
-
-    # ---- reading back
-
-    def _load(self) -> bool:
-        """Reads all segments. False if there are none."""
-        names = [name for name in self._directory.names() if name.endswith(_SUFFIX)]
-        data = b""
-        scan: Scan | None = None
-        for position, name in enumerate(names):
-            last = position == len(names) - 1
-            first_sequence = int(name[: -len(_SUFFIX)])
-            if scan is not None and first_sequence != scan.sequence:
-                raise self._damaged(names[position - 1], f"record {scan.sequence} is missing")
-            data = self._read(name)
-            found = Scan(data, first_sequence)
-            self._segments.append(_Segment(name))
-            try:
-                for record in found:
-                    self._replay(record, name)
-                found.check_tail()
-            except Damaged as error:
-                raise self._damaged(name, str(error)) from error
-            except UnknownSchema as error:
-                raise JournalDamaged(f"journal {name}: {error}; start this manager with the newer version") from error
-            if found.end == 0:
-                # Older segments are removed only after a newer one is safe. So if none is left, this one was safe once.
-                if not last or (scan is None and first_sequence > 1):
-                    raise self._damaged(name, "its first record is unreadable")
-                # The host stopped while it created this segment: nothing relies on it.
-                self._segments.pop()
-                self._directory.remove(name)
-                self._directory.sync()
-                break
-            scan = found
-        if scan is None:
-            return False
-        self._reopen(scan)
-        return True
 
     def _reopen(self, scan: Scan) -> None:
         name = self._segments[-1].name
@@ -392,48 +339,6 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         file.sync()
         self._file, self._offset, self._allocated = file, scan.end, file.size()
         self._next_sequence, self._synced_sequence = scan.sequence, scan.sequence - 1
-        self._stored_commit_index = self._commit_index
-
-    def _read(self, name: str) -> bytes:
-        file = self._directory.open(name)
-        try:
-            return file.read(0, file.size())
-        finally:
-            file.close()
-
-    def _replay(self, record: Record, name: str) -> None:
-        if record.sealed:
-            try:
-                record = replace(record, payload=open_sealed(self._sealer, record.payload, record.context))
-            except Sealed as error:
-                raise FailedPrecondition(f"journal {name}: {error}") from error
-        match record.kind:
-            case Kind.ENTRY:
-                if self._entries and record.index != self._entries[-1][1] + 1:
-                    raise self._damaged(name, f"entry {record.index} follows entry {self._entries[-1][1]}")
-                self._entries.append((record.payload, record.index, record.term))
-                self._segments[-1].highest_index = max(self._segments[-1].highest_index, record.index)
-            case Kind.TRUNCATE:
-                first = self._entries[0][1] if self._entries else record.index
-                # This may reach further back than the remaining segments. The next entries then start the log anew.
-                del self._entries[max(0, record.index - first) :]
-            case Kind.VOTE:
-                self._term, self._voted_for = record.term, record.payload.decode() or None
-            case Kind.COMMIT:
-                self._commit_index = max(self._commit_index, record.index)
-            case Kind.CHECKPOINT | Kind.RESET:
-                checkpoint = pb.RaftJournalCheckpoint.FromString(record.payload)
-                self._term, self._voted_for = checkpoint.term, checkpoint.voted_for or None
-                self._commit_index = max(self._commit_index, checkpoint.commit_index)
-                if record.kind is Kind.RESET or len(self._segments) == 1:
-                    self._entries = [(NO_OP, checkpoint.base_index, checkpoint.base_term)]
-                    self.base_configuration = checkpoint.configuration
-
-    @staticmethod
-    def _damaged(name: str, what: str) -> JournalDamaged:
-        return JournalDamaged(
-            f"journal {name}: {what}; this manager's state is damaged: remove it from the swarm and let it join again"
-        )
 
 
 def install_in_library(library: Any) -> None:

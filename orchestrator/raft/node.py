@@ -1,7 +1,7 @@
 """`RaftNode`: a member of the log, for the manager's asyncio code.
 
 The protocol (`Core`) runs on its own thread. `RaftNode` passes calls to it as events or queued proposals, and answers
-come back in batches through `call_soon_threadsafe`. Every call has a deadline and ends with a result or with an error
+come back by `Mail`. Every call has a deadline and ends with a result or with an error
 that says what is known.
 
 If the tick thread fails, for example because of a damaged disk or an entry of a newer version, the failure is final.
@@ -12,7 +12,6 @@ process.
 from __future__ import annotations
 
 import asyncio
-import collections
 import concurrent.futures
 import contextlib
 import fcntl
@@ -24,7 +23,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument, NotLeader, SwarmError, Unavailable
 from swarm.rpc.servers import RpcServer
@@ -37,7 +36,6 @@ from orchestrator.consensus import (
     ConsensusStatus,
     Leadership,
     Member,
-    MemberStatus,
     StateMachine,
 )
 from orchestrator.raft import membership
@@ -49,17 +47,17 @@ from orchestrator.raft.disk import LocalDirectory
 from orchestrator.raft.engine import MemberNode
 from orchestrator.raft.journal import Journal
 from orchestrator.raft.log_ids import log_id
+from orchestrator.raft.mail import Mail, resolve
 from orchestrator.raft.presence import Presence
 from orchestrator.raft.proposals import Outcome, Proposal
 from orchestrator.raft.recovery import SnapshotSummary, export
 from orchestrator.raft.sealing import sealer_from
 from orchestrator.raft.service import RaftService
 from orchestrator.raft.snapshots import SnapshotStore
+from orchestrator.raft.status import answering, member_of, status_of
 from orchestrator.raft.transport import GrpcLinks
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 _TICK_WAIT = 0.1
 _STOP_TIMEOUT = 5.0
@@ -84,7 +82,7 @@ class RaftNode(Consensus):
         self._presence = Presence(self._links.transmit, config.timings.heartbeat, config.clock.monotonic)
         self._core: Core | None = None
         self._thread: threading.Thread | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._mail = Mail()
         self._stopping = threading.Event()
         self._executor = concurrent.futures.ThreadPoolExecutor(1, thread_name_prefix="raft-background")
         self._lock: IO[bytes] | None = None
@@ -94,8 +92,6 @@ class RaftNode(Consensus):
         self._on_failure: list[Callable[[SwarmError], None]] = []
         self._on_members: list[Callable[[tuple[Member, ...]], None]] = []
         self._news = asyncio.Event()
-        self._mail: collections.deque[tuple[Callable[..., None], tuple[Any, ...]]] = collections.deque()
-        self._mail_scheduled = False
         self.failure: SwarmError | None = None
 
     def register(self, server: RpcServer) -> None:
@@ -106,10 +102,10 @@ class RaftNode(Consensus):
     # ---- life
 
     async def start(self) -> None:
-        self._loop = asyncio.get_running_loop()
+        self._mail.open()
         sys.setswitchinterval(_SWITCH_INTERVAL)
         self._core = await asyncio.to_thread(self._load)
-        self._links.started(self._loop)
+        self._links.started(asyncio.get_running_loop())
         self._presence.start()
         self._thread = threading.Thread(target=self._run, name="raft-tick", daemon=True)
         self._thread.start()
@@ -160,7 +156,7 @@ class RaftNode(Consensus):
         self._presence.stop()
         self._links.stopped()
         self._executor.shutdown(wait=False, cancel_futures=True)
-        self._flush_mail()
+        self._mail.deliver()
         if self._lock is not None:
             self._lock.close()
 
@@ -177,7 +173,7 @@ class RaftNode(Consensus):
             log.exception("this manager's Raft member stopped")
             failure = error if isinstance(error, SwarmError) else InternalError(f"the replicated log stopped: {error}")
             self.failure = failure
-            self._to_loop(self._failed, failure)
+            self._mail.post(self._failed, failure)
         finally:
             core.stop()
             core.journal._destroy()
@@ -200,24 +196,6 @@ class RaftNode(Consensus):
 
     # ---- from the tick thread to the event loop
 
-    def _to_loop(self, action: Callable[..., None], *arguments: Any) -> None:
-        """Runs `action` on the event loop. Actions that arrive together share one wake-up."""
-        self._mail.append((action, arguments))
-        if not self._mail_scheduled:
-            self._mail_scheduled = True
-            assert self._loop is not None
-            with contextlib.suppress(RuntimeError):  # the event loop is closed
-                self._loop.call_soon_threadsafe(self._flush_mail)
-
-    def _flush_mail(self) -> None:
-        self._mail_scheduled = False
-        while self._mail:
-            action, arguments = self._mail.popleft()
-            try:
-                action(*arguments)
-            except Exception:
-                log.exception("news of the replicated log were not taken")  # the other actions still run
-
     def disk_begins(self, peers: list[str], message: pb.RaftMessage) -> None:
         """Called by the core on the tick thread."""
         self._presence.begin(peers, message)
@@ -228,12 +206,12 @@ class RaftNode(Consensus):
 
     def leadership_changed(self, leadership: Leadership) -> None:
         """Called by the core on the tick thread."""
-        self._to_loop(self._set_leadership, leadership)
+        self._mail.post(self._set_leadership, leadership)
 
     def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
         """Called by the core on the tick thread."""
         self._links.lost = frozenset(configuration.lost)
-        self._to_loop(self._set_configuration, configuration)
+        self._mail.post(self._set_configuration, configuration)
 
     def _set_leadership(self, leadership: Leadership) -> None:
         if leadership == self._leadership:
@@ -273,16 +251,16 @@ class RaftNode(Consensus):
 
     async def _decided(self, command: bytes, timeout: float, begin: Callable[[Core, Proposal], None]) -> Committed:
         core = self._running()
-        assert self._loop is not None
-        future: asyncio.Future[Outcome] = self._loop.create_future()
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[Outcome] = loop.create_future()
         proposal = Proposal(
             command,
             self.config.clock.monotonic() + timeout,
-            lambda outcome: self._to_loop(_resolve, future, outcome),
+            lambda outcome: self._mail.post(resolve, future, outcome),
         )
         begin(core, proposal)
         # Not `asyncio.timeout`: it costs as much as everything else here.
-        timer = self._loop.call_later(timeout, lambda: _resolve(future, proposal.expire(core.obstacle)))
+        timer = loop.call_later(timeout, lambda: resolve(future, proposal.expire(core.obstacle)))
         try:
             outcome = await future
         except asyncio.CancelledError:
@@ -296,7 +274,7 @@ class RaftNode(Consensus):
 
     async def read_barrier(self, *, timeout: float) -> int:
         core = self._running()
-        index = await self._answered(
+        index = await self._mail.answer_to(
             lambda done: self._links.post(core.read, done),
             timeout,
             "no majority of managers confirmed in time that this one still leads; repeat later",
@@ -304,16 +282,6 @@ class RaftNode(Consensus):
         if index is None:
             raise NotLeader("this manager does not lead; ask another one")
         return int(index)
-
-    async def _answered(self, ask: Callable[[Callable[[Any], None]], None], timeout: float, otherwise: str) -> Any:
-        assert self._loop is not None
-        future: asyncio.Future[Any] = self._loop.create_future()
-        ask(lambda answer: self._to_loop(_resolve, future, answer))
-        timer = self._loop.call_later(timeout, _refuse, future, otherwise)
-        try:
-            return await future
-        finally:
-            timer.cancel()
 
     def _running(self) -> Core:
         if self.failure is not None:
@@ -342,7 +310,7 @@ class RaftNode(Consensus):
 
     async def transfer_leadership(self, node_id: str | None, *, timeout: float) -> None:
         core = self._running()
-        refused = await self._answered(
+        refused = await self._mail.answer_to(
             lambda done: self._links.post(core.transfer_leadership, node_id, timeout, done),
             timeout + 1.0,
             "leadership was not handed over in time",
@@ -354,7 +322,7 @@ class RaftNode(Consensus):
 
     def members(self) -> tuple[Member, ...]:
         """The current members, voters and learners."""
-        return tuple(_member(m) for m in self._configuration.members)
+        return tuple(member_of(m) for m in self._configuration.members)
 
     def on_members(self, callback: Callable[[tuple[Member, ...]], None]) -> None:
         """Calls `callback` at each change of `members()`."""
@@ -389,7 +357,7 @@ class RaftNode(Consensus):
             await leave_cluster([m.address for m in self._others()], self.config.tls(), timeout)
             return
         core = self._running()
-        await self._change(lambda now: membership.without(now, node_id, _answering(core)), timeout)
+        await self._change(lambda now: membership.without(now, node_id, answering(core)), timeout)
 
     def _others(self) -> list[Member]:
         return [member for member in self.members() if member.node_id != self.config.member.node_id]
@@ -404,7 +372,7 @@ class RaftNode(Consensus):
     async def save_snapshot(self, path: Path, *, timeout: float) -> SnapshotSummary:
         """Writes the applied state to a file on this host, while the log goes on. Raises AlreadyExists, DiskFull."""
         core = self._running()
-        view = await self._answered(
+        view = await self._mail.answer_to(
             lambda done: self._links.post(lambda: done(core.view())), timeout, "the snapshot could not be taken in time"
         )
         return await asyncio.to_thread(export, path, *view)
@@ -412,49 +380,9 @@ class RaftNode(Consensus):
     # ---- status
 
     def status(self) -> ConsensusStatus:
-        core = self._core
-        if core is None:
+        if self._core is None:
             return ConsensusStatus("follower", 0, "", 0, 0, ())
-        leader_id = self._leadership.leader_id
-        reachable = core.in_touch()
-        if self._leadership.is_leader:  # a stopped process keeps its connections, but does not answer
-            reachable &= core.reachable()
-        own_id = self.config.member.node_id
-        members = tuple(
-            MemberStatus(
-                member=_member(m),
-                reachable=m.node_id == own_id or m.node_id in reachable,
-                leader=m.node_id == leader_id,
-                match_index=core.last_index if m.node_id == own_id else core.match_index.get(MemberNode(m.node_id), 0),
-                learner=m.learner,
-            )
-            for m in self._configuration.members
-        )
-        return ConsensusStatus(
-            core.role.name.lower(), core.term, leader_id, core.commit_index, core.applied_index(), members
-        )
-
-
-def _member(entry: pb.RaftMember) -> Member:
-    return Member(entry.node_id, entry.address, entry.log_id)
-
-
-def _answering(core: Core) -> frozenset[str]:
-    """The members that are connected and answer this leader.
-
-    A new leader counts all members as answering at first, so the connection matters too.
-    """
-    return core.reachable() & (core.in_touch() | {core.own_id})
-
-
-def _resolve(future: asyncio.Future[T], value: T) -> None:
-    if not future.done():
-        future.set_result(value)
-
-
-def _refuse(future: asyncio.Future[Any], why: str) -> None:
-    if not future.done():
-        future.set_exception(Unavailable(why))
+        return status_of(self._core, self._configuration, self._leadership)
 
 
 def _breathe() -> None:

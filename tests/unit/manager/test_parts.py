@@ -20,7 +20,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.consensus import Leadership, Member
 from orchestrator.identity.authority import RootAuthority
-from orchestrator.manager import bootstrap, process
+from orchestrator.manager import bootstrap, joining, process
 from orchestrator.manager.__main__ import main
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.certificates import CertificateSource
@@ -121,24 +121,17 @@ async def test_a_manager_asks_to_be_a_member_again_and_says_what_it_supports(
     async def ask(*_: object, feature_level: int = features.FIRST) -> None:
         asked.put_nowait(feature_level)
 
-    monkeypatch.setattr(process, "join_cluster", ask)
-    monkeypatch.setattr(process, "LEADERLESS_TIMEOUT", 0.01)
+    monkeypatch.setattr(joining, "join_cluster", ask)
+    monkeypatch.setattr(joining, "LEADERLESS_TIMEOUT", 0.01)
     monkeypatch.setattr(features, "SUPPORTED", 7)
-    manager: Any = SimpleNamespace(
-        consensus=SimpleNamespace(
-            member=ME,
-            leadership=lambda: Leadership(1, leader, False, False),
-            members=lambda: (Member("m2", "192.0.2.2:2378"), known),
-            on_leadership=lambda _: None,
-            on_members=lambda _: None,
-        ),
-        _manager_addresses=lambda: [ME.address, "192.0.2.2:2378"],
-        _options=SimpleNamespace(join=()),
-        _rng=random.Random(1),
-        _tls=lambda: None,
+    consensus: Any = SimpleNamespace(
+        member=ME,
+        leadership=lambda: Leadership(1, leader, False, False),
+        members=lambda: (Member("m2", "192.0.2.2:2378"), known),
+        on_leadership=lambda _: None,
+        on_members=lambda _: None,
     )
-    manager._ask_for_membership = lambda: process.Manager._ask_for_membership(manager)
-    staying = asyncio.create_task(process.Manager._stay_member(manager))
+    staying = asyncio.create_task(joining.Joining(consensus, (), lambda: None, random.Random(1)).run())
     try:
         assert await asyncio.wait_for(asked.get(), 10.0) == 7
     finally:

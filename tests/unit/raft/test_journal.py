@@ -14,7 +14,8 @@ from orchestrator.consensus import Member
 from orchestrator.raft import journal as module
 from orchestrator.raft import membership, records
 from orchestrator.raft.disk import DiskFull, LocalDirectory
-from orchestrator.raft.journal import Journal, JournalDamaged
+from orchestrator.raft.journal import Journal
+from orchestrator.raft.replay import JournalDamaged
 from tests.simulation.raft.virtual_disk import Crashed, VirtualDirectory
 
 FOUNDERS = membership.founding([Member("a", "a:1")])

@@ -2,31 +2,25 @@
 
 from __future__ import annotations
 
-import asyncio
 from types import SimpleNamespace
 from typing import Any
 
-from orchestrator.consensus import Leadership
 from orchestrator.raft.configurations import Configurations
 from orchestrator.raft.engine import MemberNode
-from orchestrator.raft.node import _resolve
-from tests.unit.raft.conftest import Lab, Manager
+from orchestrator.raft.mail import Mail
 
 
-async def test_an_answer_arrives_behind_news_that_somebody_failed_to_take(lab: Lab) -> None:
+async def test_an_answer_arrives_behind_news_that_somebody_failed_to_take() -> None:
     """A part of the manager raised when it heard of a new leader. A write that was committed at the same moment was answered
     only with the next one, or "may or may not have happened" when its time was up."""
-    node = Manager(lab, "a", founder=True).node
-    node._loop = asyncio.get_running_loop()
+    mail = Mail()
+    mail.open()
 
-    def fails(_: Leadership) -> None:
+    def fails() -> None:
         raise ValueError("a defect")
 
-    node.on_leadership(fails)
-    answer: asyncio.Future[str] = node._loop.create_future()
-    node._to_loop(node._set_leadership, Leadership(1, "a", True, True))
-    node._to_loop(_resolve, answer, "committed")
-    assert await asyncio.wait_for(answer, 20) == "committed"
+    mail.post(fails)
+    assert await mail.answer_to(lambda done: done("committed"), 20, "no answer") == "committed"
 
 
 def test_members_may_come_and_go_while_somebody_asks_who_answers() -> None:

@@ -17,8 +17,9 @@ from orchestrator.raft.config import CompactionPolicy, Timings
 from orchestrator.raft.core import Core
 from orchestrator.raft.disk import Directory, LocalDirectory
 from orchestrator.raft.engine import MemberNode, Role
-from orchestrator.raft.journal import Journal, JournalDamaged
+from orchestrator.raft.journal import Journal
 from orchestrator.raft.links import Links
+from orchestrator.raft.replay import JournalDamaged
 from orchestrator.raft.snapshots import SnapshotStore
 from tests.simulation.raft.virtual_disk import VirtualDirectory
 from tests.unit.raft.conftest import Log

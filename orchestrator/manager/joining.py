@@ -1,0 +1,76 @@
+"""Keeps this manager a member of the log.
+
+It asks to be added until the log names it as it is: with its address and its log. It also asks if it has heard no leader for a
+while. It may have been removed without noticing: its node was demoted, and promoted again before the agent stopped it.
+If it still is a member, the request changes nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import random
+from collections.abc import Callable, Sequence
+
+from swarm.errors import SwarmError
+from swarm.identity.peers import TlsMaterial
+from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.rpc.retry import Backoff
+
+from orchestrator.raft import RaftNode
+from orchestrator.raft.admission import join_cluster
+from orchestrator.store import features
+
+log = logging.getLogger(__name__)
+
+JOIN_TIMEOUT = 30.0  # seconds for one attempt to become a member, which is repeated until it succeeds
+LEADERLESS_TIMEOUT = 6.0  # seconds without a leader after which a manager asks the others to add it again
+_JOIN_BACKOFF = Backoff(first=0.5, maximum=10.0)
+
+
+class Joining:
+    """`others` are addresses of managers to ask besides the members that the log names."""
+
+    def __init__(
+        self, consensus: RaftNode, others: Sequence[str], tls: Callable[[], TlsMaterial], rng: random.Random
+    ) -> None:
+        self._consensus = consensus
+        self._others = others
+        self._tls = tls
+        self._rng = rng
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        changed = asyncio.Event()
+        self._consensus.on_leadership(lambda _: changed.set())
+        self._consensus.on_members(lambda _: changed.set())
+        delays = _JOIN_BACKOFF.delays(self._rng)
+        named = False
+        while True:
+            changed.clear()
+            before, named = named, self._consensus.member in self._consensus.members()
+            if named:
+                if not before:
+                    log.info("this manager is a member of the log, at %s", self._consensus.member.address)
+                delays = _JOIN_BACKOFF.delays(self._rng)
+                leaderless = not self._consensus.leadership().leader_id
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(LEADERLESS_TIMEOUT if leaderless else None):
+                        await changed.wait()
+                    continue
+            try:
+                await self._ask()
+            except SwarmError as error:
+                raise_if_cancelled()
+                log.warning("this manager asks again to be a member of the log: %s", error)
+            await asyncio.sleep(next(delays))
+
+    async def _ask(self) -> None:
+        """Adds this manager to the log, or updates its address and its log there."""
+        member, others = self._consensus.member, [*(each.address for each in self._consensus.members()), *self._others]
+        others = [address for address in dict.fromkeys(others) if address != member.address]
+        if self._consensus.leadership().ready:
+            await self._consensus.add_member(member, timeout=JOIN_TIMEOUT)
+        elif others:
+            await join_cluster(others, self._tls(), member, JOIN_TIMEOUT, feature_level=features.SUPPORTED)
