@@ -13,18 +13,18 @@ import typer
 from swarm import names
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Metric
-from swarm.specs import checks, log_drivers, modes, services, setting, values, volumes
+from swarm.specs import checks, log_drivers, modes, ports, services, setting, values, volumes
 
 from agent.images import archives as image_archives
 from agent.images import contexts
-from agent.runtime import logs
+from agent.runtime import access, logs
 from agent.services import archives
 from orchestrator.api import logins, plain
 from orchestrator.api.validation import clusters, files, networks
 from orchestrator.cli import text_files
 from orchestrator.cli.lazy import load
 from orchestrator.cli.main import app
-from orchestrator.compose import interpolation, nodes, project_files
+from orchestrator.compose import interpolation, nodes, project_files, shapes
 from orchestrator.controllers import reaper, runs
 from orchestrator.identity import certificates
 from orchestrator.store import history
@@ -62,6 +62,14 @@ LIMITS = {
         ("revisions that are kept", reaper.KEPT_REVISIONS),
         ("runs of a scheduled job at the same time", runs.MAX_SIDE_BY_SIDE),
     ),
+    "Containers that people run by hand": (
+        ("exposed ports; each port of a range counts", ports.MAX_CONTAINER_PORTS),
+        (
+            "published ports: through Docker's API; with `swarmctl`",
+            f"{ports.MAX_CONTAINER_PORTS:,}; {setting.MAX_ITEMS:,}",
+        ),
+        ("GPUs", access.MAX_GPUS),
+    ),
     "Other objects": (
         ("labels of one object; together", f"{checks.MAX_LABELS}; {_size(checks.MAX_LABEL_BYTES)}"),
         ("name of a secret, config or volume", f"{plain.MAX_NAME} characters"),
@@ -78,6 +86,7 @@ LIMITS = {
     "Compose files": (
         ("one Compose file, `.env` or env file", _size(text_files.MAX_TEXT)),
         ("values in a file, with those that aliases repeat", nodes.MAX_NODES),
+        ("ports in a file; each port of a range counts", shapes.MAX_SPLIT),
         ("levels of nesting", nodes.MAX_DEPTH),
         ("one value with its variables filled in", f"{interpolation.MAX_VALUE:,} characters"),
         ("all values of a file with their variables filled in", f"{interpolation.MAX_VALUES:,} characters"),

@@ -32,17 +32,17 @@ def check_processors(access: HostAccess, system: Path = SYSTEM) -> None:
             raise InvalidArgument(f"Invalid value {text[:80]} for cpuset {flag}; write numbers and ranges, as in 0-3,5")
         listing = system / kind / "online"
         online = listing.read_text().strip() if listing.exists() else "0"  # a kernel without NUMA lists no nodes
-        if not wanted <= _numbers(online):
+        if wanted & ~_numbers(online):
             raise InvalidArgument(f"Requested {things} are not available - requested {text[:80]}, available: {online}")
 
 
-def _numbers(text: str) -> set[int]:
-    """The numbers of a list such as `0-3,5`. Empty if it is malformed."""
-    numbers: set[int] = set()
+def _numbers(text: str) -> int:
+    """A bit for each number of a list such as `0-3,5`. 0 if it is malformed."""
+    numbers = 0
     for part in text.split(","):
         found = _RANGE.fullmatch(part)
         span = range(int(found[1]), int(found[2] or found[1]) + 1) if found else None
         if not span:
-            return set()
-        numbers.update(span)
+            return 0
+        numbers |= (1 << span.stop) - (1 << span.start)
     return numbers

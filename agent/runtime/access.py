@@ -6,7 +6,7 @@ It changes an OCI specification that `spec` has built. It does no I/O. The rules
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec import CPU_PERIOD, HostFacts, Specification, resources_of
 
 MAX_PIDS = 1 << 22  # the kernel's PID_MAX_LIMIT
+MAX_GPUS = 1024  # of one container; each number is written into its environment
 _DEVICE_RULE = re.compile(r"([abc]) (\d+|\*):(\d+|\*) ([rwm]{1,3})")
 _SECURITY_OPTION = re.compile(r"([a-z-]+)(?:[=:](.*))?", re.DOTALL)
 _CONTAINER = "container:"
@@ -197,8 +198,10 @@ def _secure(document: dict[str, Any], options: Iterable[str], host: HostFacts) -
             raise InvalidArgument(f"the security option {option!r} is unknown")
 
 
-def _add_gpus(document: dict[str, Any], requests: Iterable[DeviceRequest], host: HostFacts) -> None:
+def _add_gpus(document: dict[str, Any], requests: Sequence[DeviceRequest], host: HostFacts) -> None:
     """Has NVIDIA's hook add the devices and libraries, as Docker does."""
+    if sum(max(request.count, 0) for request in requests) > MAX_GPUS:
+        raise InvalidArgument(f"a container can ask for at most {MAX_GPUS:,} GPUs; ask for fewer, or for all")
     for request in requests:
         if request.driver not in ("", "nvidia") or host.gpu_hook is None:
             wanted = " ".join(request.capabilities)

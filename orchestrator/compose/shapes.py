@@ -15,6 +15,7 @@ from swarm.errors import InvalidArgument
 
 from orchestrator.compose.nodes import OVERRIDE, RESET, Node, Problems
 
+MAX_SPLIT = 1 << 16  # ports that the ranges of one file name together
 MAX_SHOWN = 12  # a longer list of keys helps nobody
 _TRUTHS = {
     **dict.fromkeys(("true", "yes", "on", "y", "1"), True),
@@ -34,6 +35,7 @@ class Reading:
         self.home = home
         self.problems = problems
         self.local_paths = local_paths  # collects the mounts that are on the user's machine
+        self.split_count = 0  # of the entries that ranges have become
 
     def path(self, text: str) -> str:
         """An absolute path."""
@@ -191,9 +193,20 @@ class Items(Shape):
             with reading.problems.at(child):
                 if child.value is None:
                     raise InvalidArgument("an entry of this list is empty")
-                texts = self._split(child.value) if self._split and isinstance(child.value, str) else [child.value]
-                found += [self.item.read(child.holding(text), reading) for text in texts]
+                found += [self.item.read(child.holding(text), reading) for text in self._texts(child.value, reading)]
         return self._unique(node, found)
+
+    def _texts(self, value: Any, reading: Reading) -> list[Any]:
+        """The entries that one value stands for. Raises InvalidArgument once, when the file has too many."""
+        if self._split is None or not isinstance(value, str):
+            return [value]
+        if reading.split_count > MAX_SPLIT:
+            return []
+        texts = self._split(value)
+        reading.split_count += len(texts)
+        if reading.split_count > MAX_SPLIT:
+            raise InvalidArgument(f"the file names more than {MAX_SPLIT:,} ports; write fewer or shorter ranges")
+        return texts
 
     def merged(self, old: Node, new: Node) -> Node:
         return self._unique(new, [*old.value, *new.value])

@@ -6,13 +6,14 @@ import operator
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import product
 
 from swarm.docker.parts import Codec, Json, messages, nanoseconds
 from swarm.errors import InvalidArgument
+from swarm.specs.ports import MAX_CONTAINER_PORTS, at_most
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
+_LONGEST_ADDRESS = 64  # characters; enough for IPv6 with brackets and a zone
 _NUMBERS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
@@ -23,29 +24,36 @@ def _numbers(text: str) -> range:
     return range(first, last + 1) if first > 0 and last < 1 << 16 else range(0)
 
 
-def ports_of(text: str) -> list[tuple[int, str]]:
-    """`80`, `80/tcp` or `80-82/tcp` as pairs of number and protocol. Raises InvalidArgument."""
+def ports_of(text: str) -> tuple[range, str]:
+    """The numbers and the protocol of `80`, `80/tcp` or `80-82/tcp`. Raises InvalidArgument."""
     written, _, protocol = text.lower().partition("/")
     numbers = _numbers(written)
     if not numbers:
         raise InvalidArgument(f"invalid port specification: {text[:80]!r}")
     if protocol not in ("", "tcp", "udp"):
         raise InvalidArgument(f"invalid port specification: {text[:80]!r}: ports have the protocols tcp and udp")
-    return [(number, protocol or "tcp") for number in numbers]
+    return numbers, protocol or "tcp"
 
 
 def exposed_ports(texts: Iterable[str]) -> set[tuple[int, str]]:
     """The ports that a host can publish. An image may expose any text, so this leaves the others out."""
-    found: set[tuple[int, str]] = set()
+    ranges = []
     for text in texts:
         with suppress(InvalidArgument):
-            found.update(ports_of(text))
+            ranges.append(ports_of(text))
+    found: set[tuple[int, str]] = set()
+    ends: dict[str, int] = {}  # by protocol; ranges may overlap, and each port is visited only once
+    for numbers, protocol in sorted(ranges, key=lambda each: each[0].start):
+        first = max(numbers.start, ends.get(protocol, 0))
+        found.update((number, protocol) for number in range(first, numbers.stop))
+        ends[protocol] = max(first, numbers.stop)
     return found
 
 
-def read_exposed(texts: Iterable[str]) -> list[str]:
+def read_exposed(texts: Iterable[str], where: str = "ExposedPorts") -> list[str]:
     """Each single port as `80/tcp`. Raises InvalidArgument."""
-    return [f"{number}/{protocol}" for text in texts for number, protocol in ports_of(text)]
+    ports = (f"{number}/{protocol}" for numbers, protocol in map(ports_of, texts) for number in numbers)
+    return at_most(MAX_CONTAINER_PORTS, ports, where)
 
 
 def _bindings(ports: Iterable[containers.LocalPort]) -> Json:
@@ -57,13 +65,29 @@ def _bindings(ports: Iterable[containers.LocalPort]) -> Json:
     return found
 
 
-def _read_bindings(bindings: Json) -> Iterator[containers.LocalPort]:
+def _read_bindings(bindings: Json) -> list[containers.LocalPort]:
+    return [
+        with_host_ports(
+            containers.LocalPort(protocol=protocol, container_port=number, host_ip=_host_ip(place)),
+            str(place.get("HostPort") or "0"),
+        )
+        for number, protocol, place in at_most(MAX_CONTAINER_PORTS, _single_bindings(bindings), "PortBindings")
+    ]
+
+
+def _single_bindings(bindings: Json) -> Iterator[tuple[int, str, Json]]:
     for text, places in bindings.items():
-        for (number, protocol), place in product(ports_of(text), places or ()):
-            yield with_host_ports(
-                containers.LocalPort(protocol=protocol, container_port=number, host_ip=place.get("HostIp") or ""),
-                str(place.get("HostPort") or "0"),
-            )
+        numbers, protocol = ports_of(text)
+        if places:
+            yield from ((number, protocol, place) for number in numbers for place in places)
+
+
+def _host_ip(place: Json) -> str:
+    """Each port of a range gets a copy of this text, so its length matters."""
+    address: str = place.get("HostIp") or ""
+    if len(address) > _LONGEST_ADDRESS:
+        raise InvalidArgument(f"invalid host address: {address[:80]!r}")
+    return address
 
 
 def with_host_ports(port: containers.LocalPort, text: str) -> containers.LocalPort:
@@ -125,7 +149,7 @@ def _read_device_request(request: Json) -> containers.DeviceRequest:
 
 
 KEYS = Codec(lambda keys: {key: {} for key in keys}, read_exposed)
-PORT_BINDINGS = Codec(_bindings, lambda bindings: list(_read_bindings(bindings)))
+PORT_BINDINGS = Codec(_bindings, _read_bindings)
 EXTRA_HOSTS = Codec(lambda lines: list(map(_show_host, lines)), lambda texts: list(map(_read_host, texts)))
 DEVICES = messages(_device, _read_device)
 DEVICE_REQUESTS = messages(_device_request, _read_device_request)

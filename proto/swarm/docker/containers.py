@@ -170,7 +170,8 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         return next((at for name, at in made.items() if name == reference or name.startswith(reference)), created)
 
     def has_port(ports: Iterable[tuple[int, str]], wanted: str) -> bool:
-        return not set(ports).isdisjoint(ports_of(wanted))
+        numbers, protocol = ports_of(wanted)
+        return any(number in numbers and own == protocol for number, own in ports)
 
     fits = {
         "id": container_id(each.id).startswith,

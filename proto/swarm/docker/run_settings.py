@@ -19,7 +19,7 @@ from swarm.specs import fields, quantities
 from swarm.specs.checks import refuse
 from swarm.specs.containers import CONTAINER
 from swarm.specs.log_drivers import LogDriver
-from swarm.specs.ports import published
+from swarm.specs.ports import MAX_CONTAINER_PORTS, at_most, published
 from swarm.specs.services import settings
 from swarm.specs.setting import Field, Flag, Given, Many, One, Setting, Surroundings, Switch
 from swarm.specs.values import Count, Memory, Text
@@ -84,7 +84,7 @@ class Ports(Many):
     """Without a port of the host, the container gets a free one at each start. With `8080-8089:80`, one of these."""
 
     def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
-        return [port for text in texts for port in _ports(text, where)]
+        return at_most(self._maximum, (port for text in texts for port in _ports(text, where)), where)
 
 
 def _ports(text: str, where: str) -> list[containers.LocalPort]:
@@ -109,7 +109,7 @@ class Exposed(Many):
     def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
         from swarm.docker.container_parts import read_exposed
 
-        return read_exposed(texts)
+        return read_exposed(texts, where)
 
 
 class Restart(Setting):
@@ -248,7 +248,7 @@ SETTINGS: Sequence[Setting] = [
     Many("volumes-from", "host.volumes_from", "CONTAINER[:ro]", "All mounts of another container", noun=""),
     Ports("publish", "ports", "PORTS", "8080:80, 53:53/udp or 127.0.0.1:8080:80", noun="", short="p"),
     Switch("publish-all", "publish_all", "Each exposed port gets a free port of the host", short="P"),
-    Exposed("expose", "exposed", "PORT", "Port that the container listens at", noun="", maximum=1 << 16),
+    Exposed("expose", "exposed", "PORT", "Port that the container listens at", noun="", maximum=MAX_CONTAINER_PORTS),
     Networks(),
     Switch("interactive", "stdin", "Keep standard input open", short="i"),
     Switch("rm", "auto_remove", "Remove the container when it has ended"),

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Mapping
-from typing import Any
+from itertools import islice
+from typing import Any, TypeVar
 
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT
@@ -14,6 +15,8 @@ from swarm.specs.fields import pairs
 from swarm.specs.setting import Many, Surroundings, unique
 from swarm.v1 import types_pb2 as types
 
+T = TypeVar("T")
+MAX_CONTAINER_PORTS = 1 << 16  # that one container publishes, and that it exposes; each port of a range counts
 PortKey = tuple[str, int]  # protocol and published port
 SWARM_PORTS: Mapping[PortKey, str] = {  # what the swarm uses each port for
     ("tcp", ENROLMENT_PORT): "joining",
@@ -43,6 +46,14 @@ def conflict_messages(conflicts: Mapping[PortKey, str]) -> list[types.PortConfli
         types.PortConflict(protocol=PROTOCOLS[protocol], port=number, program=program)
         for (protocol, number), program in sorted(conflicts.items())
     ]
+
+
+def at_most(maximum: int, ports: Iterable[T], where: str) -> list[T]:
+    """Collects the ports of ranges. Raises InvalidArgument at the first one too many, so pass a lazy iterable."""
+    found = list(islice(ports, maximum + 1))
+    if len(found) > maximum:
+        raise InvalidArgument(f"{where} names more than {maximum:,} ports; write fewer or shorter ranges")
+    return found
 
 
 def published(text: str, where: str = "--publish") -> list[types.PortConfig]:
@@ -148,7 +159,7 @@ class Ports(Many):
     """The published ports of a service."""
 
     def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
-        return [port for text in texts for port in published(text, where)]
+        return at_most(self._maximum, (port for text in texts for port in published(text, where)), where)
 
     def without(self, items: list[Any], word: str, around: Surroundings) -> list[Any]:
         """Removes ports. `80` and `80/udp` name container ports; `8080:80` removes only one way to publish them, and

@@ -419,3 +419,7 @@ def test_many_long_values_are_refused() -> None:
     values = ", ".join(f"K{number}: $LONG" for number in range(20))
     with pytest.raises(ResourceExhausted, match="longer than 16 MiB"):
         loaded({"a.yaml": f"x-a: {{{values}}}"}, environment={"LONG": "x" * 1_000_000})
+
+
+def test_the_ranges_of_a_file_have_a_limit_together() -> None:
+    assert refusal(f"ports: {['1-99999'] * 5000}").count("the file names more than 65,536 ports") == 1

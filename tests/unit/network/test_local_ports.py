@@ -60,3 +60,12 @@ async def test_chosen_ports_go_in_turn_and_taken_ones_are_refused(tmp_path: Path
     assert await host.start(LocalPort(container_port=80), LocalPort(container_port=81)) == [32768, 32769]
     with pytest.raises(InUse, match="nginx uses it"):
         await host.start(LocalPort(container_port=80, host_port=8001))
+
+
+async def test_a_container_holds_a_long_range_but_no_port_twice(tmp_path: Path) -> None:
+    host, numbers = Host(tmp_path), list(range(10_000, 65_536))
+    assert await host.start(*(LocalPort(container_port=number, host_port=number) for number in numbers)) == numbers
+    with pytest.raises(InUse, match="20000 failed"):
+        await host.start(LocalPort(container_port=80, host_port=20_000, host_ip="127.0.0.1"))
+    with pytest.raises(InUse, match="9000 failed"):
+        await host.start(LocalPort(container_port=80, host_port=9000), LocalPort(container_port=81, host_port=9000))

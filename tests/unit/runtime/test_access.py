@@ -136,3 +136,9 @@ def test_a_seccomp_profile_in_dockers_format() -> None:
     for text in ("x", "[]", '{"defaultAction": "A", "syscalls": [1]}'):
         with pytest.raises(InvalidArgument, match="seccomp profile"):
             seccomp.from_docker(text, ())
+
+
+def test_the_number_of_gpus_has_a_limit() -> None:
+    host = replace(HOST, gpu_hook=Path("/usr/bin/hook"))
+    with pytest.raises(InvalidArgument, match="at most 1,024 GPUs"):
+        document(HostAccess(device_requests=[DeviceRequest(count=1000)] * 2), host)
