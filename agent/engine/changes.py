@@ -15,6 +15,7 @@ from agent.engine.life import RUNNING, Life
 from agent.engine.parts import Parts
 from agent.engine.places import write_own_addresses
 from agent.engine.processors import check_processors
+from agent.engine.refusals import check_startable
 from agent.engine.settings import Places
 from agent.network.local import wanted_endpoints
 from agent.network.local_store import NONE
@@ -36,6 +37,7 @@ async def update(life: Life, spec: containers.LocalContainerSpec, parts: Parts) 
     candidate.spec.CopyFrom(changed)
     places = Places(Path("/"), Path("/"), Path("/"), Path("/"), None, Path("/"))
     wanted = await launch.container_settings(candidate, places)
+    check_startable(changed, wanted)
     notices = await parts.runtime.update(wanted) if life.is_running else ()
     life.note(spec=changed)
     life.tell("update")

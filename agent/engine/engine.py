@@ -27,6 +27,7 @@ from agent.engine.life import CREATED, Life
 from agent.engine.mounted import mount_points
 from agent.engine.parts import Parts
 from agent.engine.processors import check_processors
+from agent.engine.refusals import check_startable
 from agent.host.layout import LOCAL_ID_LENGTH
 from agent.images.interface import HOST_NETWORK, ImageConfig
 from agent.network.local import LocalNetworks
@@ -227,6 +228,7 @@ class Engine:
         record.spec.CopyFrom(spec)
         places = settings.Places(Path("/"), Path("/"), Path("/"), Path("/"), None, Path("/"))
         made = await launch.container_settings(record, places)
+        check_startable(spec, made)
         record.mounts.extend(mount_points(spec.task.container, parts.directories.volumes))
         record.command.extend(made.arguments)
         record.environment.extend(made.environment)

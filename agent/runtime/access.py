@@ -61,6 +61,7 @@ def with_access(
     _secure(document, access.security_options, host)
     if access.domain:
         linux["sysctl"]["kernel.domainname"] = access.domain
+    _check_sysctls(linux["sysctl"], access)
     if access.privileged:
         grant_all(document["process"], host)
         linux.pop("seccomp", None)
@@ -78,6 +79,14 @@ def grant_all(process: dict[str, Any], host: HostFacts) -> None:
     """Gives a process all capabilities of the host, and frees it from AppArmor."""
     process["capabilities"] = dict.fromkeys(("bounding", "effective", "permitted"), sorted(host.capabilities))
     process.pop("apparmorProfile", None)
+
+
+def _check_sysctls(names: Iterable[str], access: HostAccess) -> None:
+    """Raises InvalidArgument if a sysctl belongs to a namespace that the container shares with the host."""
+    for name in names:
+        kind, mode = ("UTS", access.uts_mode) if name == "kernel.domainname" else ("IPC", access.ipc_mode)
+        if mode == "host" and not name.startswith("net."):
+            raise InvalidArgument(f'sysctl "{name}" would change the host, whose {kind} namespace the container uses')
 
 
 def _join(document: dict[str, Any], access: HostAccess, neighbours: Neighbours) -> None:
@@ -203,11 +212,12 @@ def _add_gpus(document: dict[str, Any], requests: Sequence[DeviceRequest], host:
     if sum(max(request.count, 0) for request in requests) > MAX_GPUS:
         raise InvalidArgument(f"a container can ask for at most {MAX_GPUS:,} GPUs; ask for fewer, or for all")
     for request in requests:
-        if request.driver not in ("", "nvidia") or host.gpu_hook is None:
+        is_known = request.driver in ("", "nvidia")
+        if not is_known or host.gpu_hook is None:
             wanted = " ".join(request.capabilities)
+            why = "this host lacks nvidia-container-runtime-hook" if is_known else "the only driver is nvidia"
             raise InvalidArgument(
-                f'could not select device driver "{request.driver}" with capabilities: [[{wanted}]]; '
-                "this host lacks nvidia-container-runtime-hook"
+                f'could not select device driver "{request.driver}" with capabilities: [[{wanted}]]; {why}'
             )
         document["process"]["env"].append(f"NVIDIA_VISIBLE_DEVICES={_devices(request)}")
         if request.capabilities:

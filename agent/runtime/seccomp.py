@@ -29,6 +29,10 @@ _NAMESPACE_FLAGS = 0x7E020000
 _ADMINISTRATOR = "CAP_SYS_ADMIN"
 _SOCKET_FAMILIES = 64  # a power of two above AF_MAX of linux/socket.h
 _GO_NAMES = {"x86_64": "amd64", "aarch64": "arm64", "i686": "x86"}  # of architectures, in Docker's profiles
+_ACTIONS = frozenset(
+    f"SCMP_ACT_{name}"
+    for name in ("KILL", "KILL_PROCESS", "KILL_THREAD", "TRAP", "ERRNO", "TRACE", "ALLOW", "LOG", "NOTIFY")
+)
 _INT = 0xFFFFFFFF  # the kernel ignores the upper half of a register that holds an int
 
 
@@ -115,6 +119,9 @@ def from_docker(text: str, capabilities: Collection[str], machine: str | None = 
             ):
                 kept = {key: rule[key] for key in ("action", "errnoRet", "args") if rule.get(key) is not None}
                 rules.append({"names": rule.get("names") or [rule["name"]], **kept})
+        for action in (document["defaultAction"], *(rule["action"] for rule in rules)):
+            if action not in _ACTIONS:
+                raise InvalidArgument(f"the seccomp profile has the unknown action {str(action)[:80]!r}")
         result = {key: document[key] for key in ("defaultErrnoRet", "flags") if document.get(key) is not None}
         return {
             "defaultAction": document["defaultAction"],

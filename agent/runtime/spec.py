@@ -313,6 +313,8 @@ def _sysctls(settings: ContainerSettings) -> dict[str, str]:
     for name in settings.sysctls:
         if not name.startswith(_SYSCTL_PREFIXES) and name not in _SYSCTL_NAMES:
             raise InvalidArgument(f'sysctl "{name}" would change the host, not only the container; set it on the host')
+        if name.startswith("net.") and settings.network_namespace is None:
+            raise InvalidArgument(f'sysctl "{name}" would change the host, whose network the container uses')
     return dict(settings.sysctls)
 
 

@@ -1,0 +1,73 @@
+"""A container that could never start is refused at its creation, and nothing of it stays."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.errors import InvalidArgument
+
+from agent.engine import changes
+from agent.engine.refusals import check_known_sysctls
+from tests.unit.engine.support import Host, request, volume
+from tests.unit.engine.test_engine import host
+
+__all__ = ["host"]
+
+
+def box(**settings: Any) -> dict[str, Any]:
+    return {"task": {"container": settings}}
+
+
+@pytest.mark.parametrize(
+    ("spec", "sentence"),
+    [
+        (box(capabilities_add=["CAP_FLY"]), '"CAP_FLY" is not a capability'),
+        (box(capabilities_drop=["CAP_FLY"]), '"CAP_FLY" is not a capability'),
+        (box(sysctls={"vm.swappiness": "1"}), "would change the host"),
+        (box(sysctls={"net.core.somaxcon": "1"}), "unknown to this kernel"),
+        (box(sysctls={"kernel.shmmax": "much"}), "give a number"),
+        (box(sysctls={"net.ipv4.ip_forward": "1"}) | {"network_mode": "host"}, "whose network"),
+        (box(sysctls={"kernel.shmmax": "1"}) | {"host": {"ipc_mode": "host"}}, "whose IPC namespace"),
+        ({"host": {"uts_mode": "host", "domain": "example.org"}}, "whose UTS namespace"),
+        ({"host": {"security_options": ["colour=blue"]}}, "is unknown"),
+        ({"host": {"security_options": ["no-new-privileges=maybe"]}}, "is unknown"),
+        ({"host": {"security_options": ["seccomp={"]}}, "cannot be understood"),
+        ({"host": {"security_options": ['seccomp={"defaultAction": "NAP"}']}}, "unknown action"),
+        ({"host": {"pid_mode": "mine"}}, "is unknown"),
+        ({"host": {"device_rules": ["all"]}}, "no rule for devices"),
+        ({"host": {"device_requests": [{"count": 2**31 - 1}]}}, "at most 1,024 GPUs"),
+        (box(ulimits=[{"name": "nofile", "soft": 2, "hard": 1}]), "above the hard limit"),
+        ({"task": {"limits": {"memory_bytes": 5 << 20}}}, "at least 6 MiB"),
+        ({"ports": [{"container_port": 80, "host_ip": "here"}]}, "here"),
+    ],
+)
+async def test_bad_settings_are_refused_at_the_creation(host: Host, spec: dict[str, Any], sentence: str) -> None:
+    engine, wanted = await host.engine(), request("web", **spec)
+    wanted.spec.task.container.mounts.append(volume("/data", "data"))
+    with pytest.raises(InvalidArgument, match=sentence):
+        await engine.create(wanted)
+    assert (engine.records, host.images.rootfs, await engine.parts.volumes.listed(sizes=False)) == ({}, set(), [])
+    await engine.create(request("web"))
+
+
+async def test_what_may_work_at_the_start_is_accepted(host: Host) -> None:
+    engine = await host.engine()
+    await engine.create(request("other"))
+    sysctls = {"net.ipv4.conf.eth7.rp_filter": "1", "net.ipv4.ip_local_port_range": "2000 3000"}
+    access = {"ipc_mode": "container:other", "device_requests": [{"count": 2}], "security_options": ["apparmor=own"]}
+    await engine.create(request("web", host=access, **box(init=True, capabilities_add=["ALL"], sysctls=sysctls)))
+
+
+async def test_a_stopped_container_gets_no_limit_with_which_it_cannot_start(host: Host) -> None:
+    engine = await host.engine()
+    await engine.create(request("web"))
+    with pytest.raises(InvalidArgument, match="at least 6 MiB"):
+        await changes.update(engine.find("web"), request(task={"limits": {"memory_bytes": 5 << 20}}).spec, engine.parts)
+
+
+@pytest.mark.parametrize(("present", "value"), [("8080", "1-5,7"), ("8080", ""), ("1", "0x7"), ("cubic", "bbr")])
+def test_sysctls_take_more_than_plain_numbers(tmp_path: Path, present: str, value: str) -> None:
+    (tmp_path / "setting").write_text(f"{present}\n")
+    check_known_sysctls({"setting": value}, tmp_path)
