@@ -15,7 +15,15 @@ from typing import Any
 
 from google.protobuf.message import Message
 from swarm.clock import seconds_of, timestamp
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted, SwarmError
+from swarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NoSuchContainer,
+    NotFound,
+    ResourceExhausted,
+    SwarmError,
+)
 from swarm.host.signals import parse_signal
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import keep_trying
@@ -386,7 +394,7 @@ class Life:
 
     def _check_present(self) -> None:
         if self.gone or self.record.state == REMOVING:
-            raise NotFound(f"No such container: {self.record.name}")
+            raise NoSuchContainer(f"No such container: {self.record.name}")
 
     def check_running(self, refusal: str = "") -> None:
         """Raises FailedPrecondition."""

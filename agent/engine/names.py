@@ -6,7 +6,7 @@ import random
 import re
 from collections.abc import Mapping
 
-from swarm.errors import AlreadyExists, InvalidArgument, NotFound
+from swarm.errors import AlreadyExists, InvalidArgument, NoSuchContainer
 from swarm.v1.containers_pb2 import LocalContainer
 
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
@@ -63,5 +63,5 @@ def find(reference: str, containers: Mapping[str, LocalContainer]) -> str:
     if len(matching) > 1:
         raise InvalidArgument(f"Multiple IDs found with provided prefix: {reference}")
     if not matching:
-        raise NotFound(f"No such container: {reference}")
+        raise NoSuchContainer(f"No such container: {reference}")
     return matching[0]

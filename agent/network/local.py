@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
+from swarm.docker.networks import check_bridge_name
 from swarm.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -138,8 +139,7 @@ class LocalNetworks:
         if spec.name in PREDEFINED:
             raise PermissionDenied(f"operation is not permitted on predefined {spec.name} network")
         check_spec(spec)
-        if self._overlay(spec.name) is not None:
-            raise AlreadyExists(f"network with name {spec.name} already exists")
+        check_bridge_name(spec.name, [key for one in self._plane.overlays() for key in (one.name, one.network_id)])
         return await self._add(spec)
 
     async def _add(self, spec: containers.LocalNetworkSpec) -> containers.LocalNetwork:

@@ -11,7 +11,7 @@ from swarm.docker.container_spec import changed_container, discarded, read_conta
 from swarm.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
 from swarm.docker.images import as_typed, line_of
 from swarm.docker.parts import Json, understood
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.errors import FailedPrecondition, InvalidArgument, NoSuchContainer, NotFound
 from swarm.host.http_messages import Document
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
@@ -53,9 +53,9 @@ async def create(call: Call) -> Json:
     )
     try:
         made = await call.node.containers.Create(request, timeout=CREATING)
+    except NoSuchContainer:
+        raise
     except NotFound as error:
-        if str(error).startswith("No such "):
-            raise
         raise NotFound(f"No such image: {spec.task.container.image}") from error  # clients pull then
     return {"Id": made.id, "Warnings": [*made.warnings, *discarded(document)]}
 

@@ -8,10 +8,9 @@ from dataclasses import replace
 
 from swarm.docker.container_spec import read_endpoint
 from swarm.docker.loose import Loose, read_body
-from swarm.docker.networks import BUILTIN, FILTERS, is_wanted, read_network, shown_network
+from swarm.docker.networks import BUILTIN, FILTERS, check_bridge_name, is_wanted, read_network, shown_network
 from swarm.docker.parts import Json, understood
 from swarm.errors import (
-    AlreadyExists,
     FailedPrecondition,
     InUse,
     InvalidArgument,
@@ -93,9 +92,7 @@ async def create(call: Call) -> Json:
         answer: Json = await overlays.create(replace(call, request=replace(call.request, body=sent(body))))
         return answer
     spec = read_network(document)
-    # Containers of the swarm's network would join the new one at their next start.
-    if spec.name not in BUILTIN and spec.name in await _names_in_swarm(call):
-        raise AlreadyExists(f"network with name {spec.name} already exists")
+    check_bridge_name(spec.name, await _names_in_swarm(call))
     made = await call.node.containers.CreateNetwork(containers.CreateLocalNetworkRequest(spec=spec), timeout=CHANGING)
     return {"Id": made.id, "Warning": ""}
 

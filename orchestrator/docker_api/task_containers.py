@@ -11,7 +11,7 @@ from contextlib import suppress
 from swarm.clock import seconds_of, timestamp
 from swarm.docker.parts import Json
 from swarm.docker.wording import when
-from swarm.errors import FailedPrecondition, NotFound
+from swarm.errors import FailedPrecondition, NoSuchContainer, NotFound
 from swarm.host.http_messages import Document, HttpError
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
@@ -135,7 +135,7 @@ async def found_container(managers: Managers, reference: str) -> Container:
             if name == reference or found.name.startswith(reference):
                 node = await reading.node(managers, found.task.node_id) if found.task.node_id else types.Node()
                 return found._replace(node=_name_of(node))
-    raise NotFound(f"No such container: {reference}")
+    raise NoSuchContainer(f"No such container: {reference}")
 
 
 def _name_of(node: types.Node) -> str:

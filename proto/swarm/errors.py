@@ -49,6 +49,10 @@ class NotFound(SwarmError):
     exit_code = 3
 
 
+class NoSuchContainer(NotFound):
+    """The container is missing, and not its node or its image."""
+
+
 class AlreadyExists(SwarmError):
     """A name, a port or an address is already taken."""
 

@@ -12,7 +12,7 @@ import typer
 from google.protobuf.duration_pb2 import Duration
 from swarm.docker.containers import is_up
 from swarm.docker.run_settings import changed_limits, limit_flags
-from swarm.errors import InvalidArgument, NotFound
+from swarm.errors import InvalidArgument, NoSuchContainer
 from swarm.specs.setting import Given
 from swarm.v1 import containers_pb2 as containers
 
@@ -161,8 +161,8 @@ def rm(
         request = containers.RemoveContainerRequest(reference=reference, force=force, volumes=volumes)
         try:
             host.containers.call(lambda stub: stub.Remove, request, timeout=TIMEOUT)
-        except NotFound as error:
-            if not (force and str(error).startswith("No such container")):  # a missing node is an error
+        except NoSuchContainer as error:
+            if not force:
                 raise
             output.note(str(error))
         else:

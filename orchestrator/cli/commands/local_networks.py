@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping
 from typing import Annotated
 
 import typer
-from swarm.docker.networks import BUILTIN, is_wanted
-from swarm.errors import AlreadyExists, SwarmError
+from swarm.docker.networks import BUILTIN, check_bridge_name, is_wanted
+from swarm.errors import SwarmError
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Filter, GetRequest
@@ -29,8 +29,7 @@ Network = Annotated[
 
 def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, str]) -> str:
     """Returns the id of the new network. Raises AlreadyExists, also if a network of the swarm has the name."""
-    if spec.name not in BUILTIN and _is_in_swarm(host.session, spec.name):
-        raise AlreadyExists(f"network with name {spec.name} already exists in the swarm; choose another name")
+    check_bridge_name(spec.name, _names_in_swarm(host.session, spec.name))
     wanted = containers.LocalNetworkSpec(
         name=spec.name,
         driver=BRIDGE,
@@ -45,13 +44,13 @@ def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, s
     return host.containers.call(lambda stub: stub.CreateNetwork, request, timeout=TIMEOUT).id
 
 
-def _is_in_swarm(made: Session, name: str) -> bool:
-    """False if no manager answers. A host makes its own networks without the swarm, too."""
+def _names_in_swarm(made: Session, name: str) -> list[str]:
+    """The network that the managers find for `name`. Empty if no manager answers. A host makes its own networks without the swarm, too."""
     try:
         found = made.control(stale=True).call(lambda stub: stub.GetNetwork, GetRequest(reference=name))
     except SwarmError:
-        return False
-    return found.network.spec.name == name
+        return []
+    return [found.network.spec.name]
 
 
 def networks(host: ContainerHost, wanted: Iterable[Filter], *, alone: bool) -> list[types.Network]:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from swarm.docker.filters import Filters, is_true, matches, named
 from swarm.docker.loose import Loose, taken
 from swarm.docker.parts import Json, refuse_unknown, understood
 from swarm.docker.wording import moment, when
-from swarm.errors import InvalidArgument
+from swarm.errors import AlreadyExists, InvalidArgument
 from swarm.names import INGRESS_NETWORK
 from swarm.v1 import containers_pb2 as containers
 
@@ -19,6 +19,15 @@ BUILTIN = ("bridge", "host", "none")
 MTU = "com.docker.network.driver.mtu"
 _POOL = {"Subnet": "subnet", "Gateway": "gateway", "IPRange": "ip_range", "AuxiliaryAddresses": "reserved"}
 _IGNORED = ("checkduplicate", "scope", "ingress", "configonly", "ipam.driver", "enableipv4")
+
+
+def check_bridge_name(name: str, overlays: Collection[str]) -> None:
+    """Raises AlreadyExists if a new bridge would hide one of the swarm's networks, which `overlays` names.
+
+    Containers of that network would join the bridge at their next start. A node knows only the overlays that it uses, so its
+    callers also check those that the managers know."""
+    if name in overlays and name not in BUILTIN:
+        raise AlreadyExists(f"network with name {name} already exists in the swarm; choose another name")
 
 
 def read_network(document: Loose) -> containers.LocalNetworkSpec:

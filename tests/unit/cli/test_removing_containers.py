@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 import typer
-from swarm.errors import NotFound
+from swarm.errors import NoSuchContainer, NotFound
 
 from orchestrator.cli.commands import containers
 
@@ -15,7 +15,7 @@ def test_force_forgives_a_missing_container_but_not_a_missing_node(monkeypatch: 
     host = Mock()
     monkeypatch.setattr(containers, "session", Mock())
     monkeypatch.setattr(containers, "ContainerHost", Mock(return_value=host))
-    host.containers.call.side_effect = NotFound("No such container: db")
+    host.containers.call.side_effect = NoSuchContainer("db is gone")
     containers.rm(Mock(), ["db"], force=True)
     with pytest.raises(typer.Exit):
         containers.rm(Mock(), ["db"])

@@ -9,7 +9,8 @@ import pytest
 from swarm.clock import timestamp
 from swarm.docker import events, networks, volumes
 from swarm.docker.loose import Loose, parse
-from swarm.errors import InvalidArgument
+from swarm.docker.networks import check_bridge_name
+from swarm.errors import AlreadyExists, InvalidArgument
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -101,3 +102,10 @@ def test_events() -> None:
     for key, value in {"event": "health_status", "container": "web", "image": "nginx", "label": "tier=front"}.items():
         assert events.is_wanted(event, {key: [value]})
         assert not events.is_wanted(event, {key: ["other"]})
+
+
+def test_a_bridge_cannot_have_the_name_of_an_overlay() -> None:
+    check_bridge_name("shop", ["shopping"])
+    check_bridge_name("host", ["host"])  # the node refuses it in Docker's words
+    with pytest.raises(AlreadyExists, match="network with name shop already exists"):
+        check_bridge_name("shop", ["shop"])

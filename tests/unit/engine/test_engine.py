@@ -356,3 +356,9 @@ async def test_a_failed_start_does_not_forget_the_networks_of_the_last_run(
     with pytest.raises(InvalidArgument):
         await life.start()
     assert [(one.network_id, one.address) for one in life.record.endpoints] == [("shop", "")]
+
+
+async def test_a_missing_container_has_its_own_kind_of_error(host: Host) -> None:
+    with pytest.raises(NotFound) as caught:
+        (await host.engine()).find("db")
+    assert caught.value.kind == "NoSuchContainer"
