@@ -14,7 +14,8 @@ from swarm.visible import visible
 
 from orchestrator.cli import output
 from orchestrator.cli.commands.services import network_names
-from orchestrator.cli.commands.stack_deploy import as_stored, checked_stack, network_difference
+from orchestrator.cli.commands.stack_changes import as_stored
+from orchestrator.cli.commands.stack_checks import checked_stack, network_difference
 from orchestrator.cli.commands.stack_removal import files_of, networks_of
 from orchestrator.cli.commands.stacks import LOCAL_FILES, FileFlags, StackName, read_project, services_of, tell
 from orchestrator.cli.invocation import session

@@ -16,7 +16,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.image_build import INLINE
-from orchestrator.cli.commands.stack_deploy import BUILT
+from orchestrator.cli.commands.stack_images import BUILT
 from orchestrator.cli.commands.stacks import find_files
 from orchestrator.store import features
 from tests.unit.cli.conftest import Result, Script
