@@ -45,7 +45,7 @@ def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, s
 
 
 def _names_in_swarm(made: Session, name: str) -> list[str]:
-    """The network that the managers find for `name`. Empty if no manager answers. A host makes its own networks without the swarm, too."""
+    """What the managers find for `name`. Empty if none answers; a host makes its own networks without the swarm, too."""
     try:
         found = made.control(stale=True).call(lambda stub: stub.GetNetwork, GetRequest(reference=name))
     except SwarmError:

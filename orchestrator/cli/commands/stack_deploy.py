@@ -6,7 +6,7 @@ import math
 import os
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from swarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument
@@ -29,9 +29,6 @@ from orchestrator.cli.own_logins import service_login
 from orchestrator.cli.waiting import WaitFlags, wait_seconds
 from orchestrator.compose.converting import converted
 from orchestrator.compose.nodes import Problems
-
-if TYPE_CHECKING:
-    pass
 
 
 @dataclass
