@@ -7,7 +7,7 @@ import json
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.v1 import containers_pb2 as containers
 
 from agent.engine import launch, restarts
@@ -38,7 +38,12 @@ async def update(life: Life, spec: containers.LocalContainerSpec, parts: Parts) 
     places = Places(Path("/"), Path("/"), Path("/"), Path("/"), None, Path("/"))
     wanted = await launch.container_settings(candidate, places)
     check_startable(changed, wanted)
-    notices = await parts.runtime.update(wanted) if life.is_running else ()
+    try:
+        notices = await parts.runtime.update(wanted) if life.is_running else ()
+    except SwarmError:
+        with suppress(SwarmError):  # the runtime may have set some limits before it failed or was killed
+            await parts.runtime.update(await launch.container_settings(life.record, places))
+        raise
     life.note(spec=changed)
     life.tell("update")
     return notices

@@ -188,8 +188,16 @@ def find(pid: int, recognise: Callable[[int], bool]) -> Handle | None:
 
 def is_zombie(pid: int) -> bool:
     """Whether the process is a zombie or does not exist."""
-    state = (_content(Path(f"/proc/{pid}/stat")) or b"").rpartition(b") ")[2][:1]
-    return state in (b"Z", b"X", b"")
+    return _state(pid) in (b"Z", b"X", b"")
+
+
+def is_asleep(pid: int) -> bool:
+    """Whether the process waits for an event, and not for a CPU or a disk."""
+    return _state(pid) == b"S"
+
+
+def _state(pid: int) -> bytes:
+    return (_content(Path(f"/proc/{pid}/stat")) or b"").rpartition(b") ")[2][:1]
 
 
 def command_line(pid: int) -> list[str]:
@@ -225,6 +233,12 @@ def descendants(pid: int) -> list[int]:
                 found += pids
                 waiting += pids
     return found
+
+
+def kill_descendants(pid: int) -> None:
+    for descendant in descendants(pid):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(descendant, signal.SIGKILL)
 
 
 def _of_each_thread(pid: int) -> list[Path]:

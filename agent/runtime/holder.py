@@ -291,12 +291,8 @@ def start(orders: Orders) -> Command | Attached:
         return _start_with_console(orders)
     (stdin, outputs), theirs = _pipes(orders.stdin)
     runtime = _spawn(orders.command, theirs)
-    try:
-        pid = _left_by(runtime, orders)
-    except CannotStart as error:
-        complaint = next(one for one, kind in outputs.items() if kind == talk.ERROR_OUTPUT)
-        raise CannotStart(os.read(complaint, MAX_COMPLAINT).decode(errors="replace") or str(error)) from error
-    return Command(pid, stdin, outputs, terminal=False)
+    complaints = next(one for one, kind in outputs.items() if kind == talk.ERROR_OUTPUT)
+    return Command(_left_by(runtime, orders, complaints), stdin, outputs, terminal=False)
 
 
 def _start_here(orders: Orders) -> Command:
@@ -321,10 +317,7 @@ def _start_with_console(orders: Orders) -> Command:
         reading, writing = os.pipe()
         nothing = os.open(os.devnull, os.O_RDWR)
         runtime = _spawn(orders.command, (nothing, writing, writing))
-        try:
-            pid = _left_by(runtime, orders)
-        except CannotStart as error:
-            raise CannotStart(os.read(reading, MAX_COMPLAINT).decode(errors="replace") or str(error)) from error
+        pid = _left_by(runtime, orders, reading)
         connection, _ = console.accept()
         with connection:
             _, (terminal,), _, _ = socket.recv_fds(connection, 4096, 1)
@@ -354,15 +347,20 @@ def _spawn(command: list[str], descriptors: tuple[int, int, int]) -> int:
             os.close(descriptor)
 
 
-def _left_by(runtime: int, orders: Orders) -> int:
-    """Waits until the OCI runtime exits. Returns the pid of the process that it started in the container."""
+def _left_by(runtime: int, orders: Orders, complaints: int) -> int:
+    """Waits until the OCI runtime exits. Returns the pid of the process that it started. Raises CannotStart."""
     ended = os.pidfd_open(runtime)
     if not select.select([ended], (), (), START_TIMEOUT)[0]:
         os.killpg(runtime, signal.SIGKILL)
     os.close(ended)
     _, status = os.waitpid(runtime, 0)
     if status != 0:
-        raise CannotStart(f"the OCI runtime ended with status {status}, or took more than {START_TIMEOUT:g} s")
+        from agent.host.processes import kill_descendants  # slow to import
+
+        kill_descendants(os.getpid())  # a killed runtime may have started the command already
+        said = os.read(complaints, MAX_COMPLAINT) if select.select([complaints], (), (), 0)[0] else b""
+        silent = f"the OCI runtime ended with status {status}, or took more than {START_TIMEOUT:g} s"
+        raise CannotStart(said.decode(errors="replace") or silent)
     with open(orders.pid) as file:  # noqa: PTH123 – pathlib takes longer to import than all the rest
         return int(file.read())
 

@@ -14,6 +14,7 @@ import contextlib
 import json
 import os
 import re
+import select
 import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -24,13 +25,14 @@ from typing import TYPE_CHECKING
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InternalError, NotFound, ResourceExhausted, SwarmError
 from swarm.host.process import missing_program
 
-from agent.host.processes import readable
+from agent.host import processes
 
 if TYPE_CHECKING:
     from agent.runtime.interface import ContainerSettings  # the holder imports this module, but few others
 
 CREATE_TIMEOUT = 60.0  # seconds; usually it takes 0.05, but an overloaded host is slower
 KILL_TIMEOUT = 10.0
+LOOK_PERIOD = 1.0  # seconds between two looks at a monitor that has not reported yet
 MAX_REPORT = 64 * 1024  # bytes of the monitor's report
 
 _FRAMED = re.compile(r'^time="[^"]*" level=\w+ msg="((?:[^"\\]|\\.)*)', re.MULTILINE)
@@ -116,10 +118,11 @@ def arguments(
     return words
 
 
-async def start(words: Sequence[str], files: MonitorFiles, place: Callable[[int], None]) -> int:
+async def start(words: Sequence[str], files: MonitorFiles, place: Callable[[int], None], group: str) -> int:
     """Starts the monitor, which creates the container. Returns the pid of the container's first process.
 
     `place` moves the monitor to its control group before it forks. If it raises OSError, the start fails.
+    `group` is the container's control group.
     Raises DeadlineExceeded after a timeout, and the error from `explain` if the runtime fails.
     """
     report_read, report_write = os.pipe()
@@ -140,7 +143,7 @@ async def start(words: Sequence[str], files: MonitorFiles, place: Callable[[int]
             with contextlib.suppress(BrokenPipeError):  # it has already failed; the report says why
                 os.write(go_write, b"\0")
             async with asyncio.timeout(CREATE_TIMEOUT):
-                report = await _line(report_read)
+                report = await _report(report_read, files, group)
         except TimeoutError:
             raise DeadlineExceeded(
                 f"the container was not created within {CREATE_TIMEOUT:g} s; the host may be overloaded"
@@ -180,17 +183,44 @@ def _reap(process: subprocess.Popen[bytes], files: MonitorFiles) -> None:
     process.wait(timeout=KILL_TIMEOUT)
 
 
+async def _report(descriptor: int, files: MonitorFiles, group: str) -> bytes:
+    """Waits for the monitor's report.
+
+    If the OCI runtime fails, the monitor first reads the runtime's error output. A killed runtime may leave the container's
+    first process behind, which keeps that pipe open. So this kills the process, and the monitor reports the failure."""
+    was_abandoned = False
+    while True:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LOOK_PERIOD):
+                await processes.readable(descriptor)
+            break
+        pid = processes.read_pid(files.monitor_pid)
+        left = processes.descendants(pid) if pid else []
+        is_abandoned = bool(left) and all(processes.in_group(one, group) for one in left) and processes.is_asleep(pid)
+        # A monitor that has just reported success looks the same.
+        if was_abandoned and is_abandoned and not _has_data(descriptor):
+            processes.kill_descendants(pid)
+        was_abandoned = is_abandoned
+    return await _line(descriptor)
+
+
 async def _line(descriptor: int) -> bytes:
     """Reads until the end of a line or of the pipe."""
     os.set_blocking(descriptor, False)
     data = b""
     while b"\n" not in data and len(data) < MAX_REPORT:
-        await readable(descriptor)
+        await processes.readable(descriptor)
         piece = os.read(descriptor, MAX_REPORT)
         if not piece:
             break
         data += piece
     return data
+
+
+def _has_data(descriptor: int) -> bool:
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(0))
 
 
 def _pid(report: bytes, files: MonitorFiles) -> int:

@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import json
 import logging
-import os
 import shutil
 import signal
 from dataclasses import replace
@@ -94,7 +93,7 @@ class OciRuntime(Observation):
         files = self._files(settings.id)
         words, spec = self._prepare(settings, files)
         try:
-            await monitor.start(words, files, self.place_apart)
+            await monitor.start(words, files, self.place_apart, f"{self._cgroup_parent}/{settings.id}")
         except BaseException as error:
             # BaseException includes cancellation, which must not leave a half-created container behind either.
             await asyncio.shield(self.delete(settings.id))
@@ -351,9 +350,7 @@ class OciRuntime(Observation):
                         if container is None:
                             # The container is being created or has just ended. The monitor's children are the OCI
                             # runtime.
-                            for pid in processes.descendants(watched.pid):
-                                with contextlib.suppress(ProcessLookupError):
-                                    os.kill(pid, signal.SIGKILL)
+                            processes.kill_descendants(watched.pid)
                             watched.send(signal.SIGKILL)
                         await watched.ended()
         except TimeoutError:

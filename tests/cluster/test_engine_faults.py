@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
@@ -12,9 +13,11 @@ from pathlib import Path
 import pytest
 
 from orchestrator.lab import lab as labs
+from tests.support import inventory
 from tests.support.lab import TestLab, eventually, fill
 
 ENDS_WITH_7 = ("web", "sh", "-c", "while [ ! -e /dev/shm/end ]; do sleep 0.2; done; exit 7")
+AS_USUAL, KILLED_AT_ONCE, KILLED_AT_THE_END = 'exec $CRUN "$@"', "kill -9 $$", '$CRUN "$@"; kill -9 $$'
 
 
 @pytest.fixture(scope="module")
@@ -63,6 +66,47 @@ def test_killed_daemons_and_monitors(lone: TestLab) -> None:
     eventually(lambda: pid_of(lone, "returns") not in (0, returns))
     assert not Path(f"/proc/{returns}/root").exists()
     remove_all(lone)
+
+
+@pytest.fixture
+def runtime(lone: TestLab, tmp_path: Path) -> Iterator[Callable[[str], None]]:
+    """Replaces crun by a script. Yields a function that sets the script's line, in which `$CRUN` is the real one."""
+    crun, script = shutil.which("crun"), tmp_path / "crun"
+
+    def behave(line: str) -> None:
+        new = script.with_suffix(".new")
+        new.write_text(f"#!/bin/sh\nCRUN={crun}\n{line}\n")
+        new.chmod(0o755)
+        new.replace(script)
+
+    behave(AS_USUAL)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+        lone.kill_daemon("m1")
+        lone.start_daemon("m1")
+    yield behave
+    behave(AS_USUAL)  # the daemon keeps the script
+
+
+def test_a_killed_runtime_loses_doubles_and_leaves_nothing(lone: TestLab, runtime: Callable[[str], None]) -> None:
+    docker(lone, "run", "--rm", "web", "true")
+    before = inventory.take(lone.name)
+    for line in (KILLED_AT_ONCE, KILLED_AT_THE_END):
+        docker(lone, "create", "--name", "counts", "web", "sh", "-c", "echo ran >> /runs; cat /runs")
+        runtime(line)
+        assert "was it killed?" in docker(lone, "start", "counts", fails=True)
+        runtime(AS_USUAL)
+        assert docker(lone, "start", "--attach", "counts") == "ran"
+        docker(lone, "rm", "counts")
+    docker(lone, "run", "-d", "--name", "web", "web")
+    runtime(KILLED_AT_THE_END)
+    with pytest.raises(AssertionError, match="the OCI runtime ended"):
+        docker(lone, "exec", "web", "sleep", "777")
+    eventually(lambda: "777" not in docker(lone, "top", "web"))
+    runtime(KILLED_AT_ONCE)
+    for words in ("pause", "unpause", "kill", "rm"):  # these need no runtime
+        docker(lone, words, "web")
+    eventually(lambda: not inventory.take(lone.name).added_since(before))
 
 
 def test_a_reboot_keeps_files_and_follows_restart_policies(lone: TestLab) -> None:

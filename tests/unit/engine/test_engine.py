@@ -8,7 +8,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
+from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument, NotFound, PermissionDenied
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import RestartRule
@@ -362,3 +362,14 @@ async def test_a_missing_container_has_its_own_kind_of_error(host: Host) -> None
     with pytest.raises(NotFound) as caught:
         (await host.engine()).find("db")
     assert caught.value.kind == "NoSuchContainer"
+
+
+async def test_a_failed_update_sets_the_old_limits_again(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    engine = await host.engine()
+    await started(engine)
+    update = AsyncMock(side_effect=[InternalError("was it killed?"), ()])
+    monkeypatch.setattr(host.runtime, "update", update)
+    with pytest.raises(InternalError):
+        await changes.update(engine.find("web"), request(task={"limits": {"pids": 9}}).spec, engine.parts)
+    assert [call.args[0].pids for call in update.call_args_list] == [9, 0]
+    assert not engine.find("web").record.spec.task.limits.pids

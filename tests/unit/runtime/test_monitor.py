@@ -75,5 +75,5 @@ async def test_a_start_without_descriptors_keeps_none(tmp_path: Path, monkeypatc
 
     monkeypatch.setattr(os, "pipe", short)
     with pytest.raises(OSError, match="Too many open files"):
-        await monitor.start(["conmon"], monitor.MonitorFiles(tmp_path, tmp_path), lambda _: None)
+        await monitor.start(["conmon"], monitor.MonitorFiles(tmp_path, tmp_path), lambda _: None, "/swarm/a")
     assert not any(Path(f"/proc/self/fd/{descriptor}").exists() for descriptor in opened)
