@@ -151,6 +151,7 @@ class Member:
         server = self._listen()
         self.volumes.admit = self._leases.admit
         self.volumes.changed = self.homes.changed
+        self.volumes.expected.node = self.record.node_id  # only the managers know its name, which need not be unique
         try:
             async with asyncio.TaskGroup() as group:
                 if server is not None:
@@ -165,7 +166,7 @@ class Member:
                 group.create_task(self._watch_ports())
                 group.create_task(self._watch_host())
         finally:
-            self.volumes.admit = welcome
+            self.volumes.admit, self.volumes.expected.node = welcome, ""
             await self.tasks.close()
             await self._leases.tidy()
             await self.assigned.written()

@@ -12,7 +12,9 @@ from swarm.clock import seconds_of, timestamp
 from swarm.names import VXLAN_PORT
 from swarm.specs.fields import label_matches
 from swarm.specs.ports import conflict_messages, port_key
+from swarm.specs.volumes import keepers
 from swarm.v1 import system_pb2 as system
+from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2_grpc import NodeSystemServicer
 
 from agent.host.disk import tree_sizes
@@ -83,6 +85,8 @@ class SystemService(NodeSystemServicer):
             build_cache,
             _usage("Logs", [log for worker in self._member().tasks.workers() if (log := self._log(worker)).size_bytes]),
         ]
+        if copies := await self._copies():
+            usage.append(_usage("Volume Copies", copies))
         names = {worker.task_id: worker.name for worker in self._member().tasks.workers()}
         for one in usage:
             for item in one.items:
@@ -104,6 +108,14 @@ class SystemService(NodeSystemServicer):
             )
             for volume in await self._member().volumes.listed(sizes=True)
         ]
+
+    async def _copies(self) -> list[system.DiskItem]:
+        """The copies of volumes that other nodes use. The user of a copy is its volume, if that still needs it."""
+        member = self._member()
+        stored = await member.volumes.copies.listed(sizes=True)
+        volumes = member.assigned.mirror.every(types.Volume) if stored else ()
+        users = {one.spec.name: [f"volume {one.spec.name}"] for one in volumes if member.record.node_id in keepers(one)}
+        return [system.DiskItem(name=one.name, size_bytes=one.size_bytes, tasks=users.get(one.name)) for one in stored]
 
     def _log(self, worker: TaskWorker) -> system.DiskItem:
         size, changed_at = _size_and_time(self._directories.log(worker.task_id))

@@ -37,10 +37,16 @@ class NodeVolumesService(NodeVolumesServicer):
         answer = node.ListNodeVolumesResponse(volumes=await self._volumes.listed(sizes=request.sizes))
         for about in await asyncio.to_thread(self._volumes.copies.held):
             answer.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
+        answer.stored_copies.extend(await self._volumes.copies.listed(sizes=request.sizes))
         return answer
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
         size = await self._volumes.remove(_checked(request.name), keep_copy=request.keep_copy)
+        return node.RemoveNodeVolumeResponse(reclaimed_bytes=size)
+
+    async def RemoveCopy(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
+        size = await self._volumes.copies.remove(_checked(request.name))
+        self._volumes.changed()
         return node.RemoveNodeVolumeResponse(reclaimed_bytes=size)
 
     async def Transfer(

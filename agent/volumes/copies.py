@@ -11,17 +11,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
-from swarm.errors import Unavailable
+from swarm.errors import DeadlineExceeded, Unavailable
 from swarm.host.process import run
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
+from swarm.v1.node_pb2 import StoredCopy
 
-from agent.host.disk import disk_error, exchange, remove_tree
+from agent.host.disk import disk_error, exchange, remove_tree, tree_sizes
 from agent.volumes import versions
 
 LOCK_TIMEOUT = 10.0  # for an earlier pass whose connection has just broken
@@ -41,6 +42,26 @@ class CopyStore:
         """What this node's complete copies are, sorted by volume."""
         found = (read_about(place / "complete" / _ABOUT) for place in sorted(self._directory.glob("*")))
         return [about for about in found if about is not None]
+
+    def names(self) -> list[str]:
+        """The volumes of which this node has a copy or a part of one."""
+        return sorted(place.name for place in self._directory.glob("*"))
+
+    async def size(self, volume: str) -> int | None:
+        """How many bytes the copies of a volume take. None if counting takes too long."""
+        with suppress(DeadlineExceeded):
+            (size,) = await tree_sizes([self._directory / volume])
+            return size
+        return None
+
+    async def listed(self, *, sizes: bool) -> list[StoredCopy]:
+        """Everything that this node has received, sorted by volume."""
+        found = []
+        for name in await asyncio.to_thread(self.names):
+            about = self.complete(name) or About()
+            size = await self.size(name) if sizes else None
+            found.append(StoredCopy(name=name, size_bytes=size, volume_id=about.volume_id, generation=about.generation))
+        return found
 
     def complete(self, volume: str) -> About | None:
         """What the complete copy of a volume is. None if there is none."""
@@ -117,10 +138,12 @@ class CopyStore:
             raise disk_error(error, place) from error
         await remove_tree(incoming)
 
-    async def remove(self, volume: str) -> None:
-        """Removes all copies of a volume. Raises Unavailable."""
+    async def remove(self, volume: str) -> int:
+        """Removes all copies of a volume. Returns how many bytes they had. Raises Unavailable."""
         async with self.hold(volume):
+            size = await self.size(volume) if (self._directory / volume).exists() else 0
             await self.forget(volume)
+        return size or 0
 
     async def forget(self, volume: str) -> None:
         """Like `remove`, for a caller that holds the volume."""

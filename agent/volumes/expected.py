@@ -18,6 +18,7 @@ class ExpectedVolumes:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self.node = ""  # how commands name this node; empty outside of a swarm
 
     def add(self, name: str) -> None:
         with suppress(OSError):  # a full disk must not keep a container from starting
@@ -37,7 +38,7 @@ class ExpectedVolumes:
     def check_new(self, name: str) -> None:
         """Call this before making a volume. Raises FailedPrecondition if the node should have it already."""
         if (self._directory / name).exists():
+            command = f"swarmctl volume rm --node {self.node}" if self.node else "docker volume rm"
             raise FailedPrecondition(
-                f"the volume {name} is missing on this node; bring its files back, or begin anew: "
-                f"swarmctl volume rm --node NODE {name}"
+                f"the volume {name} is missing on this node; bring its files back, or begin anew: {command} {name}"
             )

@@ -174,20 +174,19 @@ class VolumeStore:
             return made
 
     async def remove(self, name: str, *, keep_copy: bool = False) -> int:
-        """Removes a volume that no task uses, and by default this node's copy of it. Returns how many bytes the volume had.
+        """Removes a volume that no task uses, and by default this node's copy of it. Returns how many bytes they had.
         Raises NotFound, InUse."""
         async with self.unused(name) as path:
-            had_copy = not keep_copy and self.copies.complete(name) is not None
+            had_copy = not keep_copy and name in self.copies.names()
             was_expected = self.expected.discard(name)
-            if not keep_copy:
-                await self.copies.remove(name)
+            size = 0 if keep_copy else await self.copies.remove(name)
             self.changed()
             if not path.exists():
                 if had_copy or was_expected:
-                    return 0
+                    return size
                 raise NotFound(f"there is no volume {name} on this node")
             await self._unmount(name)
-            size = await self.size(name) or 0
+            size += await self.size(name) or 0
             async with self.scratch() as directory:
                 path.rename(directory / "removed")
                 self._spec_file(name).unlink(missing_ok=True)

@@ -201,6 +201,11 @@ class ControlService(ClusterCalls, ServiceCalls):
             await self.RemoveObject(remove, context)
         return answer
 
+    async def RemoveVolumeCopy(
+        self, request: control_pb2.RemoveVolumeRequest, context: Context
+    ) -> control_pb2.RemoveVolumeResponse:
+        return await self._volumes.removed_copy(await self._read(), request)
+
     async def PromoteVolume(
         self, request: control_pb2.PromoteVolumeRequest, context: Context
     ) -> control_pb2.ObjectResponse:

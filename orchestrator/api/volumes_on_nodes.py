@@ -16,7 +16,7 @@ from swarm.names import is_volume_name
 from swarm.rpc.streams import first_of, relayed
 from swarm.since import level_of_node
 from swarm.specs.fields import label_matches
-from swarm.specs.volumes import DRIVER
+from swarm.specs.volumes import DRIVER, keepers
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 
@@ -27,7 +27,7 @@ from orchestrator.api.lookup import find_node, name_of_task
 from orchestrator.api.usage import check_unused
 from orchestrator.api.volumes import check_idle, mounts_volume, services_using, tasks_using
 from orchestrator.controllers.volume_backups import repository
-from orchestrator.scheduler.volumes import NEEDS, copies_of, is_lost, report_of
+from orchestrator.scheduler.volumes import NEEDS, copies_of, is_gone, is_lost, report_of
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
@@ -99,6 +99,22 @@ class NodeVolumes:
                 f'volume "{name}" was not found{_and_missing(missing)}; `swarmctl volume ls` lists what is there'
             )
         return response
+
+    async def removed_copy(
+        self, snapshot: Snapshot, request: control_pb2.RemoveVolumeRequest
+    ) -> control_pb2.RemoveVolumeResponse:
+        """Removes a superseded copy from a node. Raises FailedPrecondition if the node has none."""
+        name, node = request.name, find_node(snapshot, request.node)
+        summaries, _ = await self._summaries(snapshot, sizes=False)
+        copies = (copy for summary in summaries if summary.spec.name == name for copy in summary.unused_copies)
+        if not any(copy.node_id == node.id and copy.superseded for copy in copies):
+            raise FailedPrecondition(
+                f'node "{node_name(node)}" has no copy of volume "{name}" that is safe to remove; '
+                "`swarmctl volume ls` shows what it has"
+            )
+        removal = node_pb2.RemoveNodeVolumeRequest(name=name)
+        answer = await ask_agent(node, lambda node: self._agent(node).RemoveCopy(removal, timeout=REMOVE_TIMEOUT))
+        return control_pb2.RemoveVolumeResponse(nodes=[node_name(node)], reclaimed_bytes=answer.reclaimed_bytes)
 
     async def transferred(
         self, snapshot: Snapshot, requests: AsyncIterator[control_pb2.VolumeTransfer]
@@ -177,8 +193,10 @@ class NodeVolumes:
                 volume_there.tasks[:] = sorted(tasks.values())
                 summary = found.setdefault(name, control_pb2.VolumeSummary(spec=volume_there.spec))
                 summary.nodes.append(volume_there)
-        for name in {name for node in snapshot.nodes for name in node.description.missing_volumes} - found.keys():
-            found[name] = control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name))  # so that it can be removed
+        _add_missing(snapshot, found)
+        for node, answer in answers:
+            if not isinstance(answer, SwarmError):
+                _add_unused_copies(snapshot, found, node, answer.stored_copies)
         services = services_using(snapshot)
         for name in services.keys() - found.keys():
             if any(node.status.state == types_pb2.NODE_STATE_DOWN for node in snapshot.nodes.with_volume(name)):
@@ -205,6 +223,46 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
         for copy in copies_of(snapshot, volume):
             summary.copies.add(node_id=copy.node.id, node_name=node_name(copy.node), contents_at=copy.held.contents_at)
     return summary
+
+
+def _entry(found: dict[str, control_pb2.VolumeSummary], name: str) -> control_pb2.VolumeSummary:
+    """Also lists a volume of which only traces are left, so that it can be removed."""
+    return found.setdefault(name, control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name)))
+
+
+def _add_missing(snapshot: Snapshot, found: dict[str, control_pb2.VolumeSummary]) -> None:
+    """Notes the nodes that have lost the files of a volume. Their answers are newer than their reports."""
+    lost = {(name, node.id) for node in snapshot.nodes for name in node.description.missing_volumes}
+    lost |= {(one.spec.name, one.home.node_id) for one in snapshot.table(kinds.VOLUME) if is_gone(snapshot, one)}
+    for name, node_id in sorted(lost):
+        summary = _entry(found, name)
+        if all(node.node_id != node_id for node in summary.nodes):
+            summary.missing_nodes.append(snapshot.nodes.name_of(node_id))
+
+
+def _add_unused_copies(
+    snapshot: Snapshot,
+    found: dict[str, control_pb2.VolumeSummary],
+    node: types_pb2.Node,
+    stored: Iterable[node_pb2.StoredCopy],
+) -> None:
+    """Notes the copies of one node that no volume needs.
+
+    A copy may be all that is left of a lost home. So it is superseded only if the home has answered with the volume, and
+    has not taken other contents since the copy was made."""
+    for copy in stored:
+        volume = snapshot.table(kinds.VOLUME).by_name(copy.name) or types_pb2.Volume()
+        if node.id in keepers(volume):
+            continue
+        summary = _entry(found, copy.name)
+        is_at_home = any(one.node_id == volume.home.node_id for one in summary.nodes) and not is_lost(snapshot, volume)
+        is_same = not copy.volume_id or (copy.volume_id, copy.generation) == (volume.id, volume.home.generation)
+        summary.unused_copies.add(
+            node_id=node.id,
+            node_name=node_name(node),
+            size_bytes=copy.size_bytes if copy.HasField("size_bytes") else None,
+            superseded=is_at_home and is_same,
+        )
 
 
 def _is_used(volume: control_pb2.VolumeSummary) -> bool:

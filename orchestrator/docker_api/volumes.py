@@ -8,6 +8,7 @@ from contextlib import suppress
 from swarm.docker.parts import Json
 from swarm.docker.volumes import ANONYMOUS, FILTERS, is_wanted, read_volume, shown_volume
 from swarm.errors import FailedPrecondition, InUse, NotFound
+from swarm.names import is_kept_aside
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
@@ -74,6 +75,8 @@ async def prune(call: Call) -> Json:
     removed, space = [], 0
     for each in await _volumes(call, sizes=True):
         if each.tasks or not is_wanted(each, filters) or not (every or ANONYMOUS in each.spec.labels):
+            continue
+        if is_kept_aside(each.spec.name):
             continue
         with suppress(NotFound, InUse, FailedPrecondition):
             request = node.RemoveNodeVolumeRequest(name=each.spec.name, keep_copy=True)

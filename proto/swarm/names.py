@@ -73,6 +73,11 @@ def is_volume_name(text: str) -> bool:
     return _VOLUME_NAME.fullmatch(text) is not None
 
 
+def is_kept_aside(volume: str) -> bool:
+    """Whether a volume has contents that a promotion, a move or a restore has replaced. No prune removes it."""
+    return re.search(r"\.before-\d{4}-\d\d-\d\dT\d{6}$", volume) is not None
+
+
 def endpoint_mac(address: str) -> str:
     """The MAC of a task's interface, from its IPv4 address: 02:42 and the four bytes, unique within a network."""
     return "02:42:" + ":".join(f"{byte:02x}" for byte in ipaddress.IPv4Address(address).packed)

@@ -43,6 +43,21 @@ def test_no_container_gets_an_empty_volume_until_the_files_are_back(swarm: Swarm
     swarm.make("w1", "data", container)
 
 
+def test_the_list_says_where_a_volume_is_missing(swarm: Swarm) -> None:
+    away = lose_the_disk(swarm)
+    assert b"w1 (missing)" in swarm.run("volume", "ls").output
+    away.rename(away.with_name("volumes"))
+    assert b"missing" not in swarm.run("volume", "ls").output
+
+
+@pytest.mark.parametrize(("node", "command"), [("n7", "swarmctl volume rm --node n7"), ("", "docker volume rm")])
+def test_the_agent_names_a_command_that_can_be_pasted(swarm: Swarm, node: str, command: str) -> None:
+    lose_the_disk(swarm)
+    swarm.nodes["w1"].expected.node = node
+    with pytest.raises(FailedPrecondition, match=f"begin anew: {command} data$"):
+        swarm.make("w1", "data")
+
+
 @pytest.mark.parametrize("words", ["rm --node w1 data", "rm data", "prune --all --force"])
 def test_a_missing_volume_begins_anew_after_it_was_removed(swarm: Swarm, words: str) -> None:
     lose_the_disk(swarm)

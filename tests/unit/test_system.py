@@ -51,12 +51,14 @@ class Node:
         ended.desired_state = SHUTDOWN
         self._tasks.apply(mirror_of(revision, running, ended, index=2))
         await self.host.sink.until("t2", SHUTDOWN)
+        copied = types.Volume(spec=types.VolumeSpec(name="needed"), copies=[types.VolumeCopy(node_id="w1")])
         member: Any = SimpleNamespace(
+            assigned=SimpleNamespace(mirror=SimpleNamespace(every=lambda _: [copied])),
             tasks=self._tasks,
             volumes=self.host.volumes,
             data_plane=self.host.data_plane,
             clock=self.host.clock,
-            record=SimpleNamespace(managers=(), address=""),
+            record=SimpleNamespace(managers=(), address="", node_id="w1"),
             problem="",
             look_at_host=lambda: [types.HostProblem(kind="disk-full", problem="has a full disk", advice="free some")],
         )
@@ -205,3 +207,9 @@ def test_packets_that_do_not_arrive_between_nodes_are_told() -> None:
     silent, cut = tunnel_findings(received, names, {"a": True, "b": True, "c": True})
     assert "do not arrive from m1" in silent.problem and "4789" in silent.advice
     assert "packets of 9000 bytes do not arrive from w1" in cut.problem
+
+
+def test_copies_of_volumes_are_counted(run: Run, node: Node) -> None:
+    for name in ("needed", "unused"):
+        node.host.volumes.copies.content(name).mkdir(parents=True)
+    assert "Volume Copies: 2 1" in run("system", "df", "--format", "{{.Type}}: {{.TotalCount}} {{.Active}}")[1]

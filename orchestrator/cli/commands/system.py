@@ -14,7 +14,7 @@ from swarm.v1 import system_pb2 as system
 
 from orchestrator.cli import output, words
 from orchestrator.cli.commands.service_logs import moment
-from orchestrator.cli.commands.volumes import remove_everywhere, unused
+from orchestrator.cli.commands.volumes import remove_copy, remove_everywhere, unused, unused_copies
 from orchestrator.cli.invocation import NodesOrAll, filters, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.messages import as_json
@@ -86,7 +86,9 @@ class PruneFlags:
     all: Annotated[
         bool, typer.Option("--all", "-a", help="All images that no task uses, not only those without a tag")
     ] = False
-    volumes: Annotated[bool, typer.Option("--volumes", help="Anonymous volumes that no task uses, too")] = False
+    volumes: Annotated[bool, typer.Option("--volumes", help="Unused anonymous volumes and copies of volumes, too")] = (
+        False
+    )
     filter: Annotated[
         list[str] | None,
         typer.Option("--filter", metavar="KEY=VALUE", help="until=TIME or AGE, label=KEY[=VALUE], node=NODE"),
@@ -105,7 +107,7 @@ def prune(context: typer.Context, *, options: PruneFlags) -> None:
         output.note("  - the build cache")
         output.note("  - the logs of tasks that have ended")
         if options.volumes:
-            output.note("  - all anonymous volumes that no task uses")
+            output.note("  - all anonymous volumes that no task uses, and all unused copies of volumes")
         typer.confirm("Go on?", abort=True, err=True)
     made = session(context)
     answer = made.system().call(lambda stub: stub.Prune, request, timeout=TIMEOUT)
@@ -117,6 +119,9 @@ def prune(context: typer.Context, *, options: PruneFlags) -> None:
         for name in unused(managers, labels, every=False):
             reclaimed += remove_everywhere(managers, name)
             rows.append(("", "Local Volumes", name))
+        for copy in unused_copies(managers, labels):
+            reclaimed += remove_copy(managers, copy)
+            rows.append((copy.node_name, "Volume Copies", copy.volume))
     if rows:
         output.table(("NODE", "TYPE", "REMOVED"), rows)
     output.line(f"Total reclaimed space: {words.size(reclaimed)}")

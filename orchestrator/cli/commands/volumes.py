@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 from swarm.errors import AlreadyExists, NotFound
+from swarm.names import is_kept_aside
 from swarm.specs.fields import assignments
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -101,8 +102,9 @@ def _row(volume: control.VolumeSummary, options: VolumeListOptions) -> list[str 
     cells: list[str | Cell] = [volume.spec.driver, Cell(name, "bold")]
     cells += [_nodes(volume), ", ".join(volume.services)]
     if options.size:
-        is_known = all(node.HasField("size_bytes") for node in volume.nodes)
-        cells.append(words.size(sum(node.size_bytes for node in volume.nodes)) if is_known else "unknown")
+        places: list[control.VolumeOnNode | control.UnusedCopy] = [*volume.nodes, *volume.unused_copies]
+        is_known = all(place.HasField("size_bytes") for place in places)
+        cells.append(words.size(sum(place.size_bytes for place in places)) if is_known else "unknown")
     return cells
 
 
@@ -112,12 +114,14 @@ def _nodes(volume: control.VolumeSummary) -> Cell:
     used = [node for node in volume.nodes if node.tasks]
     ordered = sorted(volume.nodes, key=lambda node: not _is_in_use(node, volume))
     marked = [node.node_name + _use(node, volume) for node in ordered]
-    down = [f"{name} (down)" for name in volume.down_nodes if name not in names]
+    lost = [f"{name} (missing)" for name in volume.missing_nodes]
+    lost += [f"{name} (down)" for name in volume.down_nodes if name not in names]
     lacks_home = volume.home.node_id not in ("", *(node.node_id for node in volume.nodes))
-    shown = marked if down or lacks_home or len(used) < len(names) > 1 else names
+    shown = marked if lost or lacks_home or len(used) < len(names) > 1 else names
     copies = [f"{copy.node_name} (copy, {words.ago(output.since(copy.contents_at))})" for copy in volume.copies]
     first = sum(_is_in_use(node, volume) for node in ordered)  # narrow terminals cut off the end
-    parts = [*shown[:first], *copies, *down, *shown[first:]] if first else [*down, *copies, *shown]
+    parts = [*shown[:first], *copies, *lost, *shown[first:]] if first else [*lost, *copies, *shown]
+    parts += [f"{copy.node_name} ({'unused' if copy.superseded else 'old'} copy)" for copy in volume.unused_copies]
     return Cell(", ".join(parts), value=", ".join(names))
 
 
@@ -183,38 +187,73 @@ def prune(
     every: Annotated[bool, typer.Option("--all", "-a", help="Named volumes too, not only anonymous ones")] = False,
     force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False,
 ) -> None:
-    """Remove the volumes that no task and no service uses."""
+    """Remove the volumes that no task and no service uses, and unused copies of volumes."""
     managers = session(context).control()
     names = unused(managers, filters(filter_), every=every)
-    if names and not force:
+    copies = {str(copy): copy for copy in unused_copies(managers, filters(filter_)) if copy.volume not in names}
+    if (names or copies) and not force:
         output.note("These volumes will be removed with all that is in them:")
-        for name in names:
+        for name in (*names, *copies):
             output.note(f"  {name}")
         typer.confirm("Remove them?", abort=True, err=True)
     reclaimed = 0
 
     def remove_one(name: str) -> None:
         nonlocal reclaimed
-        reclaimed += remove_everywhere(managers, name)
+        reclaimed += remove_copy(managers, copies[name]) if name in copies else remove_everywhere(managers, name)
         output.line(name)
 
     try:
-        for_each(names, remove_one)
+        for_each([*names, *copies], remove_one)
     finally:
         output.line(f"Total reclaimed space: {words.size(reclaimed)}")
 
 
 def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
-    """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all."""
+    """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all.
+
+    Contents that were kept aside may exist nowhere else. They are left out, with a note."""
     dangling = [*wanted, control.Filter(key="dangling", value="true")]
     names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
-    return [name for name in names if every or name.startswith(ANONYMOUS)]
+    names = [name for name in names if every or name.startswith(ANONYMOUS)]
+    for name in filter(is_kept_aside, names):
+        output.note(f"{name} has contents that were kept aside, and stays; `swarmctl volume rm {name}` removes it.")
+    return [name for name in names if not is_kept_aside(name)]
+
+
+class Copy(NamedTuple):
+    """A copy of a volume on one node."""
+
+    volume: str
+    node_id: str
+    node_name: str
+
+    def __str__(self) -> str:
+        return f"{self.volume} (only its unused copy on {self.node_name})"
+
+
+def unused_copies(managers: Caller[ControlStub], wanted: Sequence[control.Filter]) -> list[Copy]:
+    """The copies that can go without any loss. The filter `node` means the node of the copy."""
+    nodes = {each.value for each in wanted if each.key == "node"}
+    volumes = all_volumes(managers, [each for each in wanted if each.key != "node"], sizes=False, quiet=True)
+    return [
+        Copy(volume.spec.name, copy.node_id, copy.node_name)
+        for volume in volumes
+        for copy in volume.unused_copies
+        if copy.superseded and (not nodes or nodes & {copy.node_id, copy.node_name})
+    ]
+
+
+def remove_copy(managers: Caller[ControlStub], copy: Copy) -> int:
+    """Returns how many bytes the copy had. Raises FailedPrecondition if it is needed by now."""
+    request = control.RemoveVolumeRequest(name=copy.volume, node=copy.node_id)
+    return managers.call(lambda stub: stub.RemoveVolumeCopy, request, timeout=REMOVE_TIMEOUT).reclaimed_bytes
 
 
 def all_volumes(
-    managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool
+    managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool, quiet: bool = False
 ) -> list[control.VolumeSummary]:
-    """All volumes that pass the filters. Names the nodes that did not answer."""
+    """All volumes that pass the filters. Names the nodes that did not answer, unless it is `quiet`."""
     timeout: dict[str, Any] = {"timeout": SIZES_TIMEOUT} if sizes else {}
 
     def fetch(token: str) -> control.ListVolumesResponse:
@@ -222,7 +261,7 @@ def all_volumes(
         return managers.call(lambda stub: stub.ListVolumes, request, **timeout)
 
     answers = list(pages(fetch))
-    for each in dict.fromkeys(each for answer in answers for each in answer.missing):
+    for each in dict.fromkeys(each for answer in answers for each in answer.missing if not quiet):
         output.note(f"{each}. Its volumes are missing here.")
     return [volume for answer in answers for volume in answer.volumes]
 

@@ -39,6 +39,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "CheckImages", "CheckStack", "CheckLogin",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
             "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
+            "RemoveVolumeCopy",
         )
     },
     **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "ExplainService", "ListEvents")},
@@ -54,7 +55,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.NodeAgent/TaskLogs": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeCopies/Receive": _NODE,
     **{"/swarm.v1.NodeVolumes/" + method: _MANAGER_OR_LOCAL for method in ("List", "Remove", "Transfer")},
-    **{"/swarm.v1.NodeVolumes/" + method: _MANAGER_OR_LOCAL for method in ("BackUp", "ListBackups")},
+    **{"/swarm.v1.NodeVolumes/" + method: _MANAGER_OR_LOCAL for method in ("BackUp", "ListBackups", "RemoveCopy")},
     **{
         service + method: callers
         for service, looking, changing in (

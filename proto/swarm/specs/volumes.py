@@ -110,6 +110,12 @@ def has_lost(home: types.Node | None, volume: types.Volume) -> bool:
     return volume.home.filled and not has_contents(home, volume)
 
 
+def keepers(volume: types.Volume) -> set[str]:
+    """The ids of the nodes whose copy the volume needs. The copy of a new home is about to become the volume."""
+    home = volume.home
+    return {home.node_id, home.next_node_id, home.promoted_node_id, *(copy.node_id for copy in volume.copies)} - {""}
+
+
 def keeps_data(task: types.TaskSpec) -> bool:
     """Whether tasks leave data on their node: in volumes or in directories of the host."""
     return any(mount.type != types.MOUNT_TYPE_TMPFS for mount in task.container.mounts)
