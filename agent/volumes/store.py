@@ -320,7 +320,11 @@ class VolumeStore:
 
     def _write_spec(self, spec: types.VolumeSpec) -> None:
         self._directory.mkdir(parents=True, exist_ok=True)
-        self._spec_file(spec.name).write_bytes(spec.SerializeToString())
+        try:
+            self._spec_file(spec.name).write_bytes(spec.SerializeToString())
+        except OSError:
+            self._spec_file(spec.name).unlink(missing_ok=True)  # a full disk leaves an empty file
+            raise
 
     async def _make(self, spec: types.VolumeSpec, image: Path | None, *, by_hand: bool) -> None:
         if binds(spec):

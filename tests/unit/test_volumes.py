@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import grpc
 import pytest
 from swarm.clock import SystemClock, timestamp
-from swarm.errors import DeadlineExceeded, Unavailable
+from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2 as control
@@ -381,3 +381,11 @@ def test_a_compressed_archive_is_refused_with_advice(swarm: Swarm) -> None:
     swarm.make("w1", "data")
     archive = gzip.compress(swarm.run("volume", "backup", "data").output)
     assert "zcat FILE |" in swarm.run("volume", "restore", "data", stdin=archive).errors
+
+
+def test_a_volume_that_cannot_be_made_on_a_full_disk_leaves_no_file(swarm: Swarm) -> None:
+    spec = swarm.make("w1", "other").with_name(".data.spec")
+    spec.symlink_to("/dev/full")
+    with pytest.raises(ResourceExhausted):
+        swarm.api.run(swarm.nodes["w1"].create(types.VolumeSpec(name="data")))
+    assert not spec.is_symlink()
