@@ -141,3 +141,10 @@ def test_containers_end_and_go_on_a_full_disk(lone: TestLab) -> None:
     lone.start_daemon("m1")
     assert docker(lone, "wait", "ends", "stopped").split() == ["7", "137"]
     remove_all(lone)
+
+
+def test_dockers_prune_keeps_contents_that_were_kept_aside(lone: TestLab) -> None:
+    aside = "data.before-2026-01-02T030405"
+    docker(lone, "volume", "create", "--label", "com.docker.volume.anonymous", aside)  # every client prunes these
+    docker(lone, "volume", "prune", "--force")
+    assert docker(lone, "volume", "rm", aside) == aside

@@ -50,7 +50,7 @@ def exposed_ports(texts: Iterable[str]) -> set[tuple[int, str]]:
     return found
 
 
-def read_exposed(texts: Iterable[str], where: str = "ExposedPorts") -> list[str]:
+def read_exposed(texts: Iterable[str], where: str = "the container") -> list[str]:
     """Each single port as `80/tcp`. Raises InvalidArgument."""
     ports = (f"{number}/{protocol}" for numbers, protocol in map(ports_of, texts) for number in numbers)
     return at_most(MAX_CONTAINER_PORTS, ports, where)
@@ -71,7 +71,7 @@ def _read_bindings(bindings: Json) -> list[containers.LocalPort]:
             containers.LocalPort(protocol=protocol, container_port=number, host_ip=_host_ip(place)),
             str(place.get("HostPort") or "0"),
         )
-        for number, protocol, place in at_most(MAX_CONTAINER_PORTS, _single_bindings(bindings), "PortBindings")
+        for number, protocol, place in at_most(MAX_CONTAINER_PORTS, _single_bindings(bindings), "the container")
     ]
 
 
