@@ -7,7 +7,7 @@ import json
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.v1 import containers_pb2 as containers
 
 from agent.engine import launch, restarts
@@ -15,6 +15,7 @@ from agent.engine.life import RUNNING, Life
 from agent.engine.parts import Parts
 from agent.engine.places import write_own_addresses
 from agent.engine.processors import check_processors
+from agent.engine.refusals import check_startable
 from agent.engine.settings import Places
 from agent.network.local import wanted_endpoints
 from agent.network.local_store import NONE
@@ -36,7 +37,13 @@ async def update(life: Life, spec: containers.LocalContainerSpec, parts: Parts) 
     candidate.spec.CopyFrom(changed)
     places = Places(Path("/"), Path("/"), Path("/"), Path("/"), None, Path("/"))
     wanted = await launch.container_settings(candidate, places)
-    notices = await parts.runtime.update(wanted) if life.is_running else ()
+    check_startable(changed, wanted)
+    try:
+        notices = await parts.runtime.update(wanted) if life.is_running else ()
+    except SwarmError:
+        with suppress(SwarmError):  # the runtime may have set some limits before it failed or was killed
+            await parts.runtime.update(await launch.container_settings(life.record, places))
+        raise
     life.note(spec=changed)
     life.tell("update")
     return notices

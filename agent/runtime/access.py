@@ -6,7 +6,7 @@ It changes an OCI specification that `spec` has built. It does no I/O. The rules
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec import CPU_PERIOD, HostFacts, Specification, resources_of
 
 MAX_PIDS = 1 << 22  # the kernel's PID_MAX_LIMIT
+MAX_GPUS = 1024  # of one container; each number is written into its environment
 _DEVICE_RULE = re.compile(r"([abc]) (\d+|\*):(\d+|\*) ([rwm]{1,3})")
 _SECURITY_OPTION = re.compile(r"([a-z-]+)(?:[=:](.*))?", re.DOTALL)
 _CONTAINER = "container:"
@@ -60,6 +61,7 @@ def with_access(
     _secure(document, access.security_options, host)
     if access.domain:
         linux["sysctl"]["kernel.domainname"] = access.domain
+    _check_sysctls(linux["sysctl"], access)
     if access.privileged:
         grant_all(document["process"], host)
         linux.pop("seccomp", None)
@@ -77,6 +79,14 @@ def grant_all(process: dict[str, Any], host: HostFacts) -> None:
     """Gives a process all capabilities of the host, and frees it from AppArmor."""
     process["capabilities"] = dict.fromkeys(("bounding", "effective", "permitted"), sorted(host.capabilities))
     process.pop("apparmorProfile", None)
+
+
+def _check_sysctls(names: Iterable[str], access: HostAccess) -> None:
+    """Raises InvalidArgument if a sysctl belongs to a namespace that the container shares with the host."""
+    for name in names:
+        kind, mode = ("UTS", access.uts_mode) if name == "kernel.domainname" else ("IPC", access.ipc_mode)
+        if mode == "host" and not name.startswith("net."):
+            raise InvalidArgument(f'sysctl "{name}" would change the host, whose {kind} namespace the container uses')
 
 
 def _join(document: dict[str, Any], access: HostAccess, neighbours: Neighbours) -> None:
@@ -197,14 +207,17 @@ def _secure(document: dict[str, Any], options: Iterable[str], host: HostFacts) -
             raise InvalidArgument(f"the security option {option!r} is unknown")
 
 
-def _add_gpus(document: dict[str, Any], requests: Iterable[DeviceRequest], host: HostFacts) -> None:
+def _add_gpus(document: dict[str, Any], requests: Sequence[DeviceRequest], host: HostFacts) -> None:
     """Has NVIDIA's hook add the devices and libraries, as Docker does."""
+    if sum(max(request.count, 0) for request in requests) > MAX_GPUS:
+        raise InvalidArgument(f"a container can ask for at most {MAX_GPUS:,} GPUs; ask for fewer, or for all")
     for request in requests:
-        if request.driver not in ("", "nvidia") or host.gpu_hook is None:
+        is_known = request.driver in ("", "nvidia")
+        if not is_known or host.gpu_hook is None:
             wanted = " ".join(request.capabilities)
+            why = "this host lacks nvidia-container-runtime-hook" if is_known else "the only driver is nvidia"
             raise InvalidArgument(
-                f'could not select device driver "{request.driver}" with capabilities: [[{wanted}]]; '
-                "this host lacks nvidia-container-runtime-hook"
+                f'could not select device driver "{request.driver}" with capabilities: [[{wanted}]]; {why}'
             )
         document["process"]["env"].append(f"NVIDIA_VISIBLE_DEVICES={_devices(request)}")
         if request.capabilities:
