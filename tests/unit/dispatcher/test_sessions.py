@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+import weakref
 from contextlib import AsyncExitStack
 
 import grpc
@@ -556,3 +557,14 @@ async def test_a_manager_does_not_keep_the_state_that_it_began_with() -> None:
         assert await hub.pulse.wait_until(lambda: "t1" not in hub.snapshot.tasks, 30)
         gc.collect()
         assert sys.getrefcount(first) == 2, "the variable and the argument"
+
+
+async def test_a_session_that_has_ended_needs_no_garbage_collection() -> None:
+    world = await founded()
+    async with swarm_of(world.store, "m1") as swarm:
+        hub = swarm.managers["m1"].service.hub
+        session = hub.begin("n1", Agent(swarm, "n1").hello)
+        alive = weakref.ref(session)
+        hub.finish(session)
+        del session
+        assert alive() is None
