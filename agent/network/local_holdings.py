@@ -13,7 +13,7 @@ from swarm import names
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.v1 import containers_pb2 as containers
 
-from agent.network.local_choice import check_mac, choose_address, collide, link_local
+from agent.network.local_choice import check_mac, choose_address, link_local
 from agent.network.local_store import DEFAULT, HOST, NONE, LocalNetworkStore
 from agent.network.wiring import Interface, OpenPort, split_link
 
@@ -87,9 +87,6 @@ class Holdings:
             endpoint.gateway6 = "" if spec.internal else spec.ipv6.gateway
         elif wanted:
             raise InvalidArgument(f"invalid address {wanted}: network {spec.name} was created without --ipv6")
-
-    def has_port(self, port: OpenPort) -> bool:
-        return any(collide(port, other) for held in self.containers.values() for other in held.ports)
 
     def links(self, endpoints: Sequence[containers.LocalEndpointSpec], own: Held) -> Iterator[str]:
         """Lines for /etc/hosts with the addresses of the containers that this one links to in `bridge`.

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection
 from pathlib import Path
 
 import pytest
-from swarm.errors import InUse, InvalidArgument
+from swarm.errors import InUse, InvalidArgument, ResourceExhausted
 from swarm.v1.containers_pb2 import LocalPort
 
+from agent.network import local_ports
+from agent.network.local_choice import CHOSEN_PORTS, collide
 from agent.network.local_holdings import Held, Holdings
 from agent.network.local_ports import HostPorts
 from agent.network.local_store import LocalNetworkStore
@@ -16,14 +19,18 @@ from agent.network.wiring import OpenPort
 
 
 class Host:
-    """A program uses port 8001."""
+    """A program uses port 8001, or the ports in `used`."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, used: Collection[int] = (8001,)) -> None:
+        self.questions = 0
+        self._used = used
         self._holdings = Holdings(LocalNetworkStore(directory))
         self._ports = HostPorts(self._holdings, self._users)
 
     async def _users(self, ports: Collection[OpenPort]) -> dict[OpenPort, str]:
-        return {port: "nginx uses it" for port in ports if port.number == 8001}
+        self.questions += 1
+        await asyncio.sleep(0)
+        return {port: "nginx uses it" for port in ports if port.number in self._used}
 
     async def start(self, *ports: LocalPort) -> list[int]:
         name = f"c{len(self._holdings.containers)}"
@@ -69,3 +76,31 @@ async def test_a_container_holds_a_long_range_but_no_port_twice(tmp_path: Path) 
         await host.start(LocalPort(container_port=80, host_port=20_000, host_ip="127.0.0.1"))
     with pytest.raises(InUse, match="9000 failed"):
         await host.start(LocalPort(container_port=80, host_port=9000), LocalPort(container_port=81, host_port=9000))
+
+
+def exposed(count: int) -> list[LocalPort]:
+    return [LocalPort(container_port=number + 1) for number in range(count)]
+
+
+async def test_choosing_many_ports_takes_few_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    compared: list[OpenPort] = []
+
+    def counted(first: OpenPort, second: OpenPort) -> bool:
+        compared.append(first)
+        return collide(first, second)
+
+    monkeypatch.setattr(local_ports, "collide", counted)
+    host = Host(tmp_path, used={33_000})
+    assert set(await host.start(*exposed(2000))) == set(CHOSEN_PORTS[:2001]) - {33_000}
+    assert host.questions == 2 and len(compared) <= 2000
+
+
+async def test_containers_that_start_together_get_different_ports(tmp_path: Path) -> None:
+    host = Host(tmp_path, used={32768, 32771})
+    first, second = await asyncio.gather(host.start(*exposed(3)), host.start(*exposed(3)))
+    assert sorted(first + second) == [32769, 32770, 32772, 32773, 32774, 32775]
+
+
+async def test_the_search_ends_if_programs_use_the_last_ports(tmp_path: Path) -> None:
+    with pytest.raises(ResourceExhausted, match="all ports of this host are in use"):
+        await Host(tmp_path, used={40_000}).start(*exposed(len(CHOSEN_PORTS)))
