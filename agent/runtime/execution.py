@@ -1,7 +1,9 @@
 """Runs one command in a running container, with a timeout and a limit on the output that is kept.
 
 The command is a child of the OCI runtime, and killing the runtime would leave the command running. So after a timeout this
-module first kills those of the runtime's children that are in the container.
+module first kills those of the runtime's children that are in the container. If somebody else kills the runtime, the
+command gets another parent. Then the runtime's pid file says which process it is. It is killed at once, or at the timeout
+if it holds our pipe open, as it does with crun.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import logging
 import os
 import signal
 from collections.abc import Callable
+from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, ResourceExhausted, SwarmError
 from swarm.host.process import kill_group, missing_program
@@ -29,12 +32,25 @@ _RUNTIME_FAILURE = 255  # exit code of the OCI runtime if it could not execute t
 _RUNTIME_COMPLAINTS = (b"exec failed", b"executable file ", b"cannot exec", b"open executable: ")
 
 
-async def execute(program: Program, *, belongs: Callable[[int], bool], timeout: float) -> ExecResult:
-    """See `Runtime.exec`. `belongs` returns whether a pid belongs to the container; only those processes are killed."""
+def new_pid_file(directory: Path) -> Path | None:
+    """A name for the pid file of one command. None if the file system is full, because health checks must still run."""
+    with contextlib.suppress(OSError):
+        if os.statvfs(directory).f_bavail:
+            return directory / f"exec-{os.urandom(6).hex()}.pid"
+    return None
+
+
+async def execute(
+    program: Program, *, belongs: Callable[[int], bool], timeout: float, pid_file: Path | None = None
+) -> ExecResult:
+    """See `Runtime.exec`. `belongs` returns whether a pid belongs to the container; only those processes are killed.
+
+    `pid_file` is a new name for a temporary file. Without it, the command outlives a runtime that is killed."""
     assert program.process is not None
     arguments = program.process["args"]
     described = os.memfd_create("process")
-    words = [*program.arguments, "exec", "--process", f"/proc/self/fd/{described}", program.container_id]
+    noted = ("--pid-file", str(pid_file)) if pid_file else ()
+    words = [*program.arguments, "exec", *noted, "--process", f"/proc/self/fd/{described}", program.container_id]
     try:
         os.write(described, json.dumps(program.process).encode())
         process = await asyncio.create_subprocess_exec(
@@ -64,11 +80,17 @@ async def execute(program: Program, *, belongs: Callable[[int], bool], timeout: 
         raise DeadlineExceeded(f"`{arguments[0]}` did not end within {timeout:g} s and was killed") from None
     finally:
         reading.cancel()
-        if process.returncode is None:
-            try:
+        try:
+            if process.returncode is None:
                 _kill_inside(process.pid, belongs)
-            except SwarmError as error:
-                log.warning("what was executed in container %s may go on there: %s", program.container_id, error)
+            cut_short = process.returncode is None or process.returncode < 0
+            if cut_short and pid_file and (command := processes.read_pid(pid_file)) and belongs(command):
+                _kill_inside(command, belongs)
+        except SwarmError as error:
+            log.warning("what was executed in container %s may go on there: %s", program.container_id, error)
+        if pid_file:
+            with contextlib.suppress(OSError):
+                pid_file.unlink()
         await asyncio.shield(kill_group(process))
     output = bytes(kept)
     if code == _RUNTIME_FAILURE and any(complaint in output for complaint in _RUNTIME_COMPLAINTS):
@@ -79,10 +101,11 @@ async def execute(program: Program, *, belongs: Callable[[int], bool], timeout: 
     return ExecResult(code if code >= 0 else 128 - code, output)
 
 
-def _kill_inside(runtime: int, belongs: Callable[[int], bool]) -> None:
+def _kill_inside(parent: int, belongs: Callable[[int], bool]) -> None:
+    """Kills the process and its descendants, but only those that are in the container."""
     with contextlib.suppress(ProcessLookupError):
-        os.kill(runtime, signal.SIGSTOP)  # else it might start the command just now
-    for pid in processes.descendants(runtime):
+        os.kill(parent, signal.SIGSTOP)  # else it might start a child just now
+    for pid in (*processes.descendants(parent), parent):
         if belongs(pid):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)

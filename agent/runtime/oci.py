@@ -32,7 +32,7 @@ from agent.runtime import cgroups, host, monitor
 from agent.runtime.access import Neighbour, grant_all, neighbours_of, updated_limits, with_access
 from agent.runtime.compiled_filters import CompiledFilters
 from agent.runtime.devices import all_devices
-from agent.runtime.execution import execute
+from agent.runtime.execution import execute, new_pid_file
 from agent.runtime.interface import (
     ContainerPhase,
     ContainerSettings,
@@ -290,6 +290,7 @@ class OciRuntime(Observation):
             Program(self._runtime_of(container_id), process, container_id),
             belongs=lambda pid: processes.in_group(pid, f"{self._cgroup_parent}/{container_id}"),
             timeout=timeout,
+            pid_file=new_pid_file(self._files(container_id).run),
         )
 
     def program(self, container_id: str, settings: ExecSettings) -> Program:

@@ -297,6 +297,30 @@ async def test_exec_is_bounded_in_time_and_output(bench: Bench) -> None:
     assert b"555" not in inside.output.replace(b"cat", b"")
 
 
+async def test_a_command_is_ended_if_its_runtime_is_killed(bench: Bench) -> None:
+    await bench.run(bench.settings("c", "sleep", "1000"))
+    run = bench.base / "run/containers/c"
+    running = asyncio.create_task(bench.runtime.exec("c", ("sh", "-c", "sleep 555; true"), timeout=600))
+    async with asyncio.timeout(60):
+        command = 0
+        while not (command and processes.descendants(command)):
+            await asyncio.sleep(0.02)
+            command = max(map(processes.read_pid, run.glob("exec-*.pid")), default=0)
+        handles = [processes.Handle(pid, os.pidfd_open(pid)) for pid in (command, *processes.descendants(command))]
+        runtime = int(Path(f"/proc/{command}/stat").read_text().split()[3])
+        assert runtime in processes.descendants(os.getpid())
+        with processes.Handle(runtime, os.pidfd_open(runtime)) as killed:
+            killed.send(signal.SIGKILL)
+            await processes.readable(killed.descriptor)
+        running.cancel()  # stands in for the timeout
+        await asyncio.gather(running, return_exceptions=True)
+        for handle in handles:
+            with handle:
+                await handle.ended()
+    assert not list(run.glob("exec-*"))
+    assert (await bench.runtime.exec("c", ("true",), timeout=30)).exit_code == 0, "the container goes on"
+
+
 async def test_an_init_reaps_and_forwards(bench: Bench) -> None:
     if not any(shutil.which(name) for name in ("docker-init", "tini-static", "catatonit")):
         pytest.skip("this host has no init program")

@@ -14,7 +14,7 @@ from swarm.errors import DeadlineExceeded
 from agent.engine import health
 from agent.engine.settings import HealthCheck
 from agent.host import processes
-from agent.runtime.execution import execute
+from agent.runtime.execution import execute, new_pid_file
 from agent.runtime.interface import Program
 
 
@@ -59,3 +59,10 @@ async def test_what_was_run_is_ended_although_its_process_goes_while_it_is_looke
     with pytest.raises(DeadlineExceeded):
         await execute(Program((str(script),), {"args": ["check"]}, "t1"), belongs=lambda _: True, timeout=0.5)
     assert ended
+
+
+def test_a_full_file_system_gets_no_pid_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The runtime would fail to write it, and each health check would fail with it."""
+    assert new_pid_file(tmp_path) != new_pid_file(tmp_path)
+    monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((0,) * 10))
+    assert new_pid_file(tmp_path) is None
