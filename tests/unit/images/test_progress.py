@@ -121,3 +121,8 @@ def test_a_failed_build_names_its_step_and_the_last_words(
 ) -> None:
     error = explain_build("building w", complaint)
     assert type(error) is kind and sentence in str(error)
+
+
+def test_a_here_document_with_variables_gets_advice() -> None:
+    said = 'Error: building at STEP "COPY <<EOF /file": checking on sources under "/c": copier: stat: "/<<EOF": no such file'
+    assert "`RUN cat <<EOF > FILE`" in str(explain_build("the build failed", said))
