@@ -12,13 +12,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from swarm.errors import InvalidArgument
-from swarm.names import HOST_NETWORK
+from swarm.names import ALL_CAPABILITIES, HOST_NETWORK
 from swarm.v1.containers_pb2 import LocalContainerSpec
 
 from agent.network.local_choice import check_ports
 from agent.runtime.access import Neighbour, neighbours_of, with_access
 from agent.runtime.interface import ContainerSettings
-from agent.runtime.spec import ALL_CAPABILITIES, HostFacts, specification
+from agent.runtime.spec import HostFacts, specification
 from agent.runtime.users import Identity
 
 SYSCTLS = Path("/proc/sys")

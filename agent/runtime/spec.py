@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import InvalidArgument
+from swarm.names import ALL_CAPABILITIES, capability_name, is_capability, is_container_sysctl
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
 from agent.runtime.seccomp import profile
@@ -31,26 +32,6 @@ DEFAULT_CAPABILITIES = tuple(
         *("AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW"),
         *("SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT"),
     )
-)
-ALL_CAPABILITIES = (
-    *DEFAULT_CAPABILITIES,
-    *(
-        f"CAP_{name}"
-        for name in (
-            *(
-                "AUDIT_CONTROL",
-                "AUDIT_READ",
-                "BLOCK_SUSPEND",
-                "BPF",
-                "CHECKPOINT_RESTORE",
-                "DAC_READ_SEARCH",
-                "IPC_LOCK",
-            ),
-            *("IPC_OWNER", "LEASE", "LINUX_IMMUTABLE", "MAC_ADMIN", "MAC_OVERRIDE", "NET_ADMIN", "NET_BROADCAST"),
-            *("PERFMON", "SYSLOG", "SYS_ADMIN", "SYS_BOOT", "SYS_MODULE", "SYS_NICE", "SYS_PACCT", "SYS_PTRACE"),
-            *("SYS_RAWIO", "SYS_RESOURCE", "SYS_TIME", "SYS_TTY_CONFIG", "WAKE_ALARM"),
-        )
-    ),
 )
 
 MASKED_PATHS = (
@@ -70,14 +51,6 @@ _RLIMITS = frozenset(
     (
         *("as", "core", "cpu", "data", "fsize", "locks", "memlock", "msgqueue", "nice", "nofile", "nproc", "rss"),
         *("rtprio", "rttime", "sigpending", "stack"),
-    )
-)
-# These sysctls apply only to the container's own namespaces. All others would change the host.
-_SYSCTL_PREFIXES = ("net.", "fs.mqueue.")
-_SYSCTL_NAMES = frozenset(
-    (
-        *("kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem", "kernel.shmall", "kernel.shmmax"),
-        *("kernel.shmmni", "kernel.shm_rmid_forced", "kernel.domainname"),
     )
 )
 UNLIMITED = (1 << 64) - 1
@@ -228,11 +201,9 @@ def _environment(settings: ContainerSettings, who: Identity) -> list[str]:
 
 
 def _capability(name: str) -> str:
-    upper = name.upper()
-    full = upper if upper.startswith("CAP_") else f"CAP_{upper}"
-    if full not in ALL_CAPABILITIES and full != "CAP_ALL":
+    if not is_capability(name):
         raise InvalidArgument(f'"{name}" is not a capability; `man 7 capabilities` lists them')
-    return full
+    return capability_name(name)
 
 
 def _capabilities(settings: ContainerSettings, host: HostFacts, warnings: list[str]) -> list[str]:
@@ -311,7 +282,7 @@ def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[st
 
 def _sysctls(settings: ContainerSettings) -> dict[str, str]:
     for name in settings.sysctls:
-        if not name.startswith(_SYSCTL_PREFIXES) and name not in _SYSCTL_NAMES:
+        if not is_container_sysctl(name):
             raise InvalidArgument(f'sysctl "{name}" would change the host, not only the container; set it on the host')
         if name.startswith("net.") and settings.network_namespace is None:
             raise InvalidArgument(f'sysctl "{name}" would change the host, whose network the container uses')

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from swarm.clock import timestamp
 from swarm.errors import AlreadyExists, Conflict, FailedPrecondition, InvalidArgument, NotFound
 from swarm.ids import IdSource
-from swarm.names import PREDEFINED_NETWORKS
+from swarm.names import PREDEFINED_NETWORKS, capability_name, is_capability, is_container_sysctl
 from swarm.specs.modes import mode_name, replicas_of, set_replicas
 from swarm.specs.ports import PortKey, port_key
 from swarm.v1 import control_pb2, types_pb2
@@ -32,6 +32,7 @@ MAX_PREVIEWED = 1000  # replaced or removed tasks in the answer to a dry run
 def create_service(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSource) -> list[Change]:
     """Expects a valid `spec`. Raises AlreadyExists, NotFound (network), InvalidArgument."""
     _check_name_free(snapshot, spec.name)
+    _check_kernel_names(spec, known=types_pb2.ServiceSpec())
     stored = with_object_ids(snapshot, spec)
     check_published_ports(snapshot, stored, service_id="")
     check_dependencies(snapshot, stored, known=())
@@ -54,6 +55,7 @@ def update_service(
         raise InvalidArgument(
             f'mode: service "{spec.name}" is {mode_name(service.spec)} and cannot change that; create another'
         )
+    _check_kernel_names(spec, known=service.spec)
     stored = with_object_ids(snapshot, spec)
     check_published_ports(snapshot, stored, service_id=service.id)
     check_dependencies(snapshot, stored, known=[each.service for each in service.spec.depends_on])
@@ -73,6 +75,25 @@ def update_service(
     changed.waiting = bool(stored.depends_on)
     changed.ClearField("update_status")  # a new update begins, even if the last one was paused
     return [Create(revision), Update(changed)]
+
+
+def _check_kernel_names(spec: types_pb2.ServiceSpec, *, known: types_pb2.ServiceSpec) -> None:
+    """Raises InvalidArgument for a capability or sysctl that every node would refuse.
+
+    Names in `known`, the stored spec, pass. Older versions accepted them, and their services must still take updates."""
+    new, old = spec.task.container, known.task.container
+    stored = {capability_name(word) for word in (*old.capabilities_add, *old.capabilities_drop)}
+    for word in (*new.capabilities_add, *new.capabilities_drop):
+        if not is_capability(word) and capability_name(word) not in stored:
+            raise InvalidArgument(
+                f'service "{spec.name}": "{word[:80]}" is not a capability; `man 7 capabilities` lists them'
+            )
+    for name in sorted(new.sysctls):
+        if not is_container_sysctl(name) and name not in old.sysctls:
+            raise InvalidArgument(
+                f'service "{spec.name}": a container cannot set the sysctl "{name[:80]}"; it has only net.…, fs.mqueue.…, '
+                "kernel.msg…, kernel.sem, kernel.shm… and kernel.domainname, so set others on the host"
+            )
 
 
 def _went_back(service: types_pb2.Service) -> bool:

@@ -1,4 +1,4 @@
-"""Well-known names, ports and paths, and addresses that are computed instead of stored."""
+"""Well-known names, ports, paths, capabilities and sysctls, and addresses that are computed instead of stored."""
 
 from __future__ import annotations
 
@@ -47,6 +47,21 @@ MAX_HOST_NAME = 63  # characters of a container's host name; the kernel allows 6
 MAX_LOG_TASKS = 1000  # per log request to an agent
 _HOST_NAME = re.compile(r"\w([\w-]*\w)?(\.\w([\w-]*\w)?)*", re.ASCII)
 _VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
+
+ALL_CAPABILITIES = tuple(
+    f"CAP_{name}"
+    for name in (
+        "AUDIT_CONTROL", "AUDIT_READ", "AUDIT_WRITE", "BLOCK_SUSPEND", "BPF", "CHECKPOINT_RESTORE", "CHOWN", "DAC_OVERRIDE",
+        "DAC_READ_SEARCH", "FOWNER", "FSETID", "IPC_LOCK", "IPC_OWNER", "KILL", "LEASE", "LINUX_IMMUTABLE", "MAC_ADMIN",
+        "MAC_OVERRIDE", "MKNOD", "NET_ADMIN", "NET_BIND_SERVICE", "NET_BROADCAST", "NET_RAW", "PERFMON", "SETFCAP", "SETGID",
+        "SETPCAP", "SETUID", "SYSLOG", "SYS_ADMIN", "SYS_BOOT", "SYS_CHROOT", "SYS_MODULE", "SYS_NICE", "SYS_PACCT",
+        "SYS_PTRACE", "SYS_RAWIO", "SYS_RESOURCE", "SYS_TIME", "SYS_TTY_CONFIG", "WAKE_ALARM",
+    )
+)  # fmt: skip
+_KERNEL_SYSCTLS = (
+    "kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem", "kernel.shmall", "kernel.shmmax", "kernel.shmmni",
+    "kernel.shm_rmid_forced", "kernel.domainname",
+)  # fmt: skip
 
 
 def is_domain(text: str) -> bool:
@@ -106,3 +121,18 @@ def task_labels(task: Task) -> dict[str, str]:
         "com.docker.swarm.task.id": task.id,
         "com.docker.swarm.task.name": f"{task_name(task.service_name, task.slot, task.node_id)}.{task.id}",
     }
+
+
+def capability_name(word: str) -> str:
+    """`net_admin` → `CAP_NET_ADMIN`, and `all` → `CAP_ALL`."""
+    return f"CAP_{word.upper().removeprefix('CAP_')}"
+
+
+def is_capability(word: str) -> bool:
+    """Whether the word is a capability of Linux or ALL, in any case, with or without `CAP_`."""
+    return capability_name(word) in (*ALL_CAPABILITIES, "CAP_ALL")
+
+
+def is_container_sysctl(name: str) -> bool:
+    """Whether the sysctl applies only to a container's own namespaces. All others would change the host."""
+    return name.startswith(("net.", "fs.mqueue.")) or name in _KERNEL_SYSCTLS

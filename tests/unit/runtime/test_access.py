@@ -9,12 +9,13 @@ from typing import Any
 
 import pytest
 from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.names import ALL_CAPABILITIES
 from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
 
 from agent.runtime import seccomp
 from agent.runtime.access import Neighbour, neighbours_of, updated_limits, with_access
 from agent.runtime.interface import BindMount, TmpfsMount
-from agent.runtime.spec import ALL_CAPABILITIES, DEFAULT_CAPABILITIES, HostFacts, specification
+from agent.runtime.spec import DEFAULT_CAPABILITIES, HostFacts, specification
 from tests.unit.runtime.test_spec import HOST, ROOT, SETTINGS
 
 

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 from swarm.errors import InvalidArgument
+from swarm.names import ALL_CAPABILITIES
 
 from agent.runtime.interface import BindMount, ContainerSettings, TmpfsMount
-from agent.runtime.spec import ALL_CAPABILITIES, DEFAULT_CAPABILITIES, HostFacts, specification
+from agent.runtime.spec import DEFAULT_CAPABILITIES, HostFacts, specification
 from agent.runtime.users import Identity
 
 SETTINGS = ContainerSettings(
