@@ -15,16 +15,18 @@ import contextlib
 import ipaddress
 import random
 import socket
-from collections.abc import AsyncIterator
+import threading
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 from swarm import names
 from swarm.errors import InternalError, ResourceExhausted
 
 from agent.network import host_kernel, namespaces, rtnetlink, task_kernel
-from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, DEFAULT_MTU, RESOLVER_ADDRESS
+from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, DEFAULT_MTU
 from agent.network.netlink import NetlinkSocket
 from agent.network.nft import NftContexts
+from agent.network.resolver_wire import RESOLVER_ADDRESS
 from agent.network.ruleset import Chain, Table, removal, replacement
 from agent.network.task_kernel import Tools
 from agent.network.task_rules import task_tables
@@ -107,28 +109,39 @@ class BuildNetworks:
         """Yields the namespace for one build and removes it afterwards. Raises InternalError and ResourceExhausted."""
         threads = namespaces.NamespaceThreads(1)
         tools = Tools(threads, NftContexts(2))
-        from agent.network.resolver import Resolver  # with dnslib 1 MB, and most hosts never build
-
-        resolver = Resolver(scratch, self._resolv_conf, random.Random())
         try:
             number = self._free_number(await threads.run(_interfaces))
             path = self._directory / str(number)
             self._open.add(number)
             try:
                 await threads.run(_make, tools, path, number)
-                description = {"namespace": str(path), "inode": path.stat().st_ino, "networks": [], "outside": True}
-                failed = await resolver.update({"containers": {path.name: description}})
-                if failed:
-                    raise InternalError(f"the resolver of a build cannot listen: {failed[path.name]}")
-                yield path
+                with self._resolving(path, scratch):
+                    yield path
             finally:
-                await resolver.close()
                 await threads.run(_remove, tools, path, number)
                 self._open.discard(number)
         except OSError as error:
             raise InternalError(f"the network of a build cannot be made: {error.strerror or error}") from error
         finally:
             await asyncio.to_thread(_close, tools)
+
+    @contextlib.contextmanager
+    def _resolving(self, path: Path, scratch: Path) -> Iterator[None]:
+        """Runs a resolver for the namespace at `path`, on a thread."""
+        from agent.network.resolver import Resolver  # with dnslib 1 MB, and most hosts never build
+
+        with contextlib.closing(Resolver(scratch, self._resolv_conf, random.Random())) as resolver:
+            description = {"namespace": str(path), "inode": path.stat().st_ino, "networks": [], "outside": True}
+            failed = resolver.update({"containers": {path.name: description}})
+            if failed:
+                raise InternalError(f"the resolver of a build cannot listen: {failed[path.name]}")
+            thread = threading.Thread(target=resolver.loop.run, name="resolver", daemon=True)
+            thread.start()
+            try:
+                yield
+            finally:
+                resolver.loop.stop()
+                thread.join()
 
     def _free_number(self, interfaces: set[str]) -> int:
         """Returns a number that no build on this host uses, including builds of other `swarmd` processes."""

@@ -24,10 +24,6 @@ VXLAN_OVERHEAD = 50  # bytes: IPv4 20, UDP 8, VXLAN 8, inner Ethernet 14 (the ou
 MINIMUM_MTU = 576
 DEFAULT_MTU = 1500
 
-RESOLVER_ADDRESS = "127.0.0.11"
-# The resolver's port inside a container. Port 53 is redirected to it, so a container may run its own DNS server.
-RESOLVER_PORT = 9953
-
 MARK_PREFIX = 0x53000000  # marks connections to published ports; the low 24 bits are the node's number
 MARK_MASK = 0xFF000000
 INGRESS_ROUTES = 5353  # routing table inside a container, for replies from published ports

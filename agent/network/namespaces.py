@@ -10,7 +10,6 @@ The resolver imports this module and must stay small. Keep tasks and overlays ou
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import ctypes
 import os
@@ -105,11 +104,17 @@ class NamespaceThreads:
         finally:
             self.leave()
 
+    def call(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Like `run`, but blocks the caller until the job ends."""
+        return self._pool.submit(partial(self._at_home, job, *args, **kwargs)).result()
+
     async def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Runs a blocking job on a thread, starting in the home namespace.
 
         A cancelled caller still waits until the job ends, so that it can undo what the job did.
         """
+        import asyncio  # the resolver does without it
+
         future = asyncio.get_running_loop().run_in_executor(self._pool, partial(self._at_home, job, *args, **kwargs))
         try:
             return await asyncio.shield(future)

@@ -6,15 +6,16 @@ over TCP, or over UDP if TCP fails.
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import socket
+import time
 from pathlib import Path
+
+from agent.network.resolver_loop import Connection
+from agent.network.resolver_wire import RESOLVER_ADDRESS
 
 TIMEOUT_SECONDS = 2.0  # for each server
 MAX_SERVERS = 3
-MAX_ANSWER_BYTES = 65535
-OURSELVES = "127.0.0.11"
 _FAILED = {2, 4, 5}  # SERVFAIL, NOTIMP, REFUSED: this server cannot answer, but the next one may
 
 
@@ -43,7 +44,7 @@ def parse_servers(text: str) -> tuple[str, ...]:
     found = []
     for line in text.splitlines():
         words = line.split()
-        if len(words) >= 2 and words[0] == "nameserver" and words[1] != OURSELVES:
+        if len(words) >= 2 and words[0] == "nameserver" and words[1] != RESOLVER_ADDRESS:
             try:
                 ipaddress.ip_address(words[1].partition("%")[0])
             except ValueError:
@@ -56,11 +57,10 @@ async def forward(query: bytes, servers: tuple[str, ...], *, stream: bool, port:
     """Returns the first useful answer. If all servers fail, returns the first failure; None if none answers."""
     failure = None
     for server in servers[:MAX_SERVERS]:
-        for ask in (_over_tcp, _over_udp) if stream else (_over_udp,):
+        for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM) if stream else (socket.SOCK_DGRAM,):
             try:
-                async with asyncio.timeout(TIMEOUT_SECONDS):
-                    reply = await ask(query, server, port)
-            except (OSError, asyncio.IncompleteReadError):  # TimeoutError is an OSError
+                reply = await _ask(query, server, port, kind)
+            except (OSError, EOFError):  # TimeoutError is an OSError
                 continue
             if reply[:2] != query[:2]:
                 continue
@@ -71,24 +71,27 @@ async def forward(query: bytes, servers: tuple[str, ...], *, stream: bool, port:
     return failure
 
 
-async def _over_udp(query: bytes, server: str, port: int) -> bytes:
-    loop = asyncio.get_running_loop()
-    family = socket.AF_INET6 if ":" in server else socket.AF_INET
+async def _ask(query: bytes, server: str, port: int, kind: socket.SocketKind) -> bytes:
+    # With a string in place of bytes, Python would load its tables for international names.
+    family, _, _, _, address = socket.getaddrinfo(server.encode(), port, type=kind, flags=socket.AI_NUMERICHOST)[0]
     # Use a new socket for each question, so that an attacker must guess the source port too.
-    with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC) as asking:
-        await loop.sock_connect(asking, (server, port))
-        await loop.sock_sendall(asking, query)
+    with socket.socket(family, kind) as asking:
+        connection = Connection(asking, time.monotonic() + TIMEOUT_SECONDS)
+        await connection.connect(address)
+        if kind == socket.SOCK_STREAM:
+            await write_dns(connection, query)
+            return await read_dns(connection)
+        await connection.write(query)
         while True:
-            reply = await loop.sock_recv(asking, MAX_ANSWER_BYTES)
+            reply = await connection.read()
             if reply[:2] == query[:2]:
                 return reply
 
 
-async def _over_tcp(query: bytes, server: str, port: int) -> bytes:
-    reader, writer = await asyncio.open_connection(server, port)
-    try:
-        writer.write(len(query).to_bytes(2, "big") + query)
-        await writer.drain()
-        return await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
-    finally:
-        writer.close()
+async def read_dns(connection: Connection) -> bytes:
+    """Reads a DNS message over TCP, where its length comes first. Raises EOFError and OSError."""
+    return await connection.readexactly(int.from_bytes(await connection.readexactly(2), "big"))
+
+
+async def write_dns(connection: Connection, message: bytes) -> None:
+    await connection.write(len(message).to_bytes(2, "big") + message)

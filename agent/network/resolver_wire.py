@@ -7,10 +7,18 @@ The request {"op": "asked"} returns the large `services` that containers asked f
 
 from __future__ import annotations
 
-import asyncio
 import json
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from agent.network.resolver_loop import Connection
+
+RESOLVER_ADDRESS = "127.0.0.11"
+# The resolver's port inside a container. Port 53 is redirected to it, so a container may run its own DNS server.
+RESOLVER_PORT = 9953
 
 SOCKET = "resolver.sock"
 STATE = "resolver.json"
@@ -21,23 +29,27 @@ MAX_MESSAGE_BYTES = 64 << 20
 Message = dict[str, Any]
 
 
-async def read_message(reader: asyncio.StreamReader) -> Message | None:
+async def read_message(reader: asyncio.StreamReader | Connection) -> Message | None:
     """Returns the next message; None at the end of the stream. Raises ValueError if it is malformed."""
     try:
         length = int.from_bytes(await reader.readexactly(4), "big")
         if length > MAX_MESSAGE_BYTES:
             raise ValueError(f"a message of {length} bytes is longer than {MAX_MESSAGE_BYTES}")
         message = json.loads(await reader.readexactly(length))
-    except asyncio.IncompleteReadError:
+    except EOFError:
         return None
     if not isinstance(message, dict):
         raise ValueError("a message must be a JSON object")
     return message
 
 
-async def write_message(writer: asyncio.StreamWriter, message: Message) -> None:
+def encoded(message: Message) -> bytes:
     data = json.dumps(message).encode()
-    writer.write(len(data).to_bytes(4, "big") + data)
+    return len(data).to_bytes(4, "big") + data
+
+
+async def write_message(writer: asyncio.StreamWriter, message: Message) -> None:
+    writer.write(encoded(message))
     await writer.drain()
 
 

@@ -26,13 +26,12 @@ from agent.network.interface import NetworkView
 from agent.network.layout import (
     MARK_MASK,
     MARK_PREFIX,
-    RESOLVER_ADDRESS,
-    RESOLVER_PORT,
     TABLE,
     node_mark,
     node_zone,
     rotation,
 )
+from agent.network.resolver_wire import RESOLVER_ADDRESS, RESOLVER_PORT
 from agent.network.ruleset import Chain, ElementSet, Table, balanced
 from agent.network.wiring import Interface, Wiring
 

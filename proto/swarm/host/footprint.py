@@ -108,11 +108,16 @@ class _Postponed(ModuleType):
         return ModuleType.__getattribute__(self, name)
 
 
-def begin(*, kept_bytes: int = _KEPT_BYTES) -> None:
-    """Loads asyncio and hashlib without OpenSSL, which saves 4 MB per process. gRPC encrypts connections with its
-    own TLS library. Other users of TLS call `load_tls` first."""
+def begin_without_asyncio(*, kept_bytes: int = _KEPT_BYTES) -> None:
+    """Limits the heap, and postpones the modules that daemons rarely use."""
     bound_heaps(kept_bytes)
     sys.meta_path.insert(0, _Finder(_RARELY_USED))
+
+
+def begin(*, kept_bytes: int = _KEPT_BYTES) -> None:
+    """Also loads asyncio and hashlib, but without OpenSSL, which saves 4 MB per process. gRPC encrypts connections with
+    its own TLS library. Other users of TLS call `load_tls` first."""
+    begin_without_asyncio(kept_bytes=kept_bytes)
     with without("ssl"):
         import asyncio  # noqa: F401
     # Python's own hash functions are fast enough for our few hundred bytes. Some Python builds have only those of
