@@ -16,11 +16,12 @@ from swarm.errors import Unavailable
 
 from agent.network.containers import Attached
 from agent.network.plane import LinuxDataPlane
-from agent.network.resolver import Container, Resolver
+from agent.network.resolver import Resolver
 from agent.network.resolver_client import ResolverClient
 from agent.network.resolver_wire import VERSION
 from agent.network.wiring import wire
 from tests.unit.network.cluster import BACKEND, CLOSED, INGRESS, attachment, overlay, realised, view
+from tests.unit.network.running_resolver import completed
 
 
 def refusing(number: int) -> Any:
@@ -30,39 +31,37 @@ def refusing(number: int) -> Any:
     return refuse
 
 
-async def test_a_resolver_whose_state_cannot_be_kept_answers_all_the_same(
+def test_a_resolver_whose_state_cannot_be_kept_answers_all_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """/run was full: the resolver ended each conversation with swarmd, whose networks were never up to date again, and one that
     had died could not start, so that no container of the host resolved a name."""
     network = {"name": "backend", "subnet": "10.0.16.0/20", "names": {"web": ["10.0.16.2"]}, "reverse": {}}
     resolver = Resolver(tmp_path, tmp_path / "resolv.conf", random.Random(1))
-    await resolver.update({"networks": {"n": network}})
+    resolver.update({"networks": {"n": network}})
     with monkeypatch.context() as full:
         full.setattr(Path, "write_text", refusing(errno.ENOSPC))
         again = Resolver(tmp_path, tmp_path / "resolv.conf", random.Random(1))
-        await again.restore()
-        assert await again.update({"networks": {"n": {**network, "names": {"db": ["10.0.16.3"]}}}}) == {}
+        again.restore()
+        assert again.update({"networks": {"n": {**network, "names": {"db": ["10.0.16.3"]}}}}) == {}
     assert again._networks["n"].names == {"db": ["10.0.16.3"]}
     assert "No space left on device" in caplog.text
     for each in (resolver, again):
-        await each.close()
+        each.close()
 
 
 @pytest.mark.parametrize(
     "state",
     ["{", "[]", '{"networks": {"n": {"title": "x"}}, "containers": {}}', '{"networks": [], "containers": {"t": 5}}'],
 )
-async def test_what_another_version_of_the_resolver_kept_does_not_keep_it_from_starting(
-    state: str, tmp_path: Path
-) -> None:
+def test_what_another_version_of_the_resolver_kept_does_not_keep_it_from_starting(state: str, tmp_path: Path) -> None:
     """A host was upgraded to a version whose resolver keeps other things: it ended as often as it was started, and no container
     resolved a name."""
     (tmp_path / "resolver.json").write_text(state)
     resolver = Resolver(tmp_path, tmp_path / "resolv.conf", random.Random(1))
-    await resolver.restore()
-    assert await resolver.update({"complete": ["networks", "containers"]}) == {}
-    await resolver.close()
+    resolver.restore()
+    assert resolver.update({"complete": ["networks", "containers"]}) == {}
+    resolver.close()
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENOMEM])
@@ -115,34 +114,6 @@ async def test_a_container_that_the_resolver_cannot_serve_is_not_begun(
     assert client._failed == {}
     failed.clear()
     await client.set_container("t1", {"networks": ["n"]})
-
-
-async def test_an_answer_for_a_container_that_is_gone_is_dropped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Each question to the outside that a container had under way as it ended left a traceback in the resolver's log."""
-    complaints: list[object] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: complaints.append(context))
-    resolver = Resolver(tmp_path, tmp_path / "resolv.conf", random.Random(1))
-    asked: list[Any] = []
-
-    def ask_upstream(container: object, query: bytes, send: Any, done: Any) -> None:
-        asked.append(send)
-
-    monkeypatch.setattr(resolver, "ask_upstream", ask_upstream)
-    container = Container(resolver, {"networks": []})
-    container._transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-        lambda: container, local_addr=("127.0.0.1", 0)
-    )
-    query = bytes(DNSRecord.question("example.org").pack())
-    container.datagram_received(query, ("127.0.0.1", 9))
-    container.close()
-    await asyncio.sleep(0.01)
-    (send,) = asked
-    send(query)
-    await asyncio.sleep(0.01)
-    assert complaints == []
-    await resolver.close()
 
 
 class SlowResolver:
@@ -224,9 +195,11 @@ async def test_questions_are_no_way_out_of_internal_networks(tmp_path: Path, mon
         plane = LinuxDataPlane(tmp_path, tmp_path, resolv_conf_path=host)
         container = plane._containers.described(Attached(wiring, 1))
         await plane.stop()
-        assert DNSRecord.parse(await resolver.upstream(container, query, stream=False)).header.rcode == RCODE.SERVFAIL
+        assert (
+            DNSRecord.parse(completed(resolver.upstream(container, query, stream=False))).header.rcode == RCODE.SERVFAIL
+        )
         assert asked.pop() == servers
-    await resolver.close()
+    resolver.close()
 
 
 async def test_a_task_that_is_given_up_while_the_resolver_is_told_is_taken_back(

@@ -10,6 +10,7 @@ import pytest
 from dnslib import RCODE, RR, DNSRecord
 
 from agent.network.resolver_upstream import forward
+from tests.unit.network.running_resolver import completed
 
 QUERY = bytes(DNSRecord.question("example.org").pack())
 
@@ -55,5 +56,22 @@ async def servers(*rcodes: int) -> AsyncIterator[tuple[tuple[str, ...], int]]:
 )
 async def test_the_next_server_is_asked_if_one_fails(rcodes: tuple[int, ...], expected: int) -> None:
     async with servers(*rcodes) as (addresses, port):
-        reply = await forward(QUERY, addresses, stream=False, port=port)
+        reply = await asyncio.to_thread(completed, forward(QUERY, addresses, stream=False, port=port))
     assert reply is not None and DNSRecord.parse(reply).header.rcode == expected
+
+
+@pytest.mark.parametrize("answers", [True, False])
+async def test_a_question_over_tcp_is_forwarded_over_tcp_or_else_over_udp(answers: bool) -> None:
+    async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            question = await reader.readexactly(2 + len(QUERY))
+            writer.write(question if answers else question[:5])
+
+    async with contextlib.AsyncExitStack() as stack:
+        while True:  # the port of the UDP server may be taken for TCP
+            addresses, port = await stack.enter_async_context(servers(RCODE.NXDOMAIN))
+            with contextlib.suppress(OSError):
+                await stack.enter_async_context(await asyncio.start_server(echo, addresses[0], port))
+                break
+        reply = await asyncio.to_thread(completed, forward(QUERY, addresses, stream=True, port=port))
+    assert reply is not None and DNSRecord.parse(reply).header.rcode == (RCODE.NOERROR if answers else RCODE.NXDOMAIN)

@@ -1,0 +1,220 @@
+"""The resolver over real sockets: its limits, its deadlines, and clients and servers that misbehave."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import random
+import socket
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from dnslib import RCODE, DNSRecord
+
+from agent.network import resolver as module
+from agent.network import resolver_demand, resolver_loop, resolver_upstream
+from agent.network.resolver import Resolver
+from agent.network.resolver_loop import Connection, serve_connections
+from agent.network.resolver_wire import encoded
+from tests.unit.network.running_resolver import PATIENCE, LocalContainer, completed, running
+
+NETWORK = {"name": "backend", "subnet": "10.0.16.0/20", "names": {"web": ["10.0.16.2"]}, "reverse": {}}
+LARGE = {**NETWORK, "large": {"web": ["n/s"]}, "sampled": ["n/s"]}
+TCP = socket.SOCK_STREAM
+
+
+@pytest.fixture
+def resolver(tmp_path: Path) -> Iterator[Resolver]:
+    with contextlib.closing(Resolver(tmp_path, tmp_path / "resolv.conf", random.Random(1))) as made:
+        made.update({"networks": {"n": NETWORK}})
+        yield made
+
+
+@pytest.fixture
+def upstream(monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
+    """The UDP socket of the name server 127.0.0.1. The resolver waits for it as long as the test takes."""
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind(("127.0.0.1", 0))
+        server.settimeout(PATIENCE)
+        monkeypatch.setattr(module, "forward", partial(resolver_upstream.forward, port=server.getsockname()[1]))
+        monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", PATIENCE)
+        yield server
+
+
+def question(name: str) -> bytes:
+    return bytes(DNSRecord.question(name).pack())
+
+
+def framed(message: bytes) -> bytes:
+    return len(message).to_bytes(2, "big") + message
+
+
+def received(client: socket.socket) -> DNSRecord:
+    if client.type != TCP:
+        return DNSRecord.parse(client.recv(4096))
+    with client.makefile("rb", buffering=0) as stream:
+        return DNSRecord.parse(stream.read(int.from_bytes(stream.read(2), "big")))
+
+
+def addresses(client: socket.socket) -> set[str]:
+    return {str(record.rdata) for record in received(client).rr}
+
+
+def answer_one(server: socket.socket) -> None:
+    query, sender = server.recvfrom(4096)
+    server.sendto(bytes([query[0] ^ 1]) + query[1:], sender)  # the answer to another question
+    server.sendto(DNSRecord.parse(query).reply().pack(), sender)
+
+
+def test_questions_over_tcp_may_come_in_pieces_and_together(resolver: Resolver) -> None:
+    container, data = LocalContainer(resolver), framed(question("web"))
+    with running(resolver.loop), container.client(TCP) as slow, container.client(TCP) as quick:
+        slow.sendall(data[:1])
+        quick.sendall(data * 2)
+        assert addresses(quick) == addresses(quick) == {"10.0.16.2"}
+        slow.sendall(data[1:])
+        assert addresses(slow) == {"10.0.16.2"}
+        slow.sendall(framed(b"no question"))
+        assert slow.recv(1) == b""
+
+
+def test_an_idle_client_is_disconnected(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "IDLE_SECONDS", 0.01)
+    container = LocalContainer(resolver)
+    with running(resolver.loop), container.client(TCP) as client:
+        assert client.recv(1) == b""
+
+
+def test_a_container_has_a_limited_number_of_connections(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_CONTAINER_STREAMS", 1)
+    monkeypatch.setattr(module, "IDLE_SECONDS", 2 * PATIENCE)
+    container = LocalContainer(resolver)
+    with running(resolver.loop), container.client(TCP) as first, container.client(TCP) as second:
+        assert second.recv(1) == b""
+        first.shutdown(socket.SHUT_WR)
+        assert first.recv(1) == b""
+        with container.client(TCP) as third:
+            third.sendall(framed(question("web")))
+            assert addresses(third) == {"10.0.16.2"}
+
+
+@pytest.mark.parametrize("limit", ["MAX_OUTSTANDING", "MAX_CONTAINER_OUTSTANDING"])
+def test_questions_beyond_the_limit_fail_and_own_names_still_resolve(
+    limit: str, resolver: Resolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, limit, 1)
+    container = LocalContainer(resolver, nameservers=["127.0.0.1"])
+    with running(resolver.loop), container.client() as client:
+        for _ in range(2):  # an answer makes room again
+            for name in ("first.example", "second.example", "web"):
+                client.send(question(name))
+            assert received(client).header.rcode == RCODE.SERVFAIL
+            assert addresses(client) == {"10.0.16.2"}
+            answer_one(upstream)
+            reply = received(client)
+            assert (str(reply.q.qname), reply.header.rcode) == ("first.example.", RCODE.NOERROR)
+
+
+def test_a_silent_server_gives_a_failure(
+    resolver: Resolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", 0.01)
+    container = LocalContainer(resolver, nameservers=["127.0.0.1"])
+    with running(resolver.loop), container.client() as client:
+        client.send(question("example.org"))
+        assert received(client).header.rcode == RCODE.SERVFAIL
+
+
+def test_an_answer_for_a_container_that_is_gone_is_dropped(
+    resolver: Resolver, upstream: socket.socket, caplog: pytest.LogCaptureFixture
+) -> None:
+    gone, other = (LocalContainer(resolver, nameservers=["127.0.0.1"]) for _ in range(2))
+
+    async def close_on_request(connection: Connection) -> None:
+        await connection.read()
+        gone.served.close()
+        await connection.write(b"closed")
+
+    ours, theirs = socket.socketpair()
+    resolver.loop.start(close_on_request(Connection(theirs)))
+    with ours, theirs, running(resolver.loop), gone.client() as client, other.client() as later:
+        client.send(question("example.org"))
+        upstream.recv(1, socket.MSG_PEEK)
+        ours.send(b"close")
+        assert ours.recv(6) == b"closed"
+        answer_one(upstream)
+        later.send(question("example.org"))
+        answer_one(upstream)
+        assert received(later).header.rcode == RCODE.NOERROR
+    assert caplog.text == ""
+
+
+@pytest.mark.parametrize("whole", [True, False])
+def test_a_question_about_a_large_service_waits_for_its_tasks_but_not_for_ever(
+    whole: bool, resolver: Resolver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resolver_demand, "PERIOD", PATIENCE)
+    monkeypatch.setattr(resolver_demand, "PATIENCE", PATIENCE if whole else 0.01)
+    resolver.update({"networks": {"n": LARGE}})
+    container = LocalContainer(resolver)
+    agent, theirs = socket.socketpair()
+    resolver.loop.start(resolver.converse(Connection(theirs)))
+    with agent, theirs, running(resolver.loop), container.client() as client:
+        agent.sendall(encoded({"op": "asked"}))
+        client.send(question("web"))
+        assert b'"services": ["n/s"]' in agent.recv(4096)
+        if whole:
+            network = {**LARGE, "sampled": [], "names": {"web": ["10.0.16.2", "10.0.16.3"]}}
+            agent.sendall(encoded({"op": "update", "networks": {"n": network}}))
+        assert len(addresses(client)) == (2 if whole else 1)
+
+
+def test_a_question_that_crashes_its_task_does_not_end_the_listener(
+    resolver: Resolver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def answer(container: object, query: bytes, **_: object) -> bytes:
+        return b"%d" % (1 // int(query))
+
+    monkeypatch.setattr(resolver, "answer", answer)
+    container = LocalContainer(resolver)
+    with running(resolver.loop), container.client() as client:
+        client.send(b"0")
+        client.send(b"1")
+        assert client.recv(1) == b"1"
+    assert "ZeroDivisionError" in caplog.text
+
+
+def test_a_client_waits_while_the_resolver_lacks_descriptors(
+    resolver: Resolver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resolver_loop, "PAUSE_SECONDS", 0.01)
+    errors = [OSError(errno.EMFILE, "Too many open files")]
+
+    class Listener(socket.socket):
+        def accept(self) -> Any:
+            if errors:
+                raise errors.pop()
+            return super().accept()
+
+    listener, long = Listener(), bytes(8 << 20)  # more than the socket's buffer holds
+    listener.bind(("127.0.0.1", 0))
+    listener.listen()
+    resolver.loop.start(serve_connections(resolver.loop, listener, lambda connection: connection.write(long)))
+    with running(resolver.loop), socket.create_connection(listener.getsockname(), PATIENCE) as client:
+        with client.makefile("rb") as stream:
+            assert stream.read() == long
+        assert not errors
+
+
+def test_a_deadline_also_ends_a_read_that_could_go_on() -> None:
+    async def read_late(sock: socket.socket) -> None:
+        with pytest.raises(TimeoutError):
+            await Connection(sock, deadline=0.0).read()
+
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        theirs.send(b"more")
+        completed(read_late(ours))
