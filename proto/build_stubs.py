@@ -7,6 +7,7 @@ Used in two ways: as hatchling's build hook (an installation from source always 
 from __future__ import annotations
 
 import os
+import re
 import sys
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,10 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 SOURCE_ROOT = Path(__file__).resolve().parent
+# gRPC adds a class for calls without a channel. We use none of them, and every process would hold their code.
+_EXPERIMENTAL_CLASS = re.compile(
+    r"^ # This class is part of an EXPERIMENTAL API\.\nclass .*\n(?:(?:  .*)?\n)*", re.MULTILINE
+)
 
 
 def generate(root: Path = SOURCE_ROOT) -> list[Path]:
@@ -36,6 +41,8 @@ def generate(root: Path = SOURCE_ROOT) -> list[Path]:
     ]
     if protoc.main(arguments) != 0:
         raise RuntimeError(f"protoc could not compile {', '.join(str(source) for source in sources)}")
+    for stub in root.glob("swarm/*/*_pb2_grpc.py"):
+        stub.write_text(_EXPERIMENTAL_CLASS.sub("", stub.read_text()))
     return sorted(root.glob("swarm/*/*_pb2*.py*"))
 
 
