@@ -26,6 +26,7 @@ footprint.begin(kept_bytes=3 << 20)  # else the kernel would take back and clear
 
 # ruff: noqa: E402 – everything else is imported by a process that was told to stay small
 import asyncio
+import gc
 import os
 import signal
 import socket
@@ -34,7 +35,6 @@ from pathlib import Path
 from swarm.host import logs
 
 IDLE = 300.0  # seconds without clients until the process ends
-TIDY_PERIOD = 5.0  # seconds between two returns of free memory
 LAST_ACCEPTED = 0.1  # seconds in which a connection that was accepted at the last moment shows up
 
 
@@ -63,9 +63,10 @@ async def serve() -> None:
     os.close(ready)
     waiting = asyncio.create_task(server.unused(IDLE))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, waiting.cancel)
-    while not waiting.done():
-        await asyncio.wait([waiting], timeout=TIDY_PERIOD)
-        footprint.give_back()
+    gc.freeze()
+    tidying = asyncio.create_task(footprint.keep_small())
+    await asyncio.wait([waiting])
+    tidying.cancel()
     if over_tls is not None:
         over_tls.stop()
     await server.stop()

@@ -6,9 +6,11 @@ A daemon calls `begin` first, before it imports asyncio. docs/performance.md has
 from __future__ import annotations
 
 import contextlib
+import gc
 import importlib.util
 import sys
 import threading
+import typing
 from collections.abc import Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
@@ -21,10 +23,12 @@ if TYPE_CHECKING:
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _KEPT_BYTES = 1 << 20  # free memory that stays at the end of the heap
 _MAPPED_BYTES = 1 << 20  # allocations of at least this size are mapped, and returned to the system when freed
+_SMALL_BLOCKS = 250_000  # of Python's allocator; a manager starts with about 170,000
 # Daemons load these at their first use (see `postponed`), which saves each of them up to 4 MB.
 _RARELY_USED = frozenset((
     "google.protobuf.internal.python_message", "google.protobuf.json_format", "bz2", "calendar", "csv", "decimal",
-    "gzip", "h11", "inspect", "lzma", "pickle", "shutil", "tarfile", "tempfile", "textwrap", "tokenize", "zoneinfo",
+    "gzip", "h11", "inspect", "lzma", "pickle", "shutil", "tarfile", "tempfile", "textwrap", "tokenize",
+    "typing_extensions", "zoneinfo",
 ))  # fmt: skip
 
 
@@ -98,6 +102,8 @@ class _Postponed(ModuleType):
     _loading = threading.RLock()  # other threads wait; the module may import itself
 
     def __getattr__(self, name: str) -> Any:
+        if name == "__path__" and self.__spec__ is not None and self.__spec__.submodule_search_locations is None:
+            raise AttributeError(name)  # `from module import x` asks whether the module is a package
         with self._loading:
             loader = self.__dict__.pop("_own_loader", None)
             if loader is not None:
@@ -118,6 +124,7 @@ def begin(*, kept_bytes: int = _KEPT_BYTES) -> None:
     """Also loads asyncio and hashlib, but without OpenSSL, which saves 4 MB per process. gRPC encrypts connections with
     its own TLS library. Other users of TLS call `load_tls` first."""
     begin_without_asyncio(kept_bytes=kept_bytes)
+    _spare_typing_extensions()
     with without("ssl"):
         import asyncio  # noqa: F401
     # Python's own hash functions are fast enough for our few hundred bytes. Some Python builds have only those of
@@ -129,6 +136,14 @@ def begin(*, kept_bytes: int = _KEPT_BYTES) -> None:
 
         if not hasattr(hashlib, "sha256"):
             del sys.modules["hashlib"]
+
+
+def _spare_typing_extensions() -> None:
+    """gRPC imports two names from this module of 600 kB, only for its annotations. Any other name loads the module."""
+    import typing_extensions
+
+    if not is_loaded("typing_extensions"):
+        vars(typing_extensions).update(Self=typing.Self, TypeIs=getattr(typing, "TypeIs", typing.TypeGuard))
 
 
 def load_tls() -> None:
@@ -150,13 +165,20 @@ def give_back() -> None:
         trim(0)
 
 
-async def keep_small(period: float = 10.0) -> None:
-    """Calls `give_back` every `period` seconds, until cancelled."""
+async def keep_small(period: float = 1.0) -> None:
+    """Frees garbage and calls `give_back`, until cancelled. Call `gc.freeze` first, which makes this quick.
+
+    Each gRPC call leaves a reference cycle that holds its buffers. A large process leaves these to Python's own collector,
+    because a full collection would stall it.
+    """
     import asyncio
 
     while True:
-        await asyncio.sleep(period)
+        is_small = sys.getallocatedblocks() < _SMALL_BLOCKS
+        if is_small:
+            gc.collect()
         give_back()
+        await asyncio.sleep(period if is_small else 10 * period)
 
 
 def bound_heaps(kept_bytes: int) -> None:
