@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 from swarm.errors import SwarmError
 from swarm.host.http_listener import HttpListener
 from swarm.host.http_messages import Document
-from swarm.monitoring import table
 from swarm.monitoring.exposition import Page, load
 from swarm.names import task_name
 
@@ -77,6 +76,8 @@ class AgentMetrics:
         return listener
 
     async def page(self, membership: Membership, runtime: Runtime) -> bytes:
+        from swarm.monitoring import table
+
         page = Page()
         for result, count in self._images.items():
             page.add(table.IMAGES, count, result)
@@ -95,6 +96,8 @@ class AgentMetrics:
 
 
 def _add_member(page: Page, member: Member) -> None:
+    from swarm.monitoring import table
+
     for state, count in member.tasks.by_state().items():
         page.add(table.AGENT_TASKS, count, state)
     page.add(table.AGENT_CONNECTED, bool(member.session.connected_to))
@@ -112,6 +115,8 @@ def _add_member(page: Page, member: Member) -> None:
 
 async def _add_containers(page: Page, member: Member, runtime: Runtime, known: set[str]) -> None:
     """Adds services that tasks of this node call to `known`. Most nodes know all services, but call only a few."""
+    from swarm.monitoring import table
+
     services = {each.virtual_ip: each.name for each in member.assigned.mirror.services.values() if each.virtual_ip}
     known &= set(services.values())
     for worker in member.tasks.running():

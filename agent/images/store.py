@@ -19,8 +19,9 @@ import secrets
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from swarm.errors import InUse, InvalidArgument, NotFound, SwarmError
 from swarm.host.process import run
@@ -39,12 +40,14 @@ from agent.images.logins import OwnLogins, auth_of, check_auth, no_logins
 from agent.images.pruning import replaceable, unneeded
 from agent.images.pulls import Pulls, Step, Tell, goes_elsewhere, unreachable, watched
 from agent.images.reference import Reference
-from agent.images.registry import Registries
 from agent.images.rootfs import RootFilesystems
 from agent.images.sources import sources_of
 from agent.images.steps import Steps
 from agent.images.storage import Storage, disk_error
 from agent.images.usage import disk_usage
+
+if TYPE_CHECKING:
+    from agent.images.registry import Registries
 
 log = logging.getLogger(__name__)
 
@@ -83,7 +86,6 @@ class BuildahImages:
         self.root_size, self.changes, self.image_of = files.root_size, files.changes, files.image_of
         self.export, self.commit = files.export, files.commit
         self._pulls = Pulls(self._pull)
-        self._registries = Registries()
         # Held while an image is chosen and mounted for a container, so that nobody removes it in between.
         self._standing = asyncio.Lock()
 
@@ -200,6 +202,12 @@ class BuildahImages:
             async with aclosing(watched(said, wanted, partial(self._unreachable, wanted))) as steps:
                 async for step in steps:
                     yield step
+
+    @cached_property
+    def _registries(self) -> Registries:
+        from agent.images.registry import Registries  # only the hosts of managers look up images
+
+        return Registries()
 
     async def _unreachable(self, wanted: Reference) -> str:
         if goes_elsewhere(wanted, self._buildah.host_registries()):

@@ -30,7 +30,6 @@ from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
 from agent.node import description, leftovers
-from agent.node.leaving import end_tasks, leave_managers
 from agent.node.manager_process import ManagerProcess
 from agent.node.member import Member
 from agent.node.parts import NodeParts
@@ -226,6 +225,8 @@ class Membership:
     async def leave(self, force: bool) -> node.LocalState:
         """Ends this node's membership. Without `force`, raises FailedPrecondition if the swarm would lose its
         quorum."""
+        from agent.node.leaving import end_tasks, leave_managers
+
         member = self.member
         if member is None:
             raise FailedPrecondition("this node is not part of a swarm")

@@ -14,7 +14,6 @@ from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import NodeCopiesServicer
 
 from agent.volumes.copies import CopyStore, copied_to
-from agent.volumes.transfer import receive
 
 
 class NodeCopiesService(NodeCopiesServicer):
@@ -36,6 +35,8 @@ class NodeCopiesService(NodeCopiesServicer):
         self._prepare = prepare
 
     async def Receive(self, requests: AsyncIterator[CopyTransfer], context: Any) -> AsyncIterator[CopyTransfer]:
+        from agent.volumes.transfer import receive
+
         start = (await first_of(requests, "start")).start
         volume = check_sender(self._volumes(), start, current_peer().name, self._node_id)
         if self._prepare is not None:

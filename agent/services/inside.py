@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarm.host import attaching
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.servers import first_request
 from swarm.v1 import inside_pb2 as inside
@@ -23,7 +22,6 @@ from agent.engine.launch import file_view
 from agent.engine.life import Life
 from agent.host.layout import is_local
 from agent.node.host_usage import host_usage
-from agent.runtime.debugger import debugger
 from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Runtime, Terminal, own_program
 from agent.runtime.sessions import Sessions, no_session
 from agent.volumes.freezing import Freezer
@@ -90,6 +88,8 @@ class InsideService(NodeInsideServicer):
         self, life: Life, opening: inside.Opening, terminal: Terminal | None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connects to the container's own command, and starts it if that is wanted. Raises SwarmError."""
+        from swarm.host import attaching
+
         if not opening.attach.start:
             life.check_running()
         async with life.guests.coming(is_running=life.is_running) as guest:
@@ -120,6 +120,8 @@ class InsideService(NodeInsideServicer):
 
     async def _program(self, opening: inside.Opening, *, has_terminal: bool) -> Program:
         """Returns the program for the session. Raises NotFound or FailedPrecondition if the task does not run here."""
+        from agent.runtime.debugger import debugger
+
         task_id = opening.reference
         match opening.WhichOneof("what"):
             case "exec":

@@ -14,7 +14,6 @@ from swarm.v1.node_pb2_grpc import LocalNodeServicer
 from agent.images.interface import ImageStore
 from agent.node.joining import Joining
 from agent.node.membership import Membership
-from agent.node.recovery import Recovery
 
 _ENDED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_SHUTDOWN)
 
@@ -26,7 +25,6 @@ class LocalNodeService(LocalNodeServicer):
         self._images = images
         self._membership = membership
         self._joining = Joining(membership)
-        self._recovery = Recovery(membership)
 
     async def GetState(self, request: node.GetStateRequest, context: Any) -> node.LocalState:
         return self._membership.local_state()
@@ -58,7 +56,11 @@ class LocalNodeService(LocalNodeServicer):
         return await self._membership.leave(request.force)
 
     async def Recover(self, request: node.RecoverRequest, context: Any) -> node.RecoverResponse:
-        return await self._recovery.recover(dry_run=request.dry_run, unlock_key=request.unlock_key)
+        from agent.node.recovery import Recovery
+
+        return await Recovery(self._membership).recover(dry_run=request.dry_run, unlock_key=request.unlock_key)
 
     async def Restore(self, request: node.RestoreRequest, context: Any) -> node.RestoreResponse:
-        return await self._recovery.restore(request)
+        from agent.node.recovery import Recovery
+
+        return await Recovery(self._membership).restore(request)

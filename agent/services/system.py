@@ -19,10 +19,8 @@ from agent.host.disk import tree_sizes
 from agent.host.layout import Directories
 from agent.images.interface import ImageStore
 from agent.images.usage import short_name
-from agent.network import probes
 from agent.network.host_kernel import underlay
 from agent.network.layout import DEFAULT_MTU
-from agent.node.checks import check_host, finding, port_findings
 from agent.node.member import Member
 from agent.tasks.worker import TaskWorker
 
@@ -42,6 +40,8 @@ class SystemService(NodeSystemServicer):
         return system.PortConflictsResponse(conflicts=conflict_messages(conflicts))
 
     async def Diagnose(self, request: system.DiagnoseRequest, context: Any) -> system.NodeDiagnosis:
+        from agent.node.checks import check_host, finding, port_findings
+
         member = self._member()
         asked_at = timestamp(member.clock.wall())
         findings = await check_host(member.record.managers)
@@ -58,6 +58,8 @@ class SystemService(NodeSystemServicer):
         return system.NodeDiagnosis(findings=findings, asked_at=asked_at, answered_at=timestamp(member.clock.wall()))
 
     async def ExchangeProbes(self, request: system.ProbesRequest, context: Any) -> system.ProbesResponse:
+        from agent.network import probes
+
         address = self._member().record.address
         under = await asyncio.to_thread(underlay, address)
         exchange = probes.Exchange(request.exchange_id, request.node_id, request.peers, under.mtu or DEFAULT_MTU)

@@ -10,7 +10,6 @@ from typing import Any
 
 from swarm.clock import Clock
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
-from swarm.host.restic import Restic
 from swarm.names import is_volume_name
 from swarm.rpc.streams import first_of
 from swarm.v1 import control_pb2 as control
@@ -54,6 +53,8 @@ class NodeVolumesService(NodeVolumesServicer):
                 yield answer
 
     async def BackUp(self, request: control.BackupRepository, context: Any) -> control.Backup:
+        from swarm.host.restic import Restic
+
         restic, name = Restic(request), _checked(request.volume)
         await restic.prepare()
         async with snapshot(self._volumes, name, self._freezer, self._clock) as path:
@@ -62,6 +63,8 @@ class NodeVolumesService(NodeVolumesServicer):
         return made
 
     async def ListBackups(self, request: control.BackupRepository, context: Any) -> control.ListBackupsResponse:
+        from swarm.host.restic import Restic
+
         return control.ListBackupsResponse(backups=await Restic(request).backups())
 
     async def _backup(self, name: str) -> AsyncGenerator[control.VolumeTransfer, None]:
@@ -121,6 +124,8 @@ async def _fetch(
     start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer], directory: Path
 ) -> int:
     """Puts the files of a backup or of the caller's archive into `directory / CONTENT`. Returns the archive's size."""
+    from swarm.host.restic import Restic
+
     content = directory / CONTENT
     if not start.backup_id:
         content.mkdir(mode=0o755)

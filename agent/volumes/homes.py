@@ -25,9 +25,7 @@ from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
 from agent.volumes.freezing import Freezer
 from agent.volumes.generations import take_up
-from agent.volumes.rounds import copy_round
 from agent.volumes.store import VolumeStore
-from agent.volumes.transfer import Target
 
 log = logging.getLogger(__name__)
 
@@ -221,6 +219,9 @@ class Homes:
         del self._progress[volume_id]
 
     async def _round(self, volume: types.Volume, progress: Progress) -> None:
+        from agent.volumes.rounds import copy_round
+        from agent.volumes.transfer import Target
+
         name, home, peers = volume.spec.name, volume.home, self._mirror().peers
         progress.moved = 0
         if not home.HasField("leaving_since"):

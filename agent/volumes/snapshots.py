@@ -8,7 +8,6 @@ from pathlib import Path
 
 from swarm.clock import Clock
 
-from agent.volumes.capture import capture
 from agent.volumes.freezing import Freezer
 from agent.volumes.store import VolumeStore
 
@@ -20,6 +19,8 @@ async def snapshot(store: VolumeStore, name: str, freezer: Freezer, clock: Clock
     """A directory with the files as after a power cut. It is removed at the end of the context.
 
     Copies most files while containers run, and freezes them only for the rest. Raises SwarmError."""
+    from agent.volumes.capture import capture
+
     async with store.scratch() as directory:
         await capture(store.local(name), directory / CONTENT, lambda: freezer.frozen(lambda: store.users(name)), clock)
         yield directory / CONTENT

@@ -20,7 +20,6 @@ from swarm.v1 import overview_pb2, types_pb2
 from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_OverviewServicer_to_server
 
 from orchestrator.api.events import action_without_arguments, list_events
-from orchestrator.api.explaining import explain_service
 from orchestrator.api.forwarding import Forwarder
 from orchestrator.api.status import status_of
 from orchestrator.consensus import Consensus, Member
@@ -80,6 +79,8 @@ class OverviewService(OverviewServicer):
     async def ExplainService(
         self, request: overview_pb2.ExplainServiceRequest, context: Context
     ) -> overview_pb2.ExplainServiceResponse:
+        from orchestrator.api.explaining import explain_service
+
         return explain_service(await self._read(), request.reference, self._clock.wall())
 
     async def ListEvents(

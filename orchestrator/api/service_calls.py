@@ -17,7 +17,6 @@ from orchestrator.api.calls import Calls, Context, there
 from orchestrator.api.images import check_images, fits_no_node, pin_image
 from orchestrator.api.listing import fitting
 from orchestrator.api.logins import check_service_login, own_auth, with_service_login
-from orchestrator.api.logs import LogStream
 from orchestrator.api.lookup import find_service
 from orchestrator.api.port_conflicts import check_ports_free
 from orchestrator.api.progress import shown_progress, summarize
@@ -225,6 +224,8 @@ class ServiceCalls(Calls):
     async def ServiceLogs(
         self, request: control_pb2.ServiceLogsRequest, context: Context
     ) -> AsyncIterator[control_pb2.LogRecord]:
+        from orchestrator.api.logs import LogStream
+
         async for record in LogStream(self._store, self._agent_channel, request, rng=self._rng).records():
             yield record
 

@@ -16,7 +16,6 @@ from orchestrator.store import Store
 from orchestrator.store.aside import aside
 from orchestrator.web import discovery
 from orchestrator.web.counters import TaskCounters
-from orchestrator.web.metrics import manager_page
 
 
 class MonitoringServer:
@@ -51,6 +50,8 @@ class MonitoringServer:
             await self._listener.stop()
 
     async def _metrics(self, _: Mapping[str, str]) -> Document:
+        from orchestrator.web.metrics import manager_page
+
         await load()
         findings = await self._observer.findings() if self._consensus.leadership().ready else ()
         return Document(
