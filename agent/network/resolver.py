@@ -74,11 +74,12 @@ class Container:
         self._datagrams = datagrams
         self._outstanding = 0
         self._streams = 0
-        loop = resolver.loop
         self._listeners = (
-            loop.start(serve_datagrams(loop, datagrams, self._answer_datagram)),
-            loop.start(serve_connections(loop, stream, self._answer_stream)),
+            serve_datagrams(resolver.loop, datagrams, self._answer_datagram),
+            serve_connections(resolver.loop, stream, self._answer_stream),
         )
+        for listener in self._listeners:
+            resolver.loop.start(listener)
 
     def close(self) -> None:
         """Closes the sockets, which would otherwise keep the namespace alive."""

@@ -1,4 +1,4 @@
-"""The resolver's event loop. It replaces asyncio, which would take a quarter of the process's memory.
+"""The resolver's event loop. It replaces asyncio, which would take a fifth of the process's memory.
 
 A task is a coroutine. It runs until it awaits a `_Wait`, which names a socket or an event, and perhaps a deadline. The
 loop resumes the task when the socket is ready or the event is set, and raises TimeoutError in it at the deadline.
@@ -53,10 +53,9 @@ class Loop:
         self._deadlines: dict[Task, float] = {}
         self._ready: dict[Task, OSError | None] = {}  # with the error to raise in the task
 
-    def start(self, task: Task) -> Task:
+    def start(self, task: Task) -> None:
         """Runs the task at once, until it first waits. If a task fails, the loop logs the error and continues."""
         self._resume(task, None)
-        return task
 
     def cancel(self, task: Task) -> None:
         """Ends another task at once. Its `finally` and `with` blocks run, and must not wait."""
