@@ -62,11 +62,13 @@ async def serve() -> None:
     os.write(ready, b"ready\n")
     os.close(ready)
     waiting = asyncio.create_task(server.unused(IDLE))
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, waiting.cancel)
+    # asyncio's own handlers would load `inspect`, which takes 1 MB.
+    signal.signal(signal.SIGTERM, lambda *_: waiting.get_loop().call_soon_threadsafe(waiting.cancel))
     gc.freeze()
     tidying = asyncio.create_task(footprint.keep_small())
     await asyncio.wait([waiting])
     tidying.cancel()
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # the handler needs the loop, which ends soon
     if over_tls is not None:
         over_tls.stop()
     await server.stop()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.host.http_connection import Limits
+from swarm.host.http_messages import Limits
 
 from orchestrator.docker_api import (
     attaching,

@@ -29,6 +29,8 @@ def version_text(version: tuple[int, int]) -> str:
 
 @dataclass(frozen=True)
 class Call:
+    """A request, and what its handler needs to answer it."""
+
     request: Request
     managers: Managers
     host: Node | None = None  # None: this API is about the whole swarm

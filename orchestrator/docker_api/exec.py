@@ -43,6 +43,8 @@ _KNOWN = {
 
 @dataclass
 class Command:
+    """A command of `docker exec`."""
+
     opening: inside.Opening  # its reference is the container
     keys: str
     session: CommandSession | None = None  # once it was started

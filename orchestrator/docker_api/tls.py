@@ -19,8 +19,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from swarm.errors import PermissionDenied, SwarmError
-from swarm.host.http_connection import PIECE
-from swarm.host.http_messages import Document, Request
+from swarm.host.http_messages import PIECE, Document, Request
 from swarm.host.http_server import HttpServer
 from swarm.identity.peers import Peer, Role, TlsFiles, check_not_revoked, peer_from_certificate
 from swarm.rpc.cancellation import cancelled

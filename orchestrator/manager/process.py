@@ -58,7 +58,6 @@ from orchestrator.manager.bootstrap import commit_bootstrap, is_founder
 from orchestrator.manager.images import AgentImages
 from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.leadership import LeaderWork
-from orchestrator.manager.offline import commit_cut
 from orchestrator.manager.options import RunOptions
 from orchestrator.manager.roles import RoleKeeper
 from orchestrator.manager.scheduled_backups import ScheduledBackups
@@ -284,8 +283,10 @@ class Manager:
         """Commits the first transaction of a new, recovered or restored cluster."""
         places = self._options.places
         await commit_bootstrap(places, self.store, self._transactions)
-        members = self.consensus.members()
-        await commit_cut(places, self.store, self._transactions, members, self._clock.wall())
+        if places.recovery.exists():
+            from orchestrator.manager.offline import commit_cut
+
+            await commit_cut(places, self.store, self._transactions, self.consensus.members(), self._clock.wall())
 
     async def _record_leadership(self) -> None:
         await self._events.record(leader_event(self.store.snapshot(), self._node_id, self.consensus.leadership().term))

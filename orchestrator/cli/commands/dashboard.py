@@ -17,7 +17,7 @@ from typing import Annotated
 
 import typer
 from swarm.errors import FailedPrecondition
-from swarm.host.http_connection import Limits
+from swarm.host.http_messages import Limits
 from swarm.host.http_server import HttpServer
 from swarm.v1 import control_pb2 as control
 

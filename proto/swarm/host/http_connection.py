@@ -15,37 +15,21 @@ import struct
 import termios
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 import h11
 
-from swarm.host.http_messages import Document, HttpError, Pairs, Request, plain, sent
+from swarm.host.http_messages import PIECE, Document, HttpError, Limits, Pairs, Request, plain, sent
 from swarm.rpc.cancellation import cancelled
 
 log = logging.getLogger(__name__)
 
-PIECE = 256 << 10  # bytes that are read at once
 SHORT = 64 << 10  # bytes of a body that is read before the request is answered
 MAX_SKIPPED = 1 << 20  # bytes of a body that nobody wanted; for longer ones, the connection is closed
 HEAD_PATIENCE = 1.0  # seconds for a client to read the head of an answer whose end it could not find otherwise
 HANG_UP_PERIOD = 1.0  # seconds between two looks whether a client is gone
-
-
-@dataclass(frozen=True)
-class Limits:
-    """What clients may use. Times are in seconds; None: no limit."""
-
-    connections: int = 16
-    head_bytes: int = 16 << 10  # of a request line and its headers
-    patience: float = 5.0  # for a client to send the head of a request, and to take a short answer
-    answer: float | None = 5.0  # until an answer begins; the request's body must arrive in this time too
-    idle: float = 0.0  # until the next request on the same connection; 0: each answer closes it
-
-
-DEFAULT = Limits()
 
 
 class RawStream:

@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from swarm.host.http_connection import RawStream
 
 MAX_BODY_BYTES = 64 << 10
+PIECE = 256 << 10  # bytes that are read at once
 
 
 class HttpError(Exception):
@@ -38,6 +39,8 @@ async def sent(content: bytes = b"") -> AsyncIterator[bytes]:
 
 @dataclass(frozen=True)
 class Request:
+    """What a client asks for."""
+
     method: str
     path: str  # decoded
     query: Pairs = field(default_factory=Pairs)
@@ -74,3 +77,17 @@ class Document:
 def plain(status: str, sentence: str, **headers: str) -> Document:
     """A short answer in plain text."""
     return Document(f"{sentence}\n".encode(), "text/plain; charset=utf-8", status, headers)
+
+
+@dataclass(frozen=True)
+class Limits:
+    """What clients may use. Times are in seconds; None: no limit."""
+
+    connections: int = 16
+    head_bytes: int = 16 << 10  # of a request line and its headers
+    patience: float = 5.0  # for a client to send the head of a request, and to take a short answer
+    answer: float | None = 5.0  # until an answer begins; the request's body must arrive in this time too
+    idle: float = 0.0  # until the next request on the same connection; 0: each answer closes it
+
+
+DEFAULT = Limits()

@@ -13,11 +13,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarm.errors import SwarmError
-from swarm.host.http_connection import DEFAULT, PIECE, Connection, Limits
-from swarm.host.http_messages import Document, HttpError, Request
+from swarm.host.http_messages import DEFAULT, PIECE, Document, HttpError, Limits, Request
 
 if TYPE_CHECKING:
     import ssl
+
+    from swarm.host.http_connection import Connection
 
 log = logging.getLogger(__name__)
 
@@ -89,6 +90,8 @@ class HttpServer:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer | None = None
     ) -> None:
         """Answers the requests of one connection, until a side closes it. `answer`: another one than for the others."""
+        from swarm.host.http_connection import Connection  # many daemons are never asked for their metrics
+
         here = asyncio.current_task()
         self._tasks[here] = connection = Connection(reader, writer, answer or self._answer, self._limits)
         try:

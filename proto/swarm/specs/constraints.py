@@ -22,6 +22,8 @@ _LABEL_PREFIXES = ("node.labels.", "engine.labels.")
 
 @dataclass(frozen=True)
 class Constraint:
+    """`key==value`, or `key!=value`."""
+
     key: str
     equal: bool
     value: str

@@ -10,8 +10,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from swarm.host.http_connection import DEFAULT, Limits, RawStream
-from swarm.host.http_messages import MAX_BODY_BYTES, Document, Pairs, Request
+from swarm.host.http_connection import RawStream
+from swarm.host.http_messages import DEFAULT, MAX_BODY_BYTES, Document, Limits, Pairs, Request
 from swarm.host.http_server import HttpServer
 
 from tests.unit.web.test_listener import ask

@@ -10,9 +10,8 @@ from pathlib import Path
 
 import pytest
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
-from swarm.host.http_connection import DEFAULT
 from swarm.host.http_listener import HttpListener
-from swarm.host.http_messages import Document
+from swarm.host.http_messages import DEFAULT, Document
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles
 from swarm.v1 import types_pb2 as types
