@@ -167,7 +167,7 @@ def test_the_doctor_tells_what_is_wrong_and_repairs_networks(
     async def check_host(*_: object) -> list[Finding]:
         return [checks.finding("programs", "conmon is missing", "install it")]
 
-    monkeypatch.setattr(services, "check_host", check_host)
+    monkeypatch.setattr("agent.node.checks.check_host", check_host)
     node.host.data_plane.differences = ["the devices of network back are missing"]
     node.host.data_plane.programs = {("tcp", 22): "sshd (pid 812)"}
     node.host.clock.now = 1_700_000_000.0 + 30
