@@ -319,7 +319,6 @@ class Manager:
                 self._health.watch(self.store, self._clock),
                 self._health.keep(),
                 footprint.keep_small(),
-                collector.keep_collecting(),
                 self._notifier.watch_leader(self._node_id),
                 AutoLock(self._keys, self.store, self._manager_addresses, clock=self._clock, rng=self._rng).run(),
             ]

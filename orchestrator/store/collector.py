@@ -10,7 +10,6 @@ and a frozen cycle would keep its snapshot in memory for ever.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import ctypes
 import gc
@@ -22,9 +21,8 @@ from swarm.v1.types_pb2 import Node, Task
 
 T = TypeVar("T", bound=type)
 
-THRESHOLDS = (20_000, 1 << 30, 1 << 30)  # short collections of young objects; `keep_collecting` looks at the others
+THRESHOLDS = (20_000, 1 << 30, 1 << 30)  # only young objects; `footprint.keep_small` collects the others
 WRITES_BETWEEN = 1_000  # objects that a store writes between two young collections, at most
-FULL_PERIOD = 600.0  # seconds; a full collection takes about 0.1 s for each thousand sessions
 
 _untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
 _exempt: set[type] = {Task, Node, Map}
@@ -64,13 +62,6 @@ class WriteCounter:
         if self._written >= WRITES_BETWEEN:
             self._written = 0
             gc.collect(0)
-
-
-async def keep_collecting() -> None:
-    """Frees old garbage until cancelled. The collector cannot tell when that is due: it does not see what the garbage holds."""
-    while True:
-        await asyncio.sleep(FULL_PERIOD)
-        gc.collect()
 
 
 @contextlib.contextmanager

@@ -24,6 +24,8 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _KEPT_BYTES = 1 << 20  # free memory that stays at the end of the heap
 _MAPPED_BYTES = 1 << 20  # allocations of at least this size are mapped, and returned to the system when freed
 _SMALL_BLOCKS = 250_000  # of Python's allocator; a manager starts with about 170,000
+_PILE = 200  # objects that are new since the last collection
+_FULL_PERIOD = 600.0  # seconds between two full collections, at most
 # Daemons load these at their first use (see `postponed`), which saves each of them up to 4 MB.
 _RARELY_USED = frozenset((
     "google.protobuf.internal.python_message", "google.protobuf.json_format", "bz2", "calendar", "csv", "decimal",
@@ -168,17 +170,20 @@ def give_back() -> None:
 async def keep_small(period: float = 1.0) -> None:
     """Frees garbage and calls `give_back`, until cancelled. Call `gc.freeze` first, which makes this quick.
 
-    Each gRPC call leaves a reference cycle that holds its buffers. A large process leaves these to Python's own collector,
-    because a full collection would stall it.
+    Each gRPC call leaves a reference cycle that holds its buffers, and one that fails may hold much more. A small process frees
+    these as soon as some have piled up. A large one does so rarely: a manager stops for 0.1 s for each thousand sessions.
     """
     import asyncio
 
+    waited = 0.0
     while True:
         is_small = sys.getallocatedblocks() < _SMALL_BLOCKS
-        if is_small:
+        if waited >= _FULL_PERIOD or (is_small and (gc.get_count()[0] > _PILE or any(gc.get_count()[1:]))):
             gc.collect()
+            waited = 0.0
         give_back()
-        await asyncio.sleep(period if is_small else 10 * period)
+        await asyncio.sleep(pause := period if is_small else 10 * period)
+        waited += pause
 
 
 def bound_heaps(kept_bytes: int) -> None:
