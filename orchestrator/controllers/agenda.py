@@ -29,15 +29,24 @@ class Agenda:
     resting: set[SlotKey] = field(default_factory=set)
     _open: set[SlotKey] = field(default_factory=set)
     _outdated: list[Any] = field(default_factory=list)  # the sorted keys of the resting slots that have an old spec
+    _first_awake: int = 1  # all slots with lower numbers rest
     _any_wanted: bool | None = None  # in the last round; None before the first
 
     def wake(self, key: SlotKey) -> None:
         self._open.add(key)
         if key in self.resting:
             self.resting.remove(key)
+            if isinstance(key, int):
+                self._first_awake = min(self._first_awake, key)
             position = bisect_left(self._outdated, key)
             if self._outdated[position : position + 1] == [key]:
                 del self._outdated[position]
+
+    def first_awake(self) -> int:
+        """The lowest slot number that does not rest. The search for free numbers begins there."""
+        while self._first_awake in self.resting:
+            self._first_awake += 1
+        return self._first_awake
 
     def size(self, snapshot: Snapshot, service_id: str) -> int:
         """About how many slots the next round looks at."""
@@ -49,7 +58,7 @@ class Agenda:
         """Begins a round. Returns the slots to look at, or None for all."""
         before, self._any_wanted = self._any_wanted, snapshot.tasks.any_wanted(service_id)
         if before != self._any_wanted:  # the reaper keeps other tasks of a service that wants none
-            self.resting, self._open, self._outdated = set(), set(), []
+            self.resting, self._open, self._outdated, self._first_awake = set(), set(), [], 1
             return None
         if self._outdated and not is_paused(service := snapshot.services[service_id]):
             for key in reversed(self._outdated[: parallelism(config_of(service), len(self._outdated))]):

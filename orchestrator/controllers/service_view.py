@@ -220,6 +220,7 @@ class ServiceView(ServiceState):
     keys: Collection[SlotKey] | None = None  # the slots that this round looks at; None means all
     resting: Collection[SlotKey] = ()  # the other slots that the service keeps; they only count (see `agenda`)
     room: int = MAX_REPLICAS  # how many replicas this round may still add
+    first_awake: int = 1  # all slots with lower numbers rest
 
     def new_task(
         self,

@@ -309,14 +309,14 @@ class LeaderSide:
     def _forget_removed(self) -> None:
         nodes = self._hub.snapshot.nodes
         # Most removed nodes were already down, and `Liveness` forgets nodes that are down.
-        for node_id in {*self._liveness.known(), *self._leaving, *self._down, *self._registry.known()}:
-            if node_id not in nodes:
-                self._liveness.forget(node_id)
-                self._leaving.discard(node_id)
-                self._down.discard(node_id)
-                self._acknowledgements.drop(node_id)
-                self._registry.forget(node_id)
-                self._expected.pop(node_id, None)
+        known = {*self._liveness.known(), *self._leaving, *self._down, *self._registry.known()}
+        for node_id in known.difference(nodes.ids()):
+            self._liveness.forget(node_id)
+            self._leaving.discard(node_id)
+            self._down.discard(node_id)
+            self._acknowledgements.drop(node_id)
+            self._registry.forget(node_id)
+            self._expected.pop(node_id, None)
 
     async def _announce_watermark(self) -> None:
         announced = 0

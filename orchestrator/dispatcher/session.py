@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from dataclasses import dataclass, field
 from itertools import islice
 
@@ -41,6 +42,7 @@ class Session:
             sections = holdings.sections
             self.held = {name[:MAX_NAME]: sections[name][:MAX_NAME] for name in islice(sections, MAX_SECTIONS)}
             self.hello.ClearField("holdings")  # the leader gets the hello, and does not need them
+            self.hello = copy.deepcopy(self.hello)  # only a new message frees their memory
 
     @property
     def reporter(self) -> str:

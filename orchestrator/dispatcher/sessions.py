@@ -110,6 +110,7 @@ class SessionServicer:
         if wait:
             raise ResourceExhausted(f"node {node_id} began too many sessions; it may begin another in {wait:.0f} s")
         session = self._hub.begin(node_id, hello)
+        del hello  # the session has a smaller one
         reader = asyncio.create_task(self._read(session, requests, check_caller))
         try:
             while messages := await session.outbox.next(self._turnstile.enter):

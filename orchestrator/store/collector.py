@@ -14,6 +14,7 @@ import contextlib
 import ctypes
 import gc
 from collections.abc import Iterator
+from itertools import compress
 from typing import TypeVar
 
 from immutables import Map
@@ -26,7 +27,8 @@ WRITES_BETWEEN = 1_000  # objects that a store writes between two young collecti
 
 _untrack = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
 _exempt: set[type] = {Task, Node, Map}
-_MAP_NODES = frozenset({"map_bitmap_node", "map_array_node"})  # `immutables` does not export these types
+# `immutables` does not export the types of the inner nodes of small and large maps.
+_exempt |= {type(part) for size in (1, 1000) for part in gc.get_referents(Map(dict.fromkeys(range(size))))}
 
 
 def acyclic(kind: T) -> T:
@@ -46,9 +48,9 @@ def relieve() -> None:
 
 def _hide_new(phase: str, _: object) -> None:
     if phase == "start":
-        for new in gc.get_objects(0):
-            if (kind := type(new)) in _exempt or kind.__name__ in _MAP_NODES:
-                _untrack(new)
+        young = gc.get_objects(0)
+        for new in compress(young, map(_exempt.__contains__, map(type, young))):
+            _untrack(new)
 
 
 class WriteCounter:

@@ -37,7 +37,8 @@ class Replicated(Mode):
         stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in claimed}
         if not keeps_data(view.revision.spec.task):
             busy |= stopping
-        free = (number for number in filterfalse(view.resting.__contains__, count(1)) if number not in busy)
+        awake = filterfalse(view.resting.__contains__, count(view.first_awake))
+        free = (number for number in awake if number not in busy)
         ready = filterfalse(stopping.__contains__, islice(free, -surplus))
         numbers = islice(ready, view.room)  # the next round creates the rest
         created: list[Change] = [view.new_task(number, opens_slot=True) for number in numbers]

@@ -14,7 +14,9 @@ import base64
 import binascii
 import datetime
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 COMMON_NAME = bytes.fromhex("550403")
 ORGANIZATION = bytes.fromhex("55040a")
@@ -91,7 +93,8 @@ def expiry(der: bytes) -> float:
     return _time(*_elements(_signed_fields(der)[4])[-1])
 
 
-def _signed_fields(der: bytes) -> list[bytes]:
+@lru_cache(maxsize=4)  # each certificate is checked, and then read
+def _signed_fields(der: bytes) -> Sequence[bytes]:
     """The fields of the signed part. Any subject is allowed, because users can bring their own CA."""
     if len(der) > MAX_DER_BYTES:
         raise ValueError(f"the certificate is larger than {MAX_DER_BYTES} bytes")

@@ -101,6 +101,8 @@ def _subject_text(peer: Peer) -> bytes:
 
 def _escaped(value: str) -> str:
     """Escapes a value as in RFC 2253, 2.4, and writes non-ASCII bytes in hexadecimal."""
+    if value.isascii() and value.isalnum():  # ids and roles
+        return value
     last = len(value) - 1
     return "".join(
         "".join(f"\\{byte:02X}" for byte in character.encode())
