@@ -34,7 +34,9 @@ def reconcile_service(
     reaped = reap_service(snapshot, service_id, keys)
     if service is None or service.removing or revision is None:
         return reaped
-    view = ServiceView(snapshot, service, revision, now, new_id, budget, keys, agenda.resting, room, agenda.first_awake())
+    view = ServiceView(
+        snapshot, service, revision, now, new_id, budget, keys, agenda.resting, room, agenda.first_awake()
+    )
     decision = _reconcile(view, agenda)
     return Decision(decision.changes + reaped.changes, decision.wake_at)
 
