@@ -110,6 +110,31 @@ def pages(fetch: Callable[[str], T]) -> Iterator[T]:
             return
 
 
+def pages_ahead(fetch: Callable[[str], T]) -> Iterator[T]:
+    """Like `pages`, but a thread fetches the later ones while the caller works. The caller must make no calls meanwhile."""
+    import threading
+    from queue import SimpleQueue
+
+    remaining = pages(fetch)
+    arrived: SimpleQueue[T | Exception | None] = SimpleQueue()
+
+    def fetch_all() -> None:
+        try:
+            for page in remaining:
+                arrived.put(page)
+            arrived.put(None)
+        except Exception as error:  # noqa: BLE001 – raised again below
+            arrived.put(error)
+
+    page: T | Exception | None = next(remaining)
+    threading.Thread(target=fetch_all, daemon=True).start()
+    while page is not None:
+        if isinstance(page, Exception):
+            raise page
+        yield page
+        page = arrived.get()
+
+
 def listed(
     managers: Caller[ControlStub],
     method: Callable[[ControlStub], grpc.UnaryUnaryMultiCallable[ListRequest, T]],

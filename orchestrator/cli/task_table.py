@@ -15,7 +15,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import output, words
-from orchestrator.cli.invocation import PAGE_SIZE, pages
+from orchestrator.cli.invocation import PAGE_SIZE, pages_ahead
 from orchestrator.cli.messages import as_json
 from orchestrator.cli.output import Cell, SwarmListOptions
 from orchestrator.cli.task_words import problem_of
@@ -53,13 +53,20 @@ def print_tasks(managers: Caller[ControlStub], wanted: list[control.Filter], opt
         request = control.ListTasksRequest(filters=wanted, page_size=PAGE_SIZE, page_token=token)
         return managers.call(lambda stub: stub.ListTasks, request)
 
-    found = [pair for page in pages(fetch) for pair in zip(page.tasks, page.names, strict=True)]
+    found: list[tuple[types.Task, control.TaskNames]] = []
+    rows: dict[str, list[str | Cell]] = {}  # made while the next page comes; a task that should run is never history
     now = time.time()
+    for page in pages_ahead(fetch):
+        for task, given in zip(page.tasks, page.names, strict=True):
+            names = _ids(task, given) if options.no_resolve else given
+            found.append((task, names))
+            if not options.quiet and _standing(task) != _GONE:
+                rows[task.id] = task_row(Line(task, names, history=False), options.no_trunc, now)
     output.print_list(
         options,
         COLUMNS,
-        in_order((task, _ids(task, names) if options.no_resolve else names) for task, names in found),
-        row=lambda line: task_row(line, options.no_trunc, now),
+        in_order(found),
+        row=lambda line: rows.get(line.task.id) or task_row(line, options.no_trunc, now),
         identity=lambda line: words.short_id(line.task.id, options.no_trunc),
         document=_document,
     )

@@ -18,7 +18,11 @@ from tests.support.lab import TestLab, eventually
         (("service", "create", "--detach", "UPPER CASE"), 2, ("UPPER CASE",)),
         (("service", "create", "--detach", "--publish", "99999:80", "web"), 2, ("99999",)),
         (("service", "create", "--detach", "--publish", "2377:80", "web"), 2, ("2377/tcp", "the swarm's own port")),
-        (("service", "create", "--detach", "--publish", "1-65535:1-65535", "web"), 2, ("65535", "at most 1024")),
+        (
+            ("service", "create", "--detach", "--publish", "1-65535:1-65535", "web"),
+            2,
+            ("--publish", "more than 1,024 ports"),
+        ),
         (("service", "create", "--detach", "--limit-memory", "1", "web"), 2, ("memory",)),
         (("service", "create", "--detach", "--replicas", "-1", "web"), 2, ("replicas",)),
         (("service", "create", "--detach", "--network", "nosuch", "web"), 3, ("nosuch",)),
