@@ -132,12 +132,16 @@ class Observation:
             raise InternalError(f"{container_id!r} is not a container id")
         return MonitorFiles(self._state / container_id / "bundle", self._run / container_id)
 
+    def _group(self, container_id: str) -> str:
+        """The container's control group."""
+        return f"{self._cgroup_parent}/{container_id}"
+
     def _fifo(self, container_id: str) -> Path:
         return self._runtime_root / container_id / "exec.fifo"
 
     def _container(self, container_id: str) -> processes.Handle | None:
         """Returns the container's first process, or None if it has ended."""
-        group = f"{self._cgroup_parent}/{container_id}"
+        group = self._group(container_id)
         pid = processes.read_pid(self._files(container_id).container_pid)
         return processes.find(pid, lambda number: processes.in_group(number, group))
 

@@ -93,7 +93,7 @@ class OciRuntime(Observation):
         files = self._files(settings.id)
         words, spec = self._prepare(settings, files)
         try:
-            await monitor.start(words, files, self.place_apart, f"{self._cgroup_parent}/{settings.id}")
+            await monitor.start(words, files, self.place_apart, self._group(settings.id))
         except BaseException as error:
             # BaseException includes cancellation, which must not leave a half-created container behind either.
             await asyncio.shield(self.delete(settings.id))
@@ -139,7 +139,7 @@ class OciRuntime(Observation):
         access = settings.access
         if access is not None and access.privileged:
             settings = replace(settings, devices=(*all_devices(), *settings.devices))
-        spec = specification(settings, who, facts, f"{self._cgroup_parent}/{settings.id}")
+        spec = specification(settings, who, facts, self._group(settings.id))
         if access is None:
             return spec
         neighbours = {name: self._neighbour(name) for name in neighbours_of(access)}
@@ -288,7 +288,7 @@ class OciRuntime(Observation):
         process = self._further_process(container_id, ExecSettings(arguments))
         return await execute(
             Program(self._runtime_of(container_id), process, container_id),
-            belongs=lambda pid: processes.in_group(pid, f"{self._cgroup_parent}/{container_id}"),
+            belongs=lambda pid: processes.in_group(pid, self._group(container_id)),
             timeout=timeout,
             pid_file=new_pid_file(self._files(container_id).run),
         )
