@@ -48,7 +48,7 @@ def check_startable(spec: LocalContainerSpec, settings: ContainerSettings) -> No
 
 
 def check_known_sysctls(wanted: Mapping[str, str], kernel: Path = SYSCTLS) -> None:
-    """Raises InvalidArgument if this kernel lacks a sysctl, or needs a number where the container gives a word."""
+    """Raises InvalidArgument if this kernel lacks a sysctl, or if a numeric sysctl gets a word."""
     for name, value in wanted.items():
         try:
             present = kernel.joinpath(*name.split(".")).read_text()

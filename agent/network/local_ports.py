@@ -54,7 +54,7 @@ class HostPorts:
         for port, why in (await self._users(given)).items() if given else ():
             raise refuse_port(port, why)
         for port, last in wanted:
-            rest = iter(range(port.number, last + 1))  # each search goes on where the one before ended
+            rest = iter(range(port.number, last + 1))  # each search continues the previous one
             if last and not await self._choose(held, [port], rest.__iter__):
                 raise refuse_port(port, f"so are all others up to {last}")
         if not await self._choose(held, [port for port, _ in wanted if not port.number], self._in_turn):

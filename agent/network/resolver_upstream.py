@@ -89,7 +89,7 @@ async def _ask(query: bytes, server: str, port: int, kind: socket.SocketKind) ->
 
 
 async def read_dns(connection: Connection) -> bytes:
-    """Reads a DNS message over TCP, where its length comes first. Raises EOFError and OSError."""
+    """Reads a DNS message over TCP. Its length comes first. Raises EOFError and OSError."""
     return await connection.readexactly(int.from_bytes(await connection.readexactly(2), "big"))
 
 

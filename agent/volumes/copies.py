@@ -44,7 +44,7 @@ class CopyStore:
         return [about for about in found if about is not None]
 
     def names(self) -> list[str]:
-        """The volumes of which this node has a copy or a part of one."""
+        """The volumes that have a complete or partial copy on this node."""
         return sorted(place.name for place in self._directory.glob("*"))
 
     async def size(self, volume: str) -> int | None:

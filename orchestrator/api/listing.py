@@ -37,7 +37,7 @@ def matcher(filters: Sequence[control_pb2.Filter], predicates: Mapping[str, Pred
         if entry.key not in predicates:
             raise InvalidArgument(f"filter {entry.key!r} is not known here; known are {', '.join(sorted(predicates))}")
         wanted.setdefault(entry.key, []).append(entry.value)
-    if len(filters) == 1:  # the usual case, four times as quick
+    if len(filters) == 1:  # the usual case needs no generators
         predicate, value = predicates[filters[0].key], filters[0].value
         return lambda obj: predicate(obj, value)
     return lambda obj: all(any(predicates[key](obj, value) for value in values) for key, values in wanted.items())

@@ -226,7 +226,7 @@ def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.Volume
 
 
 def _entry(found: dict[str, control_pb2.VolumeSummary], name: str) -> control_pb2.VolumeSummary:
-    """Also lists a volume of which only traces are left, so that it can be removed."""
+    """The volume's summary. Adds one if only traces of the volume are left, so that users can remove them."""
     return found.setdefault(name, control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name)))
 
 
