@@ -102,7 +102,7 @@ def test_a_killed_runtime_loses_doubles_and_leaves_nothing(lone: TestLab, runtim
     runtime(KILLED_AT_THE_END)
     with pytest.raises(AssertionError, match="the OCI runtime ended"):
         docker(lone, "exec", "web", "sleep", "777")
-    eventually(lambda: "777" not in docker(lone, "top", "web"))
+    eventually(lambda: "sleep 777" not in docker(lone, "top", "web"))
     runtime(KILLED_AT_ONCE)
     for words in ("pause", "unpause", "kill", "rm"):  # these need no runtime
         docker(lone, words, "web")
