@@ -242,12 +242,12 @@ class SessionClient:
     async def _session(self, address: str) -> None:
         """Runs until the session is over, which always raises an exception."""
         self._reopen = False
-        tls = await asyncio.to_thread(self._tls)
+        tls = self._tls()
         ping = max(PING, self.crowd() / PINGS_PER_SECOND)
         async with self._connect(address, tls, MANAGER_TLS_NAME, ping) as channel:
-            await self._reach(channel, address)
-            call: Any = DispatcherStub(channel).Session()
+            call: Any = DispatcherStub(channel).Session(wait_for_ready=True)
             try:
+                await self._reach(channel, call, address)
                 asked = self._clock.wall()
                 await call.write(dispatcher.AgentMessage(hello=self._handler.hello()))
                 await self._begin(call, address, asked)
@@ -266,20 +266,20 @@ class SessionClient:
             finally:
                 call.cancel()
 
-    async def _reach(self, channel: grpc.aio.Channel, address: str) -> None:
+    async def _reach(self, channel: grpc.aio.Channel, call: Any, address: str) -> None:
         """Waits for the handshake. If thousands of agents connect at once, it takes long. Were they to give up and begin
         anew, the managers would never finish any."""
-        if await _is_ready(channel, CONNECT_TIMEOUT - PROBE_TIMEOUT):
+        if await _is_connected(call, CONNECT_TIMEOUT - PROBE_TIMEOUT):
             return
         with contextlib.closing(Probe(address, self._clock.monotonic)) as probe:
             listens = probe.lives(CONNECT_TIMEOUT)
-            if await _is_ready(channel, PROBE_TIMEOUT):
+            if await _is_connected(call, PROBE_TIMEOUT):
                 return
             if not (listens or probe.lives(CONNECT_TIMEOUT)):
                 raise Unavailable(f"manager {address} is not reachable within {CONNECT_TIMEOUT:g} s")
         if channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             raise Unavailable(f"manager {address} is not reachable: its port is open, but the handshake failed")
-        if not await _is_ready(channel, self._patience):
+        if not await _is_connected(call, self._patience):
             raise _TooBusy(address)
 
     async def _begin(self, call: Any, address: str, asked: float) -> None:
@@ -391,11 +391,12 @@ class SessionClient:
                 continue
 
 
-async def _is_ready(channel: grpc.aio.Channel, timeout: float) -> bool:
+async def _is_connected(call: Any, timeout: float) -> bool:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout):
-            await channel.channel_ready()
-    return channel.get_state() is grpc.ChannelConnectivity.READY
+            await call.wait_for_connection()
+            return True
+    return False
 
 
 async def _reason(call: Any, address: str) -> SwarmError:

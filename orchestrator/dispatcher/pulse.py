@@ -18,6 +18,8 @@ class Pulse:
 
     async def wait_until(self, condition: Callable[[], bool], timeout: float) -> bool:
         """Whether `condition` became true within `timeout` seconds."""
+        if condition():
+            return True
         try:
             async with asyncio.timeout(timeout):
                 while not condition():

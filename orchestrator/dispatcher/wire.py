@@ -81,6 +81,7 @@ def changed_endpoint(endpoint: dispatcher.Endpoint) -> bytes:
     return _field(_CHANGE_TAG, _field(_ENDPOINT_TAG, endpoint.SerializeToString()))
 
 
+@lru_cache(maxsize=1024)
 def kept(section: str) -> bytes:
     """The fragment for a section that the node holds already."""
     return _field(_KEPT_TAG, section.encode())

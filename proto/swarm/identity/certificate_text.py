@@ -179,7 +179,7 @@ def _time(tag: int, content: bytes) -> float:
 def _contents(data: bytes, tags: tuple[int, ...]) -> list[bytes]:
     """The contents of the elements in `data`. Raises ValueError unless they have exactly these tags, in this order."""
     found = _elements(data)
-    if tuple(tag for tag, _ in found) != tags:
+    if [tag for tag, _ in found] != [*tags]:
         raise ValueError("not a certificate of our form")
     return [content for _, content in found]
 
@@ -188,21 +188,21 @@ def _elements(data: bytes) -> list[tuple[int, bytes]]:
     """Tag and content of each element, in order (distinguished encoding, X.690). Raises ValueError if an element is
     cut short, or if its length is not in the shortest form."""
     found: list[tuple[int, bytes]] = []
-    position = 0
-    while position < len(data):
-        if len(data) - position < 2:
+    position, end = 0, len(data)
+    while position < end:
+        if end - position < 2:
             raise ValueError("the certificate is cut short")
         tag, length = data[position], data[position + 1]
         position += 2
         if length & 0x80:
             size = length & 0x7F
-            if not 1 <= size <= 4 or position + size > len(data):
+            if not 1 <= size <= 4 or position + size > end:
                 raise ValueError("the certificate is damaged")
             length = int.from_bytes(data[position : position + size], "big")
             if length < 0x80 or length >> 8 * (size - 1) == 0:
                 raise ValueError("the certificate has a length that is not written in the shortest way")
             position += size
-        if position + length > len(data):
+        if position + length > end:
             raise ValueError("the certificate is cut short")
         found.append((tag, data[position : position + length]))
         position += length

@@ -6,6 +6,7 @@ any manager. The address alone proves nothing. `open_local` connects to a socket
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -34,6 +35,7 @@ _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.min_reconnect_backoff_ms", 2000),
     ("grpc.max_reconnect_backoff_ms", 1000),
     ("grpc.enable_http_proxy", 0),
+    ("grpc.enable_channelz", 0),
     ("grpc.use_local_subchannel_pool", 1),  # a channel with a renewed certificate must not reuse an old connection
 ]
 
@@ -54,7 +56,12 @@ def open_channel(
     """A channel to `address` (HOST:PORT). The server's certificate must be from our CA and carry `expected_name`."""
     credentials = grpc.ssl_channel_credentials(tls.ca, tls.key, tls.certificate)
     merged = {**dict(_OPTIONS), **(options or {}), "grpc.ssl_target_name_override": expected_name}
-    return grpc.aio.secure_channel(address, credentials, options=list(merged.items()))
+    return grpc.aio.secure_channel(_target(address), credentials, options=list(merged.items()))
+
+
+def _target(address: str) -> str:
+    """gRPC would start its DNS resolver even for an IP address."""
+    return f"ipv4:{address}" if re.fullmatch(r"[0-9.]+:[0-9]+", address) else address
 
 
 def open_session_channel(address: str, tls: TlsMaterial, expected_name: str, ping: float) -> grpc.aio.Channel:
