@@ -2,11 +2,14 @@
 
 A connection uses the certificate that was valid when it was opened. After a renewal, the next call to a peer opens a new
 connection. The old connection closes when its calls have ended, at the latest after CLOSING_GRACE.
+
+Each connection takes 100 kB and pings every two seconds. So only some stay open without a call, and only for a while.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -18,7 +21,8 @@ from swarm.v1 import types_pb2
 
 from orchestrator.identity.membership import join_host_port
 
-MAX_CHANNELS = 256  # if there are more, the least recently used one is closed
+MAX_CHANNELS = 256  # if there are more, the least recently used one is closed when its calls have ended
+IDLE = 60  # seconds without a call after which gRPC disconnects; the next call connects again
 CLOSING_GRACE = 30.0  # seconds that calls on a replaced connection get to end
 
 
@@ -42,21 +46,22 @@ class PeerChannels:
         tls = self._tls()
         known = self._open.pop(expected_name, None)
         if known is not None and (known.address != address or known.tls != tls):
-            self._retire(known)
+            self._retire(known, CLOSING_GRACE)
             known = None
         if known is None:
-            known = _Open(address, tls, open_channel(address, tls, expected_name))
+            options = {"grpc.client_idle_timeout_ms": 1000 * IDLE}
+            known = _Open(address, tls, open_channel(address, tls, expected_name, options))
         self._open[expected_name] = known
         if len(self._open) > MAX_CHANNELS:
-            self._retire(self._open.pop(next(iter(self._open))))
+            self._retire(self._open.pop(next(iter(self._open))), math.inf)
         return known.channel
 
     def to_agent(self, node: types_pb2.Node) -> grpc.aio.Channel:
         """The channel to a node's agent."""
         return self.to(agent_address(node), node.id)
 
-    def _retire(self, old: _Open) -> None:
-        closing = asyncio.get_running_loop().create_task(old.channel.close(CLOSING_GRACE))
+    def _retire(self, old: _Open, grace: float) -> None:
+        closing = asyncio.get_running_loop().create_task(old.channel.close(grace))
         self._closing.add(closing)
         closing.add_done_callback(self._closing.discard)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
 from swarm.clock import seconds_of
 from swarm.names import VXLAN_PORT
@@ -10,6 +10,21 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1.overview_pb2 import Finding
 
 MAX_SKEW = 1.0  # seconds
+GROUP = 50  # nodes that exchange packets with each other, at most
+
+
+def partners(node_ids: Sequence[str], chosen: Container[str]) -> dict[str, list[str]]:
+    """Who exchanges packets with whom: each chosen node with the others of its group. Leaves out nodes without a partner.
+
+    A group is a run of `node_ids`, because its members must begin at about the same time."""
+    found, size = {}, len(node_ids)
+    groups = -(-size // GROUP)
+    for number in range(groups):
+        group = node_ids[number * size // groups : (number + 1) * size // groups]
+        for one in group:
+            if others := [other for other in group if other != one and (one in chosen or other in chosen)]:
+                found[one] = others
+    return found
 
 
 def clock_findings(diagnosis: system.NodeDiagnosis, asked: float, answered: float) -> Iterator[Finding]:

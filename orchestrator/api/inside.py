@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import shlex
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
 from typing import Any
 
 import grpc
-from swarm.errors import FailedPrecondition, NotFound, SwarmError, Unavailable, from_rpc
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
 from swarm.identity.peers import Role
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.rpc.servers import current_peer, first_request
@@ -21,11 +21,12 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
 
-from orchestrator.api.agents import AgentChannel
+from orchestrator.api.agents import AgentChannel, in_turns
 from orchestrator.api.events import action_without_arguments, program_of
 from orchestrator.api.lookup import find_service, find_task, name_of_task
 from orchestrator.consensus import Consensus
 from orchestrator.store import Snapshot, Store
+from orchestrator.store.aside import aside
 from orchestrator.store.events import task_attributes
 from orchestrator.store.states import is_serving
 from orchestrator.store.tables import node_name
@@ -33,6 +34,7 @@ from orchestrator.store.tables import node_name
 log = logging.getLogger(__name__)
 
 LOOK_TIMEOUT = 3.0  # seconds for a node to report the resource usage of its tasks
+MAX_LOOKED = 20_000  # tasks; their figures fit into one message
 READ_TIMEOUT = 5.0  # seconds to catch up with the leader
 MAX_COMMAND = 200  # characters of a command in its event
 _ACTIONS = {"exec": "exec_start", "forward": "port-forward"}  # the other actions have the names of their commands
@@ -89,10 +91,16 @@ class InsideService(InsideServicer):
             yield answer
 
     async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
-        """Asks all nodes at the same time. Adds a notice for each node that does not answer.
+        """Asks the nodes of the tasks. Adds a notice for each node that does not answer.
 
         Viewers see only the programs of processes, without their arguments."""
         tasks = await self._looked_at(request.references)
+        if len(tasks) > MAX_LOOKED and request.hosts:
+            tasks = ()
+        elif len(tasks) > MAX_LOOKED:
+            raise InvalidArgument(
+                f"{len(tasks)} tasks are too many to look at; name services with at most {MAX_LOOKED}"
+            )
         by_node: dict[str, list[types_pb2.Task]] = {}
         for task in tasks:
             by_node.setdefault(task.node_id, []).append(task)
@@ -100,7 +108,7 @@ class InsideService(InsideServicer):
             for node in self._store.snapshot().nodes:
                 if node.status.state != types_pb2.NODE_STATE_DOWN:
                     by_node.setdefault(node.id, [])
-        answers = await asyncio.gather(*(self._look(node_id, tasks, request) for node_id, tasks in by_node.items()))
+        answers = await in_turns(by_node, lambda node_id: self._look(node_id, by_node[node_id], request))
         joined = inside.LookResponse()
         for answer in answers:
             joined.MergeFrom(answer)
@@ -109,10 +117,10 @@ class InsideService(InsideServicer):
                 process.command = program_of(process.command)
         return joined
 
-    async def _looked_at(self, references: Iterable[str]) -> Iterable[types_pb2.Task]:
+    async def _looked_at(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
         """The running tasks that the references mean, or all running tasks if there are no references."""
         if not references:
-            return [task for task in self._store.snapshot().tasks if _runs(task)]
+            return await aside(self._store.snapshot(), lambda snapshot: list(filter(_runs, snapshot.tasks)))
         found: dict[str, types_pb2.Task] = {}
         for reference in references:
             first = await self._task(reference)

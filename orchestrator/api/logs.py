@@ -10,6 +10,7 @@ If a node is unreachable, the stream contains a notice and continues.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 
@@ -23,17 +24,19 @@ from swarm.rpc.streams import Pumped
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeAgentStub
 
-from orchestrator.api.agents import AgentChannel
+from orchestrator.api.agents import AgentChannel, Callers
 from orchestrator.api.listing import matching
 from orchestrator.api.lists import SERVICE_FILTERS
 from orchestrator.api.lookup import find_service, find_task, name_of_task
 from orchestrator.store import Snapshot, Store
+from orchestrator.store.aside import aside
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
 
 QUEUE_BATCHES = 4
 PATIENCE = 5.0  # seconds that an agent may be silent before its logs count as missing
 ANSWER_TIMEOUT = 10.0  # seconds to wait for the next record, unless the caller follows the logs
+PAUSE = 0.0001  # seconds between two looks for new tasks, for each task of the services
 _BACKOFF = Backoff(first=0.1, maximum=10.0)
 
 Batches = asyncio.Queue[list[Line] | None]  # None marks the end
@@ -59,6 +62,7 @@ class LogStream:
         self._request = request
         self._rng = rng
         self._service_id = self._task_id = ""  # at most one is set; neither with filters
+        self._callers = Callers()
         self._begun: set[str] = set()  # ids of the tasks for which reading has begun
 
     async def records(self) -> AsyncIterator[control_pb2.LogRecord]:
@@ -94,7 +98,7 @@ class LogStream:
 
     async def _lines(self) -> AsyncIterator[list[Line]]:
         """Yields the existing lines of all nodes, oldest first. With `follow`, then yields new lines as they arrive."""
-        readers = self._new_readers(self._store.snapshot())
+        readers = await aside(self._store.snapshot(), self._new_readers)
         async for batch in self._existing(readers):
             yield batch
         if self._request.follow:
@@ -106,7 +110,17 @@ class LogStream:
         found = []
         for node_id, tasks in _batches(task for task in self._tasks(snapshot) if task.id not in self._begun):
             self._begun.update(task.id for task in tasks)
-            found.append(NodeLogs(self._store, self._agent_channel, self._request, node_id, tasks, rng=self._rng))
+            found.append(
+                NodeLogs(
+                    self._store,
+                    self._agent_channel,
+                    self._request,
+                    node_id,
+                    tasks,
+                    callers=self._callers,
+                    rng=self._rng,
+                )
+            )
         return found
 
     async def _existing(self, readers: Sequence[NodeLogs]) -> AsyncIterator[list[Line]]:
@@ -147,10 +161,11 @@ class LogStream:
                 for reader in readers:
                     group.create_task(reader.read(queue, follow=True))
                 while True:
-                    for reader in self._new_readers(snapshot):
+                    for reader in await aside(snapshot, self._new_readers):
                         group.create_task(reader.read(queue, follow=True))
                     if not self._is_there(snapshot):
                         return
+                    await asyncio.sleep(PAUSE * sum(map(snapshot.tasks.count_of_service, self._services(snapshot))))
                     snapshot = (await watch.next()).snapshot
 
     def _tasks(self, snapshot: Snapshot) -> list[types_pb2.Task]:
@@ -183,8 +198,11 @@ class NodeLogs:
         node_id: str,
         tasks: Sequence[types_pb2.Task],
         *,
+        callers: Callers,
         rng: random.Random,
     ) -> None:
+        self._callers = callers
+        self._silent_since = math.inf  # the wait for the first turn does not count
         self._store, self._agent_channel, self._node_id, self._rng = store, agent_channel, node_id, rng
         self._names = {task.id: name_of_task(task) for task in tasks}
         self._request = node_pb2.TaskLogsRequest(task_ids=list(self._names), tail=wanted.tail, in_runs=True)
@@ -199,7 +217,7 @@ class NodeLogs:
         An agent may be silent for a moment, for example while its role changes. A notice tells of a longer silence."""
         self._request.follow = follow
         loop = asyncio.get_running_loop()
-        delays, silent_since, told = _BACKOFF.delays(self._rng), loop.time(), False
+        delays, self._silent_since, told = _BACKOFF.delays(self._rng), math.inf, False
         while True:
             snapshot = self._store.snapshot()
             node = snapshot.nodes.get(self._node_id)
@@ -216,9 +234,9 @@ class NodeLogs:
             if error is None or isinstance(error, NotFound):  # the end, or there is no log
                 return
             if self._request.since.ToNanoseconds() != before:
-                delays, silent_since, told = _BACKOFF.delays(self._rng), loop.time(), False
+                delays, self._silent_since, told = _BACKOFF.delays(self._rng), loop.time(), False
             is_down = node.status.state == types_pb2.NODE_STATE_DOWN
-            if is_down or loop.time() - silent_since >= PATIENCE:
+            if is_down or loop.time() - self._silent_since >= PATIENCE:
                 label = node_name(node)
                 if not told:
                     sentence = f'node "{label}" is not reachable, its logs are missing here: {error}'
@@ -237,10 +255,12 @@ class NodeLogs:
         """Makes one call to the agent and returns its error, if any. Raises _Replaced.
 
         Moves the start of the request behind the last line, so that the next call continues there."""
-        request = self._request
-        call = NodeAgentStub(self._agent_channel(node)).TaskLogs(request)
-        label = node_name(node)
+        request, label, call = self._request, node_name(node), None
         try:
+            async with self._callers.turn(), asyncio.timeout(ANSWER_TIMEOUT):
+                self._silent_since = min(self._silent_since, asyncio.get_running_loop().time())
+                call = NodeAgentStub(self._agent_channel(node)).TaskLogs(request)
+                await call.wait_for_connection()
             while True:
                 async with asyncio.timeout(None if request.follow else ANSWER_TIMEOUT):
                     record = await call.read()
@@ -263,7 +283,8 @@ class NodeLogs:
         except TimeoutError:
             return SwarmError(f"it did not answer within {ANSWER_TIMEOUT:g} s")
         finally:
-            call.cancel()
+            if call is not None:
+                call.cancel()
 
 
 def _current(tasks: Sequence[types_pb2.Task]) -> list[types_pb2.Task]:

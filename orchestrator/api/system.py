@@ -18,8 +18,8 @@ from swarm.v1 import types_pb2
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.system_pb2_grpc import NodeSystemStub, SystemServicer
 
-from orchestrator.api.agents import AgentChannel, ask_agents
-from orchestrator.api.diagnosis import clock_findings, tunnel_findings
+from orchestrator.api.agents import AgentChannel, ask_agents, in_turns
+from orchestrator.api.diagnosis import clock_findings, partners, tunnel_findings
 from orchestrator.api.lookup import find_node
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.tables import node_name
@@ -64,12 +64,13 @@ class SystemService(SystemServicer):
         return joined
 
     async def Diagnose(self, request: system.DiagnoseRequest, context: Any) -> system.DiagnoseResponse:
-        """Has the nodes look at themselves, and exchange packets with all other nodes meanwhile."""
+        """Has the nodes look at themselves, and exchange packets with other nodes meanwhile."""
         snapshot = self._store.snapshot()
         chosen = {find_node(snapshot, reference).id for reference in request.nodes} or set(snapshot.nodes.ids())
         response = system.DiagnoseResponse(nodes=sorted(node_name(snapshot.nodes[id_]) for id_ in chosen))
-        looks = [self._look(snapshot.nodes[id_], fix=request.fix) for id_ in chosen]
-        for findings in await asyncio.gather(self._exchange(snapshot, chosen), *looks):
+        looks = in_turns(sorted(chosen), lambda id_: self._look(snapshot.nodes[id_], fix=request.fix))
+        of_tunnels, of_nodes = await asyncio.gather(self._exchange(snapshot, chosen), looks)
+        for findings in (of_tunnels, *of_nodes):
             response.findings.extend(findings)
         response.findings.sort(key=lambda finding: (finding.name, finding.type, finding.problem))
         return response
@@ -87,19 +88,20 @@ class SystemService(SystemServicer):
         return findings
 
     async def _exchange(self, snapshot: Snapshot, chosen: Collection[str]) -> list[Finding]:
-        """Has each chosen node exchange probes with all other nodes."""
+        """Has each chosen node exchange probes with its `partners`."""
         ready = [node for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY]
         addresses = {node.id: node.description.address for node in ready}
         names = {node.id: node_name(node) for node in ready}
+        peers = partners(sorted(names), chosen)  # ids are random, so each group has nodes of all racks
         exchange_id = self._ids()
         port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
 
         def exchange(node: types_pb2.Node) -> Awaitable[system.ProbesResponse]:
-            others = {id_: each for id_, each in addresses.items() if id_ != node.id and {id_, node.id} & set(chosen)}
+            others = {id_: addresses[id_] for id_ in peers[node.id]}
             request = system.ProbesRequest(exchange_id=exchange_id, node_id=node.id, peers=others, port=port)
             return NodeSystemStub(self._agent_channel(node)).ExchangeProbes(request, timeout=PROBES_TIMEOUT)
 
-        answers, _ = await ask_agents(ready if len(ready) > 1 else (), exchange)
+        answers, _ = await ask_agents((snapshot.nodes[id_] for id_ in peers), exchange)
         answered = {node.id: not isinstance(answer, SwarmError) for node, answer in answers}
         findings = []
         for node, answer in answers:

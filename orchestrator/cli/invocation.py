@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from orchestrator.cli.caller import Caller
     from orchestrator.cli.session import Session
 
+ALL_NODES_TIMEOUT = 60.0  # seconds for a call that makes the manager ask all nodes; 3,000 take about ten
+
 T = TypeVar("T")
 PAGE_SIZE = 1000
 MAX_CONFLICTS = 5  # attempts to change an object that others change at the same time

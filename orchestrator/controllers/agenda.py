@@ -51,7 +51,7 @@ class Agenda:
     def size(self, snapshot: Snapshot, service_id: str) -> int:
         """About how many slots the next round looks at."""
         if self._any_wanted != snapshot.tasks.any_wanted(service_id):
-            return sum(snapshot.tasks.states(service_id).values())
+            return snapshot.tasks.count_of_service(service_id)
         return len(self._open)
 
     def take(self, snapshot: Snapshot, service_id: str) -> set[SlotKey] | None:

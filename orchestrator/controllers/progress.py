@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from heapq import nsmallest
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
@@ -54,6 +55,7 @@ from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, 
 from orchestrator.store.task_table import slot_key
 
 MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot end in a row, which takes at least 7 s
+MAX_LOOKED = 100  # slots with the newest troubled tasks; one reason is enough
 MAX_PROBLEM = 300  # characters; short because lists show a problem for each service
 _UNDER_WAY = (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED)
 _BAD_ENDS = {
@@ -99,10 +101,9 @@ class TaskCounts:
 
     def problem(self, service: Service) -> str:
         """Why a task of the service does not run, from the status of this task or of the one before it. May be empty."""
-        troubled = set(map(slot_key, self._snapshot.tasks.troubled(service.id)))
-        keys = (
-            None if troubled and service.runs else troubled
-        )  # a later run of a job outdates the problems of earlier ones
+        troubled = nsmallest(MAX_LOOKED, self._snapshot.tasks.troubled(service.id), key=_age)
+        # A later run of a job outdates the problems of earlier ones.
+        keys = None if troubled and service.runs else set(map(slot_key, troubled))
         newest: dict[tuple[int, str], Task] = {}
         for task in sorted(
             (task for _, tasks in self._snapshot.tasks.slots(service.id, keys) for task in tasks), key=_age

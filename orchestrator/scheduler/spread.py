@@ -7,8 +7,10 @@ the old revision.
 
 Nodes that run other services with the same volumes come first, because the data is there.
 
-Nodes on which the revision keeps failing come last. Otherwise a broken node would attract all tasks: they end there at once,
-so the node always looks empty.
+If the revision keeps failing on a node, each failure there counts like a task. Otherwise a broken node would attract all tasks:
+they end there at once, so the node always looks empty. But failures count for no more than that. If a service fails everywhere,
+for example while its database is away, its tasks must not gather on the node with the fewest failures. A slot
+that keeps failing on one node tries another.
 
 Choosing a node costs O(branches + log nodes), and so does a change of one node.
 """
@@ -16,22 +18,21 @@ Choosing a node costs O(branches + log nodes), and so does a change of one node.
 from __future__ import annotations
 
 import heapq
-from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from swarm.clock import seconds_of
 from swarm.specs.constraints import attribute
 from swarm.specs.ports import PortKey
-from swarm.v1.types_pb2 import ServiceRevision
+from swarm.v1.types_pb2 import ServiceRevision, Task
 
 from orchestrator.scheduler.companions import Companions
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.store import Snapshot
+from orchestrator.store.task_table import slot_key
 
 Refuses = Callable[[NodeTally], bool]
-Rank = tuple[int, bool, int, int, int, str]
+Rank = tuple[bool, int, int, int, int, str]
 
 AVOIDED_FROM = 3  # recent failures of a revision on a node before the node is avoided
 FAILURES_FOR = 300.0  # seconds for which a failure counts against its node
@@ -39,9 +40,17 @@ FAILURES_FOR = 300.0  # seconds for which a failure counts against its node
 
 def avoided_nodes(snapshot: Snapshot, revision: ServiceRevision, now: float) -> dict[str, int]:
     """The nodes on which the revision keeps failing, each with the number of its recent failures."""
-    failed = snapshot.tasks.failed(revision.id)
-    counts = Counter(task.node_id for task in failed if seconds_of(task.status.recorded_at) > now - FAILURES_FOR)
+    counts = snapshot.tasks.failures(revision.id, now - FAILURES_FOR, now)
     return {node_id: count for node_id, count in counts.items() if count >= AVOIDED_FROM}
+
+
+def failing_node(snapshot: Snapshot, task: Task) -> str:
+    """The node on which the last tasks of the slot have all failed. Empty if there is none."""
+    if task.consecutive_failures < AVOIDED_FROM:
+        return ""
+    earlier = [each for each in snapshot.tasks.in_slot(task.service_id, slot_key(task)) if each.id != task.id]
+    nodes = {each.node_id for each in earlier[-AVOIDED_FROM:]}
+    return nodes.pop() if len(nodes) == 1 else ""
 
 
 class Seeker(NamedTuple):
@@ -83,10 +92,11 @@ class SpreadTree:
         for branch in path:
             branch.tasks += tasks
         self._nodes[node_id] = tally, tasks, path
+        failures = avoided.get(node_id, 0)
         rank = leaf.ranks[node_id] = (
-            avoided.get(node_id, 0),
-            not (companions.services and companions.are_on(tally)),
-            tally.by_revision.get(revision.id, 0),
+            not (companions.services and not failures and companions.are_on(tally)),
+            tally.by_revision.get(revision.id, 0) + failures,
+            failures,
             tasks,
             tally.tasks,
             node_id,
@@ -103,9 +113,17 @@ class SpreadTree:
             for branch in path:
                 branch.tasks -= tasks
 
-    def best(self, refuses: Refuses) -> NodeTally | None:
-        """The best node that is not refused, or None. A refused node is not offered again until it is `put` again."""
-        return self._best_in(self._root, refuses)
+    def best(self, refuses: Refuses, *, rather_not: str = "") -> NodeTally | None:
+        """The best node that is not refused, or None. A refused node is not offered again until it is `put` again.
+
+        The node `rather_not` comes last."""
+        found = self._best_in(self._root, refuses)
+        if found is None or found.node.id != rather_not:
+            return found
+        self.remove(rather_not)
+        other = self._best_in(self._root, refuses)
+        self.put(found)
+        return other or found
 
     def _best_in(self, branch: _Branch, refuses: Refuses) -> NodeTally | None:
         while branch.heap:

@@ -42,7 +42,7 @@ from orchestrator.scheduler.companions import Companions, companions
 from orchestrator.scheduler.filters import Refusals, demand_of, explain, explain_one
 from orchestrator.scheduler.homes import home_of, is_sent_away, waits_for, why_missing
 from orchestrator.scheduler.nodes import NodeTally
-from orchestrator.scheduler.spread import Seeker, avoided_nodes
+from orchestrator.scheduler.spread import Seeker, avoided_nodes, failing_node
 from orchestrator.scheduler.volumes import NEEDS, begin, volumes_with_home, waits_at_home, why_not_at_home
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
@@ -235,7 +235,10 @@ class _Group:
         avoided = avoided_nodes(self.snapshot, self.revision, self.now) if retries else {}
         tree = self.census.tree(Seeker(self.revision, avoided, self.sharing, ports), demand)
         for task in tasks:
-            found = tree.best(lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None)
+            found = tree.best(
+                lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None,
+                rather_not=failing_node(self.snapshot, task),
+            )
             if found is not None:
                 yield self._assign(task, found)
                 self.census.put(found)

@@ -7,6 +7,7 @@ to which tallies, and the editor applies the difference between the old and the 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Any
 
@@ -31,6 +32,7 @@ SlotKey = (
 _Nested = Map[Any, Map[Any, Any]]
 _Entry = tuple[str, str, Hashable]  # the name of a tally, whose tally it is, and a member
 _EMPTY: Map[Any, Any] = Map()
+_MINUTE = 60
 
 
 def slot_key(task: Task) -> SlotKey:
@@ -50,7 +52,7 @@ def _entries(task: Task) -> list[_Entry]:
         entries.append(("node", node_id, id_))
     healthy = state == TASK_STATE_RUNNING and is_healthy(task)
     entries.append(("states", task.service_id, (state, task.desired_state, healthy)))
-    if status.error or (state < TASK_STATE_ASSIGNED and status.message):
+    if wanted and state != TASK_STATE_RUNNING and _has_reason(task):
         entries.append(("troubled", task.service_id, id_))
     if state < TASK_STATE_ASSIGNED:  # a task of a global service has a node id already, but holds nothing there
         if wanted:
@@ -60,8 +62,13 @@ def _entries(task: Task) -> list[_Entry]:
         if task.host_ports or task.resources:
             entries.append(("claims", node_id, id_))
     elif state in (TASK_STATE_FAILED, TASK_STATE_REJECTED):
-        entries.append(("failed", revision_id, id_))
+        entries.append(("failed", f"{revision_id}/{status.recorded_at.seconds // _MINUTE}", node_id))
     return entries
+
+
+def _has_reason(task: Task) -> bool:
+    status = task.status
+    return bool(status.error or task.consecutive_failures or (status.state < TASK_STATE_ASSIGNED and status.message))
 
 
 class TaskTable(Table[Task]):
@@ -133,6 +140,9 @@ class TaskTable(Table[Task]):
         """How many tasks a service has, by observed state, desired state, and whether they are healthy."""
         return self._tally("states", service_id)
 
+    def count_of_service(self, service_id: str) -> int:
+        return sum(self.states(service_id).values())
+
     def any_wanted(self, service_id: str) -> bool:
         return any(desired < TASK_STATE_SHUTDOWN for _, desired, _ in self.states(service_id))
 
@@ -155,12 +165,15 @@ class TaskTable(Table[Task]):
         return any(state == TASK_STATE_COMPLETE for state, _, _ in self.states(service_id))
 
     def troubled(self, service_id: str) -> Iterator[Task]:
-        """The tasks whose status has an error, or says why they find no place."""
+        """The wanted tasks that do not run, and that have an error, find no place, or replace a task that failed."""
         return self._with_ids(self._tally("troubled", service_id))
 
-    def failed(self, revision_id: str) -> Iterator[Task]:
-        """The tasks that are FAILED or REJECTED."""
-        return self._with_ids(self._tally("failed", revision_id))
+    def failures(self, revision_id: str, since: float, until: float) -> Counter[str]:
+        """How many tasks are FAILED or REJECTED on each node. Counts the whole minutes that these wall-clock times touch."""
+        found = Counter[str]()
+        for minute in range(int(since // _MINUTE), int(until // _MINUTE) + 1):
+            found.update(dict(self._tally("failed", f"{revision_id}/{minute}")))
+        return found
 
     def unplaced(self) -> Iterator[Task]:
         """The live tasks below ASSIGNED. The allocator and the scheduler work on these."""

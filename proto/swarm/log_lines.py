@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from heapq import heappop, heappush
 from itertools import groupby
 from operator import itemgetter
 from typing import NamedTuple
@@ -106,28 +107,37 @@ def lines_of(record: control.LogRecord) -> list[Line]:
 
 async def in_order(logs: Sequence[AsyncIterator[list[Line]]]) -> AsyncGenerator[list[Line], None]:
     """Merges logs by time. The lines of one log keep their order."""
-    waiting: list[list[Line]] = [[] for _ in logs]
-    open_ = set(range(len(logs)))
-    while True:
-        for number in sorted(open_):
-            while number in open_ and not waiting[number]:
-                batch = await anext(logs[number], None)
-                if batch is None:
-                    open_.discard(number)
-                else:
-                    waiting[number] = batch
-        heads = [number for number, batch in enumerate(waiting) if batch]
-        if not heads:
-            return
+    waiting: dict[int, list[Line]] = {}  # by the number of the log
+    starts: list[tuple[int, int]] = []  # heaps of the first and the last time of these lines, each with the number
+    ends: list[tuple[int, int]] = []
+
+    def keep(number: int, lines: list[Line]) -> None:
+        waiting[number] = lines
+        heappush(starts, (min(lines[0][0], lines[-1][0]), number))  # a clock may have gone back
+
+    async def fetch(number: int) -> None:
+        async for batch in logs[number]:
+            if batch:
+                keep(number, batch)
+                heappush(ends, (batch[-1][0], number))
+                return
+
+    for number in range(len(logs)):
+        await fetch(number)
+    while ends:
         # No log that is still open can bring a line from before the last one that we have of it.
-        first = min(heads, key=lambda number: waiting[number][-1][0])
-        ready, waiting[first] = waiting[first], []
-        horizon = ready[-1][0]
-        for number in heads:
-            if number != first:
-                count = bisect_right(waiting[number], horizon, key=itemgetter(0))
-                ready += waiting[number][:count]
-                waiting[number] = waiting[number][count:]
-        if len(heads) > 1:
+        horizon, first = heappop(ends)
+        due, ready = [], []
+        while starts and starts[0][0] <= horizon:
+            due.append(heappop(starts)[1])
+        for number in due:
+            lines = waiting.pop(number)
+            count = len(lines) if number == first else bisect_right(lines, horizon, key=itemgetter(0))
+            ready += lines[:count]
+            if count < len(lines):
+                keep(number, lines[count:])
+        if len(due) > 1:
             ready.sort(key=itemgetter(0))
-        yield ready
+        if ready:
+            yield ready
+        await fetch(first)

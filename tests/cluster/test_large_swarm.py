@@ -1,11 +1,27 @@
-"""Real managers with 250 simulated hosts and 2,000 tasks. Checks counts that do not depend on the machine."""
+"""Real managers with 300 simulated hosts and 2,100 tasks. Checks counts that do not depend on the machine."""
 
 from __future__ import annotations
 
+from orchestrator.api.diagnosis import GROUP
 from tests.bench.scale.swarm import large_swarm
 from tests.bench.scale.table import Meter
 
-HOSTS, TASKS = 250, 2_000
+HOSTS, TASKS = 300, 2_100  # more hosts than a manager keeps connections to
+
+
+def check_commands_that_ask_all_nodes(swarm):
+    meter, agentless = Meter(swarm), len(swarm.managers)
+
+    def lines(*words):
+        done = swarm.swarmctl(meter.leader, *words)
+        return len(done.stdout.splitlines()), len(done.stderr.splitlines())
+
+    assert lines("volume", "ls") == (1, agentless)
+    assert lines("system", "df") == (1 + HOSTS, agentless)
+    assert lines("stats", "--no-stream") == (1 + TASKS, 0)
+    assert lines("service", "logs", "web") == (TASKS, 0)
+    assert swarm.swarmctl(meter.leader, "doctor").stdout.count("!") == agentless
+    assert meter.count("probes") == HOSTS * (GROUP - 1)
 
 
 def test_changes_cost_messages_bytes_and_log_entries_for_what_they_touch():
@@ -19,6 +35,8 @@ def test_changes_cost_messages_bytes_and_log_entries_for_what_they_touch():
         assert meter.count("bytes") < 600 * TASKS
         assert meter.count("messages") < 3 * TASKS
         assert meter.entries() < TASKS / 2
+
+        check_commands_that_ask_all_nodes(swarm)
 
         meter = Meter(swarm)
         swarm.fail_a_task(0)

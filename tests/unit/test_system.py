@@ -20,7 +20,7 @@ from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 from agent.host.layout import Directories
 from agent.node import checks
 from agent.services import system as services
-from orchestrator.api.diagnosis import tunnel_findings
+from orchestrator.api.diagnosis import GROUP, partners, tunnel_findings
 from orchestrator.cli import main
 from orchestrator.store import Create
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
@@ -207,6 +207,20 @@ def test_packets_that_do_not_arrive_between_nodes_are_told() -> None:
     silent, cut = tunnel_findings(received, names, {"a": True, "b": True, "c": True})
     assert "do not arrive from m1" in silent.problem and "4789" in silent.advice
     assert "packets of 9000 bytes do not arrive from w1" in cut.problem
+
+
+@pytest.mark.parametrize("size", [2, 5, GROUP, GROUP + 1, 3000])
+def test_each_node_exchanges_packets_with_a_limited_number_of_others(size: int) -> None:
+    ids = [f"n{number}" for number in range(size)]
+    found = partners(ids, set(ids))
+    assert list(found) == ids
+    assert all(min(size, GROUP // 2) - 1 <= len(others) < GROUP for others in found.values())
+    assert all(one in found[other] for one, others in found.items() for other in others)
+    assert partners(ids, {"n1"}) == {"n1": found["n1"]} | {other: ["n1"] for other in found["n1"]}
+
+
+def test_a_node_alone_exchanges_no_packets() -> None:
+    assert partners(["n1"], {"n1"}) == partners([], set()) == {}
 
 
 def test_copies_of_volumes_are_counted(run: Run, node: Node) -> None:

@@ -17,7 +17,7 @@ from swarm.v1 import inside_pb2 as inside
 from orchestrator.cli import completion, output, words
 from orchestrator.cli.commands.inside import Target
 from orchestrator.cli.container_host import ContainerHost, OnNode, check_running, container_named
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.messages import as_json
 from orchestrator.cli.target import THIS_HOST
@@ -112,7 +112,7 @@ class Usage:
         answer = self._containers(processes)
         if self._has_tasks:
             request = inside.LookRequest(references=self._tasks, processes=processes)
-            answer.MergeFrom(self._session.inside().call(lambda stub: stub.Look, request))
+            answer.MergeFrom(self._session.inside().call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
         for notice in answer.notices:
             output.note(notice)
         return answer

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 from swarm.errors import AlreadyExists, NotFound
@@ -17,7 +17,16 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import completion, output, words
 from orchestrator.cli.backup_flags import BackupFlags
 from orchestrator.cli.commands.volume_copies import CopyFlags, set_copies
-from orchestrator.cli.invocation import FilterFlag, PruneFilterFlag, filters, for_each, inspect_each, pages, session
+from orchestrator.cli.invocation import (
+    ALL_NODES_TIMEOUT,
+    FilterFlag,
+    PruneFilterFlag,
+    filters,
+    for_each,
+    inspect_each,
+    pages,
+    session,
+)
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.messages import as_json
 from orchestrator.cli.output import Cell, ListOptions
@@ -254,11 +263,11 @@ def all_volumes(
     managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool, quiet: bool = False
 ) -> list[control.VolumeSummary]:
     """All volumes that pass the filters. Names the nodes that did not answer, unless it is `quiet`."""
-    timeout: dict[str, Any] = {"timeout": SIZES_TIMEOUT} if sizes else {}
+    timeout = SIZES_TIMEOUT if sizes else ALL_NODES_TIMEOUT
 
     def fetch(token: str) -> control.ListVolumesResponse:
         request = control.ListVolumesRequest(filters=wanted, sizes=sizes, page_token=token)
-        return managers.call(lambda stub: stub.ListVolumes, request, **timeout)
+        return managers.call(lambda stub: stub.ListVolumes, request, timeout=timeout)
 
     answers = list(pages(fetch))
     for each in dict.fromkeys(each for answer in answers for each in answer.missing if not quiet):
@@ -269,7 +278,7 @@ def all_volumes(
 def summary_of(managers: Caller[ControlStub], name: str) -> control.VolumeSummary:
     """What the swarm knows of a volume. Empty if there is none."""
     request = control.ListVolumesRequest(filters=[control.Filter(key="name", value=name)])
-    found = managers.call(lambda stub: stub.ListVolumes, request).volumes
+    found = managers.call(lambda stub: stub.ListVolumes, request, timeout=ALL_NODES_TIMEOUT).volumes
     return next((volume for volume in found if volume.spec.name == name), control.VolumeSummary())
 
 

@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import words
 from orchestrator.cli.dashboard.health import BAD
 from orchestrator.cli.dashboard.overview import service_look
-from orchestrator.cli.invocation import listed, pages
+from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, listed, pages
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -90,7 +90,8 @@ def read_volumes(managers: Caller[ControlStub]) -> tuple[list[Item], list[str]]:
     """Asks all nodes. Returns the volumes, and a sentence for each node that did not answer."""
 
     def fetch(token: str) -> control.ListVolumesResponse:
-        return managers.call(lambda stub: stub.ListVolumes, control.ListVolumesRequest(page_token=token))
+        request = control.ListVolumesRequest(page_token=token)
+        return managers.call(lambda stub: stub.ListVolumes, request, timeout=ALL_NODES_TIMEOUT)
 
     answers = list(pages(fetch))
     missing = {sentence for answer in answers for sentence in answer.missing}

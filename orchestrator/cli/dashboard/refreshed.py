@@ -14,6 +14,9 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
+REST = 10  # times as long as reading took, at least; asking thousands of nodes keeps a manager busy
+LONGEST_READ = 30.0  # seconds; a longer one has only waited
+
 
 class Refreshed(Generic[T]):
     """A value that all pages share. It is read anew if somebody asks for it and it is older than `period` seconds.
@@ -44,10 +47,12 @@ class Refreshed(Generic[T]):
         return self._value
 
     def _refresh(self) -> None:
+        began = self._clock()
         try:
             self._value = self._read()
             self.version += 1
         except SwarmError as error:
             log.info("a part of the dashboard is not up to date: %s", error)
         finally:
-            self._due = self._clock() + self._period
+            took = self._clock() - began
+            self._due = began + took + max(self._period, REST * min(took, LONGEST_READ))

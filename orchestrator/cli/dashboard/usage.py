@@ -12,6 +12,7 @@ from swarm.v1 import inside_pb2 as inside
 from orchestrator.cli import words
 from orchestrator.cli.dashboard.health import BAD, GOOD, WAIT
 from orchestrator.cli.dashboard.markup import Markup, tag
+from orchestrator.cli.invocation import ALL_NODES_TIMEOUT
 
 if TYPE_CHECKING:
     from swarm.v1.inside_pb2_grpc import InsideStub
@@ -67,9 +68,9 @@ class Usage:
 
 def measure(managers: Caller[InsideStub]) -> Usage:
     request = inside.LookRequest(hosts=True)
-    before = managers.call(lambda stub: stub.Look, request)
+    before = managers.call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT)
     time.sleep(MEASURED)
-    return between(before, managers.call(lambda stub: stub.Look, request))
+    return between(before, managers.call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
 
 
 def between(before: inside.LookResponse, now: inside.LookResponse) -> Usage:

@@ -33,6 +33,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from agent.session.client import SessionClient
+from tests.bench.scale import agent_ports
 
 START = 0.05  # seconds
 SO_ATTACH_FILTER = 26
@@ -71,9 +72,7 @@ class Host:
     def __init__(self, plan, node_id, tls, description, totals):
         self.plan, self.node_id, self.totals = plan, node_id, totals
         self.description = types.NodeDescription.FromString(description)
-        self.listener = socket.create_server(
-            (self.description.address, self.description.agent_port), backlog=4096
-        )  # for probes
+        self.port = f"{self.description.address}:{self.description.agent_port}", tls
         self.tasks = {}  # id → the state that was last reported
         self.fresh = None  # the tasks of a complete set that is still arriving
         self.seen = (0, 0)
@@ -167,6 +166,8 @@ class Host:
         if state >= types.TASK_STATE_RUNNING:
             status.running_since.CopyFrom(now)
             status.container.container_id, status.container.pid = task_id, 4711
+        if state == types.TASK_STATE_FAILED:
+            status.error, status.container.exit_code = "exit code 1", 1
         self.client.status(task_id, status, urgent=urgent)
 
     def forget(self, task_id):
@@ -189,7 +190,7 @@ def pull_the_plug():
 async def serve(plan):
     totals = Counter()
     hosts = [Host(plan, *each, totals) for each in plan.hosts]
-    sessions = []
+    sessions, ports = [], await agent_ports.listen([host.port for host in hosts], totals)
     gc.disable()  # a real host has no thousand sessions to scan
     while line := await asyncio.to_thread(sys.stdin.readline):
         command, *arguments = line.split()
@@ -198,6 +199,10 @@ async def serve(plan):
         elif command == "fail":  # the oldest task of one host
             host = next(host for host in hosts[int(arguments[0]) :] if host.running())
             host.say(host.running()[0], types.TASK_STATE_FAILED)
+        elif command == "crash":  # all tasks
+            for host in hosts:
+                for task_id in host.running():
+                    host.say(task_id, types.TASK_STATE_FAILED)
         elif command == "unplug":
             totals["lost"] = sum(len(host.running()) for host in hosts)
             pull_the_plug()
@@ -206,6 +211,7 @@ async def serve(plan):
         print(json.dumps({**totals, "connected": connected, "sessions": begun}), flush=True)
         if command == "unplug":
             os.kill(os.getpid(), signal.SIGSTOP)
+    await ports.stop(0)
     os._exit(0)
 
 

@@ -197,6 +197,9 @@ class Swarm:
     def fail_a_task(self, host):
         self._ask(self.processes[1:2], f"fail {host}")
 
+    def fail_all_tasks(self):
+        self._ask(self.processes, "crash")
+
     def unplug_a_host(self):
         """Returns how many tasks ran there."""
         self._unplugged = self._ask(self.processes[:1], "unplug")
@@ -208,6 +211,10 @@ class Swarm:
         return until(
             "a leader", lambda: next((each for each in self.managers if each.info().raft.role == "leader"), None)
         )
+
+    def swarmctl(self, manager, *words):
+        command = [Path(sys.executable).with_name("swarmctl"), "--host", manager.socket, *words]
+        return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
 
     def nodes(self, state):
         request = control.ListRequest(filters=[control.Filter(key="state", value=state)])

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import statistics
-import subprocess
 import sys
 import threading
 import time
-from pathlib import Path
 
 import grpc
 from swarm.specs.modes import MAX_REPLICAS
@@ -79,30 +78,40 @@ def overlay(swarm, tasks):
     swarm.remove("overlay")
 
 
-def deploy(swarm, tasks):
-    meter, waits, done = Meter(swarm), [], threading.Event()
+@contextlib.contextmanager
+def api_waits(swarm):
+    """Lists the services ten times a second meanwhile. Yields a list of the seconds that this took."""
+    leader, waits, done = swarm.leader(), [0.0], threading.Event()
 
     def ask():
         while not done.wait(0.1):
             began = time.monotonic()
             with contextlib.suppress(grpc.RpcError):
-                swarm.all_run(meter.leader)
+                swarm.all_run(leader)
             waits.append(time.monotonic() - began)
 
     asking = threading.Thread(target=ask, daemon=True)
     asking.start()
-    for first in range(0, tasks, MAX_REPLICAS):
-        swarm.create(f"web{first or ''}", min(MAX_REPLICAS, tasks - first))
-    until("assignments", lambda: meter.count("assigned") >= tasks)
-    yield "tasks assigned per second", tasks / meter.seconds()
-    meter.until_running(tasks)
-    yield "  running per second", tasks / meter.seconds()
-    done.set()
-    asking.join(LIMIT)
+    try:
+        yield waits
+    finally:
+        done.set()
+        asking.join(LIMIT)
+
+
+def deploy(swarm, tasks):
+    meter = Meter(swarm)
+    with api_waits(swarm) as waits:
+        for first in range(0, tasks, MAX_REPLICAS):
+            swarm.create(f"web{first or ''}", min(MAX_REPLICAS, tasks - first))
+        until("assignments", lambda: meter.count("assigned") >= tasks)
+        yield "tasks assigned per second", tasks / meter.seconds()
+        meter.until_running(tasks)
+        yield "  running per second", tasks / meter.seconds()
     yield "  leader's CPU for each, ms", 1000 * meter.cpu() / tasks
     yield "  hosts' CPU for each, ms", 1000 * meter.hosts_cpu() / tasks
     yield "  bytes to agents for each", meter.count("bytes") / tasks
-    yield "  longest wait for the API, s", max(waits, default=0.0)
+    yield "  longest wait for the API, s", max(waits)
 
 
 def idle(swarm, tasks):
@@ -123,14 +132,27 @@ def idle(swarm, tasks):
 
 
 def commands(swarm, tasks):
-    command = [Path(sys.executable).with_name("swarmctl"), "--host", swarm.leader().socket, "service"]
-    for words in (["ls"], ["ps", "web"]):
-        times = []
-        for _ in range(3):
-            began = time.monotonic()
-            subprocess.run([*command, *words], check=True, stdout=subprocess.PIPE, timeout=LIMIT)
-            times.append(time.monotonic() - began)
-        yield f"service {words[0]}, s", statistics.median(times)
+    def seconds(words):
+        leader, began = swarm.leader(), time.monotonic()
+        swarm.swarmctl(leader, *words.split()).check_returncode()
+        return time.monotonic() - began
+
+    for words in ("service ls", "service ps web"):
+        yield f"{words}, s", statistics.median(seconds(words) for _ in range(3))
+    with api_waits(swarm) as waits:
+        for words in ("volume ls", "service logs web"):  # these ask all nodes
+            yield f"{words}, s", seconds(words)
+    yield "  longest wait for the API then, s", max(waits)
+
+
+def crash(swarm, tasks):
+    if tasks > MAX_REPLICAS:
+        yield "all tasks fail → all run again, s", math.nan  # it would take minutes
+        return
+    meter = Meter(swarm)
+    swarm.fail_all_tasks()
+    meter.until_running(tasks)
+    yield "all tasks fail → all run again, s", meter.seconds()
 
 
 def losses(swarm, tasks):
@@ -149,15 +171,17 @@ def losses(swarm, tasks):
     starting.start()
     until("new sessions", lambda: meter.count("sessions"))
     swarm.until_connected()
-    yield "leader restarts → all sessions back, s", meter.seconds()
+    back = meter.seconds()
     starting.join(LIMIT)
+    yield "leader restarts → all sessions back, s", back
     yield "  the manager serves again, s", serves[0]
+    yield "  from then until all are back, s", max(0.0, back - serves[0])
     yield "healthy hosts declared down", swarm.verdicts() - 1
 
 
 def measure(hosts, tasks, managers):
     with large_swarm(hosts, managers) as swarm:
-        for step in (connect, overlay, deploy, idle, commands, losses):
+        for step in (connect, overlay, deploy, idle, commands, crash, losses):
             yield from step(swarm, tasks)
     placed, failure = decide_alone(tasks)
     yield "placing alone, tasks per CPU second", placed
@@ -165,7 +189,7 @@ def measure(hosts, tasks, managers):
 
 
 def shown(value):
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+    return "–" if math.isnan(value) else f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
 def main(hosts, tasks, managers):

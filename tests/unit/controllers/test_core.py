@@ -12,7 +12,9 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.api import lists
 from orchestrator.api.services import update_service
+from orchestrator.controllers.progress import MAX_FAILURES_IN_A_ROW
 from orchestrator.store import SetTaskStatus, Update, copy_of
+from orchestrator.store.states import is_serving
 from tests.bench.scale.placing import Leader
 
 
@@ -47,6 +49,51 @@ def lost(node):
     return Update(node)
 
 
+def crash(leader, node_ids):
+    """The running tasks of these nodes fail, and each node reports by itself."""
+    failed = types.TaskStatus(state=types.TASK_STATE_FAILED, error="exit code 1")
+    old = [[task for task in leader.snapshot.tasks.on_node(id_) if is_serving(task)] for id_ in node_ids]
+    for tasks in old:
+        leader.commit([SetTaskStatus(task.id, failed) for task in tasks])
+    leader.now += 20  # the backoff
+    leader.commit(leader.core.decide(leader.snapshot, leader.now, leader.now).changes)
+    leader.commit(obeyed(leader))
+
+
+def crash_everywhere(leader):
+    crash(leader, sorted(leader.snapshot.nodes.ids()))
+
+
+def loads(leader):
+    return Counter(task.node_id for task in leader.snapshot.tasks if is_serving(task))
+
+
+@pytest.mark.parametrize(("hosts", "replicas"), [(2, 20), (3, 31), (10, 95), (50, 500)])
+@pytest.mark.parametrize("crashes", [1, 2, 4, 6])
+def test_a_service_that_failed_everywhere_is_spread_as_before(hosts, replicas, crashes):
+    """For example while its database was away. Its tasks used to gather on the node with the fewest failures."""
+    leader = Leader(hosts)
+    leader.create("web", replicas)
+    leader.commit(obeyed(leader))
+    for _ in range(crashes):
+        crash_everywhere(leader)
+    assert loads(leader).total() == replicas
+    assert max(loads(leader).values()) <= replicas / hosts + 2
+
+
+@pytest.mark.parametrize(
+    ("hosts", "replicas", "broken"), [(2, 1, 1), (2, 20, 1), (2, 200, 1), (3, 30, 1), (20, 100, 5)]
+)
+def test_a_service_leaves_the_nodes_on_which_it_always_fails(hosts, replicas, broken):
+    leader, broken = Leader(hosts), {f"n{number}" for number in range(broken)}
+    leader.create("web", replicas)
+    leader.commit(obeyed(leader))
+    for _ in range(MAX_FAILURES_IN_A_ROW - 1):  # or `service create` would give up
+        crash(leader, sorted(broken))
+    assert loads(leader).total() == replicas
+    assert not broken & set(loads(leader))
+
+
 def costs(hosts):
     """By kind of change, in a swarm with ten tasks of one service on each host, and a global service."""
     leader, found = Leader(hosts), {}
@@ -73,6 +120,12 @@ def costs(hosts):
     found["service ls"] = lines_of(lambda: lists.list_services(leader.snapshot, web))
     page = control.ListTasksRequest(filters=[control.Filter(key="service", value="web")], page_size=100)
     found["a page of tasks"] = lines_of(lambda: lists.list_tasks(leader.snapshot, page, leader.now))
+
+    crash_everywhere(leader)
+    leader.now += 600
+    leader.commit(failure("web"))
+    note("a task fails long after all have failed", failure("web"))
+    found["service ls long after that"] = lines_of(lambda: lists.list_services(leader.snapshot, web))
 
     leader.commit(obeyed(leader))
     leader.now += 60

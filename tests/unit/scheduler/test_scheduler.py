@@ -399,12 +399,20 @@ def test_new_tasks_of_an_update_spread_whatever_the_old_ones_do() -> None:
     assert places(snap) == {2: "n2"}
 
 
-def test_a_node_where_the_revision_keeps_failing_comes_last() -> None:
+def failures_on(node_id: str, web: ServiceRevision, count: int, *, ago: float = 0.0) -> list[Task]:
+    failed = [task(1, web, on=node_id, state=TASK_STATE_FAILED, suffix=f"-{node_id}-{each}") for each in range(count)]
+    for each in failed:
+        each.status.recorded_at.FromSeconds(int(1000 - ago))
+    return failed
+
+
+@pytest.mark.parametrize(("count", "ago", "chosen"), [(3, 0, "n2"), (3, 290, "n2"), (2, 0, "n1"), (3, 361, "n1")])
+def test_recent_failures_of_a_revision_count_against_their_node(count: int, ago: float, chosen: str) -> None:
     web = revision()
-    failed = [task(1, web, on="n1", state=TASK_STATE_FAILED, suffix=f"-{number}") for number in range(3)]
-    busy = [task(slot, web, on="n2", state=TASK_STATE_RUNNING) for slot in range(2, 6)]
-    snap, _ = run(snapshot(web, node("n1"), node("n2"), *failed, *busy, task(1, web, failures=3)))
-    assert places(snap) == {1: "n2"}
+    failed = failures_on("n1", web, count, ago=ago)
+    busy = [task(slot, web, on="n2", state=TASK_STATE_RUNNING) for slot in range(2, 5)]
+    snap, _ = run(snapshot(web, node("n1"), node("n2"), *failed, *busy, task(1, web, failures=1)))
+    assert places(snap) == {1: chosen}
 
 
 def test_global_tasks_stay_on_the_node_that_they_were_made_for() -> None:

@@ -57,3 +57,13 @@ async def test_logs_are_merged_by_time(logs: list[list[list[int]]]) -> None:
         line async for batch in in_order([log(*one) for one in zip(logs, sources, strict=True)]) for line in batch
     ]
     assert [line.at for line in merged] == sorted(at for one in logs for batch in one for at in batch)
+
+
+@given(st.lists(st.lists(st.lists(st.integers(1, 50))), max_size=5))
+async def test_no_line_is_lost_or_doubled_if_clocks_go_back(logs: list[list[list[int]]]) -> None:
+    async def log(batches: list[list[int]]) -> AsyncIterator[list[Line]]:
+        for batch in batches:
+            yield [Line(at, SOURCES[0], b"") for at in batch]
+
+    merged = [line.at async for batch in in_order([log(one) for one in logs]) for line in batch]
+    assert sorted(merged) == sorted(at for one in logs for batch in one for at in batch)

@@ -71,3 +71,17 @@ def test_slow_values_are_read_once_for_all_pages_and_not_too_often() -> None:
         value.latest()
         waiting.pop()()
         assert value.latest() == expected
+
+
+def test_a_value_that_takes_long_to_read_is_read_rarely() -> None:
+    now, reads = [0.0], []
+
+    def read() -> None:
+        reads.append(now[0])
+        now[0] += 20
+
+    value = Refreshed(read, lambda refresh: refresh(), 30, lambda: now[0])
+    while now[0] < 500:
+        value.latest()
+        now[0] += 1
+    assert reads == [0, 220, 440]
