@@ -14,7 +14,7 @@ import contextlib
 import ctypes
 import gc
 from collections.abc import Iterator
-from itertools import compress
+from itertools import chain, compress
 from typing import TypeVar
 
 from immutables import Map
@@ -47,10 +47,14 @@ def relieve() -> None:
 
 
 def _hide_new(phase: str, _: object) -> None:
+    """No other thread may run while we hold the young objects. It may be filling a tuple, and Python raises SystemError if
+    that has a second reference. So the steps are lazy, and one call runs them all without any Python code."""
     if phase == "start":
-        young = gc.get_objects(0)
-        for new in compress(young, map(_exempt.__contains__, map(type, young))):
-            _untrack(new)
+        young: list[object] = []
+        fetch = map(young.extend, map(gc.get_objects, [0]))
+        hide = map(_untrack, compress(young, map(_exempt.__contains__, map(type, young))))
+        let_go = map(list.clear, [young])
+        list(chain(fetch, hide, let_go))
 
 
 class WriteCounter:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gc
+import subprocess
+import sys
 import weakref
 
 import pytest
@@ -59,3 +61,26 @@ def test_what_a_restore_made_is_frozen_before_the_collector_goes_on() -> None:
     with paused():
         snapshot = with_tasks(1_000)
     assert len(gc.get_objects()) < len(snapshot.tasks) / 10
+
+
+TUPLES_ON_ANOTHER_THREAD = """
+import gc, sys
+from concurrent.futures import ThreadPoolExecutor
+from orchestrator.store import collector
+
+collector.relieve()
+sys.setswitchinterval(1e-5)
+with ThreadPoolExecutor() as threads:
+    building = threads.submit(lambda: [len(tuple(number for number in range(200))) for _ in range(30_000)])
+    while not building.done():
+        gc.collect(0)
+print(set(building.result()))
+"""
+
+
+def test_a_collection_does_not_disturb_other_threads() -> None:
+    """Python cannot grow a new tuple while somebody else refers to it, and raises SystemError."""
+    done = subprocess.run(
+        [sys.executable, "-c", TUPLES_ON_ANOTHER_THREAD], capture_output=True, text=True, timeout=120, check=False
+    )
+    assert (done.stdout, done.stderr) == ("{200}\n", "")
