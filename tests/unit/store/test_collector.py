@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import gc
-import subprocess
+import queue
 import sys
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from swarm.v1.types_pb2 import Task
@@ -63,24 +64,33 @@ def test_what_a_restore_made_is_frozen_before_the_collector_goes_on() -> None:
     assert len(gc.get_objects()) < len(snapshot.tasks) / 10
 
 
-TUPLES_ON_ANOTHER_THREAD = """
-import gc, sys
-from concurrent.futures import ThreadPoolExecutor
-from orchestrator.store import collector
-
-collector.relieve()
-sys.setswitchinterval(1e-5)
-with ThreadPoolExecutor() as threads:
-    building = threads.submit(lambda: [len(tuple(number for number in range(200))) for _ in range(30_000)])
-    while not building.done():
-        gc.collect(0)
-print(set(building.result()))
-"""
-
-
-def test_a_collection_does_not_disturb_other_threads() -> None:
+def test_a_collection_does_not_disturb_a_thread_that_fills_a_tuple() -> None:
     """Python cannot grow a new tuple while somebody else refers to it, and raises SystemError."""
-    done = subprocess.run(
-        [sys.executable, "-c", TUPLES_ON_ANOTHER_THREAD], capture_output=True, text=True, timeout=120, check=False
-    )
-    assert (done.stdout, done.stderr) == ("{200}\n", "")
+    portions, taken = queue.SimpleQueue(), queue.SimpleQueue()
+
+    def items():
+        for size in iter(portions.get, 0):
+            yield from range(size)
+            taken.put(size)
+
+    def switch_threads(*_):
+        """Before each line of the collection, the other thread makes the tuple much longer."""
+        if not filling.done():
+            portions.put(sum(sizes))
+            if size := taken.get(timeout=60):
+                sizes.append(size)
+        return switch_threads if len(sizes) < 16 else None
+
+    relieve()
+    sizes, tracing = [10], sys.gettrace()
+    with ThreadPoolExecutor() as threads:
+        filling = threads.submit(lambda: tuple(items()))
+        filling.add_done_callback(lambda _: taken.put(0))
+        switch_threads()
+        sys.settrace(switch_threads)
+        try:
+            gc.collect(0)
+        finally:
+            sys.settrace(tracing)
+            portions.put(0)
+    assert len(filling.result()) == sum(sizes[1:]) > 100
