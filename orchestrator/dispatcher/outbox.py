@@ -47,6 +47,7 @@ class Outbox:
         self._position = (0, 0)
         self._acknowledged = 0
         self._watermark = 0
+        self._told = 0  # the last watermark that was sent
         self._leases: dispatcher.Leases | None = None
         self._settings: dispatcher.SessionSettings | None = None
         self._end: dispatcher.SessionEnd | None = None
@@ -117,8 +118,10 @@ class Outbox:
         self._wake_in_turn()
 
     def watermark(self, index: int) -> None:
-        self._watermark = max(self._watermark, index)
-        self._wake_in_turn()
+        """The agent waits for the index of a change that it got. So after a watermark for all of them it needs no other."""
+        if self._complete or self._told < self._position[1]:
+            self._watermark = max(self._watermark, index)
+            self._wake_in_turn()
 
     def leases(self, leases: dispatcher.Leases) -> None:
         self._leases = leases
@@ -179,13 +182,13 @@ class Outbox:
             yield dispatcher.ManagerMessage(status_ack=ack).SerializeToString()
         if self._watermark:
             watermark = dispatcher.Watermark(index=self._watermark)
-            self._watermark = 0
+            self._told, self._watermark = self._watermark, 0
             yield dispatcher.ManagerMessage(watermark=watermark).SerializeToString()
 
     def _assignments(self) -> Iterator[bytes]:
         if self._complete:
             epoch, index, fragments = self._make_complete()  # includes changes that arrive meanwhile
-            self._complete = False
+            self._complete, self._position, self._told = False, (epoch, index), 0
             yield from wire.messages(fragments, epoch=epoch, index=index, complete=True)
         elif self._changes and (self._watermark or not self._held):
             self._held = False

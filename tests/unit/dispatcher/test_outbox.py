@@ -38,6 +38,20 @@ def test_the_start_comes_first_and_then_the_whole_mirror() -> None:
     assert said(outbox) == []
 
 
+def test_watermarks_are_sent_only_until_one_covers_all_changes() -> None:
+    def sent(index: int) -> bool:
+        outbox.watermark(index)
+        return "watermark" in kinds(said(outbox))
+
+    outbox = made()
+    said(outbox)  # the mirror of index 10
+    assert [sent(index) for index in (9, 10, 11)] == [True, True, False]
+    outbox.add(1, 13, {wire.peer_key("n1"): peer("n1")})
+    assert [sent(index) for index in (12, 14, 15)] == [True, True, False]
+    outbox.resynchronise()
+    assert [sent(index) for index in (9, 15, 16)] == [True, True, False]
+
+
 def test_changes_that_come_before_the_mirror_was_sent_are_part_of_it() -> None:
     outbox = made()
     outbox.add(1, 8, {wire.peer_key("n1"): peer("n1")})
