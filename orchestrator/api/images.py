@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 
 from swarm.errors import DeadlineExceeded, NotFound, SwarmError
 from swarm.specs.platforms import runs_on, show_platforms
@@ -76,14 +76,14 @@ async def pin_image(
     return warnings
 
 
-def fits_no_node(task: TaskSpec, nodes: Iterable[Node]) -> list[str]:
+def fits_no_node(task: TaskSpec, nodes: Collection[Node]) -> list[str]:
     """Returns a warning if no node can run the task's image. A global service would otherwise just have no tasks."""
-    found, platforms = [node.description for node in nodes], task.placement.platforms
-    if not found or any(runs_on(platforms, each) for each in found):
+    platforms = task.placement.platforms
+    if not nodes or any(runs_on(platforms, node.description) for node in nodes):
         return []
     return [
         f'no node can run the image "{task.container.image}", which is for {show_platforms(platforms)}; '
-        f"the nodes are {show_platforms(found)}"
+        f"the nodes are {show_platforms([node.description for node in nodes])}"
     ]
 
 

@@ -29,9 +29,9 @@ async def check_ports_free(
 
     A port in ingress mode must be free on every node, and one in host mode on some node."""
     wanted = {port_key(port): port for port in ports if port.published_port}
-    ready = [node for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY][:MAX_ASKED]
-    if not wanted or not ready:
+    if not wanted:
         return
+    ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY)[:MAX_ASKED]]
     request = system.PortConflictsRequest(ports=wanted.values())
     answers, _ = await ask_agents(
         ready, lambda node: NodeSystemStub(agent_channel(node)).FindPortConflicts(request, timeout=TIMEOUT)

@@ -104,10 +104,7 @@ def _check_name_free(snapshot: Snapshot, name: str) -> None:
     """Raises AlreadyExists if another service has the same name. Ignores case, because DNS does.
 
     The store's own rule respects case, because older versions allowed names that differ only in case."""
-    folded = name.lower()
-    for service in snapshot.services:
-        if service.removing or service.spec.name.lower() != folded:
-            continue
+    for service in snapshot.services.named_in_any_case(name):
         if service.spec.name == name:
             raise AlreadyExists(f'service "{name}" exists already; choose another name, or update it')
         raise AlreadyExists(

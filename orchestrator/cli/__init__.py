@@ -2,11 +2,11 @@
 
 from swarm.host.footprint import postponed
 
-# Libraries import these modules, but commands rarely use them. Postponing the imports saves 25 ms.
+# Libraries import these modules, but commands rarely use them. Postponing them makes each command start sooner.
 RARELY_USED = (
     "asyncio", "grpc.aio", "google.protobuf.internal.python_message",  # commands use blocking calls and protobuf's C code
-    "bz2", "calendar", "csv", "decimal", "hashlib", "hmac", "ipaddress", "locale", "lzma", "pkgutil",
-    "shellingham", "subprocess", "textwrap", "tokenize", "zoneinfo",
+    "ast", "bz2", "calendar", "csv", "decimal", "hashlib", "hmac", "ipaddress", "locale", "lzma", "pkgutil",
+    "platform", "shellingham", "shutil", "subprocess", "textwrap", "tokenize", "zoneinfo",
 )  # fmt: skip
 
 with postponed(*RARELY_USED):

@@ -6,7 +6,7 @@ from swarm.docker.parts import Json, understood
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.docker_api import reading
+from orchestrator.docker_api import reading, shown
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.changing import in_sequence, index, word
 from orchestrator.docker_api.router import Routes
@@ -22,6 +22,8 @@ async def nodes(call: Call) -> list[Json]:
 @routes.add("GET", "/nodes/{name}")
 async def node(call: Call) -> Json:
     found = await reading.node(call.managers, call.name)
+    if found.role != types.NODE_ROLE_MANAGER:
+        return shown.node(found)  # `docker service ps` asks for thousands
     return (await reading.nodes(call.managers, {"id": [found.id]}))[0]  # the list knows more of managers
 
 

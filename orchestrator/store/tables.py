@@ -199,6 +199,9 @@ class ServiceTable(Table[Service]):
         """The service of that name. Returns one that is being removed only if there is no other."""
         return self._find("name", name) or self._find("removing", name)[:1]
 
+    def named_in_any_case(self, name: str) -> tuple[Service, ...]:
+        return self._find("lower name", name.lower())
+
     def publishing(self, key: PortKey) -> Service | None:
         """The service that publishes this ingress port."""
         return next(iter(self._find("port", key)), None)
@@ -211,7 +214,7 @@ class ServiceTable(Table[Service]):
         keys: list[IndexKey] = [("virtual ip", (vip.network_id, vip.address)) for vip in obj.virtual_ips]
         if obj.removing:
             return [*keys, ("removing", obj.spec.name)]
-        keys.append(("name", obj.spec.name))
+        keys += [("name", obj.spec.name), ("lower name", obj.spec.name.lower())]
         for ports in (obj.spec.ports, obj.published_ports):
             keys += [
                 ("port", port_key(port)) for port in ports if port.published_port and port.mode != PUBLISH_MODE_HOST

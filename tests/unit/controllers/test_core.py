@@ -144,6 +144,17 @@ def test_a_change_costs_as_much_with_200_hosts_as_with_20():
     assert {what: (small[what], lines) for what, lines in large.items() if lines > 1.25 * small[what]} == {}
 
 
+def test_a_new_service_costs_as_much_beside_500_others_as_beside_5():
+    def cost(services):
+        leader = Leader(10)
+        for number in range(services):
+            leader.create(f"s{number}", 0)
+        leader.create("first", 1)
+        return lines_of(lambda: leader.create("web", 1))
+
+    assert cost(500) < 1.25 * cost(5)
+
+
 def test_the_loss_of_many_nodes_looks_at_the_services_once():
     def cost(nodes):
         leader = Leader(100)
