@@ -28,7 +28,7 @@ _PILE = 200  # objects that are new since the last collection
 _FULL_PERIOD = 600.0  # seconds between two full collections, at most
 # Daemons load these at their first use (see `postponed`), which saves each of them up to 4 MB.
 _RARELY_USED = frozenset((
-    "google.protobuf.internal.python_message", "google.protobuf.json_format", "ast", "bz2", "calendar", "csv",
+    "google.protobuf.internal.python_message", "google.protobuf.json_format", "bz2", "calendar", "csv",
     "decimal", "gzip", "h11", "inspect", "locale", "lzma", "pickle", "shutil", "tarfile", "tempfile", "textwrap",
     "tokenize", "typing_extensions", "zoneinfo",
 ))  # fmt: skip

@@ -127,7 +127,9 @@ def test_importing_a_name_that_a_postponed_module_has_already_does_not_load_it(m
 
 
 # No daemon needs these until somebody uses a rare feature.
-HEAVY = "ssl _hashlib ast cryptography prometheus_client typing_extensions importlib.metadata tarfile h11 yaml typer pyroute2"
+HEAVY = (
+    "ssl _hashlib cryptography prometheus_client typing_extensions importlib.metadata tarfile h11 yaml typer pyroute2"
+)
 
 
 @pytest.mark.parametrize(
