@@ -6,10 +6,10 @@ them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from swarm.errors import InvalidArgument, NotFound
-from swarm.names import task_name
+from swarm.names import some_of, task_name
 from swarm.v1 import types_pb2
 
 from orchestrator.controllers.progress import current_task
@@ -76,12 +76,5 @@ def _find(kind: str, reference: str, table: Table[ObjectT], named: Sequence[Obje
     if not found:
         listed_by = _LISTED_BY.get(kind, f"{kind} ls")
         raise NotFound(f'{kind} "{reference}" was not found; `swarmctl {listed_by}` lists what is there')
-    raise InvalidArgument(
-        f'{kind} "{reference}" is ambiguous: {_enumerate(obj.id for obj in found)}; give more of the id'
-    )
-
-
-def _enumerate(ids: Iterable[str]) -> str:
-    listed = sorted(ids)
-    more = f" and {len(listed) - MAX_LISTED} more" if len(listed) > MAX_LISTED else ""
-    return "it could be " + ", ".join(listed[:MAX_LISTED]) + more
+    ids = some_of(sorted(obj.id for obj in found), MAX_LISTED)
+    raise InvalidArgument(f'{kind} "{reference}" is ambiguous: it could be {ids}; give more of the id')

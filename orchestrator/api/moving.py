@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.ids import IdSource
+from swarm.names import some_of
 from swarm.since import level_of_node
 from swarm.specs.modes import mode_name
 from swarm.specs.templates import in_slot
@@ -73,7 +74,7 @@ def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> li
         node = newest.node
     _check_can_receive(node)
     if request.empty == any(copy.node.id == node.id for copy in copies):
-        having = ", ".join(node_name(copy.node) for copy in copies) or "no node"
+        having = some_of([node_name(copy.node) for copy in copies]) or "no node"
         raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
     return _promoted_together(snapshot, volume, node)
 

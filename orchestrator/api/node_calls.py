@@ -15,7 +15,7 @@ from typing import Any
 
 import grpc
 from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.names import DISK_FULL, NODE_METADATA_KEY
+from swarm.names import DISK_FULL, NODE_METADATA_KEY, some_of
 from swarm.rpc.servers import current_peer, first_request
 from swarm.rpc.streams import relayed
 from swarm.v1 import types_pb2 as types
@@ -56,7 +56,7 @@ def chosen_node(snapshot: Snapshot, reference: str, service: str) -> types.Node:
         return find_node(snapshot, reference)
     if service == _IMAGES:
         return build_host(snapshot)
-    names = ", ".join(sorted(map(node_name, snapshot.nodes)))
+    names = some_of(sorted(map(node_name, snapshot.nodes)))
     raise InvalidArgument(f"containers belong to one host, and this one is no node; choose with --node: {names}")
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from swarm.errors import InUse
+from swarm.names import some_of
 from swarm.v1.types_pb2 import TaskSpec
 
 from orchestrator.store import Snapshot
@@ -18,7 +19,6 @@ def check_unused(snapshot: Snapshot, what: str, uses: Callable[[TaskSpec], bool]
         service.spec.name for service in snapshot.services if not service.removing and uses(service.spec.task)
     )
     if services:
-        named = ", ".join(f'"{service}"' for service in services[:MAX_NAMED])
-        more = f" and {len(services) - MAX_NAMED} more" if len(services) > MAX_NAMED else ""
+        named = some_of([f'"{service}"' for service in services], MAX_NAMED)
         users, them = ("service", "that") if len(services) == 1 else ("services", "those")
-        raise InUse(f"{what} is used by {users} {named}{more}; remove or update {them} first")
+        raise InUse(f"{what} is used by {users} {named}; remove or update {them} first")

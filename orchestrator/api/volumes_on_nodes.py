@@ -6,13 +6,13 @@ these may hold the volume too.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.host.restic import LOOK_TIMEOUT
-from swarm.names import is_volume_name
+from swarm.names import and_more, is_volume_name, some_of
 from swarm.rpc.streams import first_of, relayed
 from swarm.since import level_of_node
 from swarm.specs.fields import label_matches
@@ -34,6 +34,7 @@ from orchestrator.store.tables import node_name
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import NodeVolumesAsyncStub
 
+MAX_MISSING = 3  # nodes without an answer that an error names
 LIST_TIMEOUT = 5.0  # seconds for a node's answer
 SIZES_TIMEOUT = 300.0  # seconds; to measure sizes, the node has to look at every file
 REMOVE_TIMEOUT = 600.0
@@ -161,7 +162,7 @@ class NodeVolumes:
         if len(holders) == 1:
             return snapshot.nodes[holders.pop()]
         if holders:
-            names = ", ".join(sorted(map(snapshot.nodes.name_of, holders)))
+            names = some_of(sorted(map(snapshot.nodes.name_of, holders)))
             raise InvalidArgument(
                 f'volume "{start.name}" is on several nodes ({names}){_and_missing(missing)}; choose one with --node'
             )
@@ -275,5 +276,5 @@ def _truth(value: str) -> bool:
     return value.lower() in ("true", "1")
 
 
-def _and_missing(missing: Iterable[str]) -> str:
-    return "".join(f"; {each}" for each in missing)
+def _and_missing(missing: Sequence[str]) -> str:
+    return "".join(f"; {each}" for each in missing[:MAX_MISSING]) + and_more(missing, MAX_MISSING)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from collections.abc import Sequence, Sized
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -136,3 +137,12 @@ def is_capability(word: str) -> bool:
 def is_container_sysctl(name: str) -> bool:
     """Whether the sysctl applies only to a container's own namespaces. All others would change the host."""
     return name.startswith(("net.", "fs.mqueue.")) or name in _KERNEL_SYSCTLS
+
+
+def some_of(names: Sequence[str], most: int = 10) -> str:
+    """For a sentence: `a, b and 3 more`. A swarm may have thousands."""
+    return ", ".join(names[:most]) + and_more(names, most)
+
+
+def and_more(things: Sized, shown: int) -> str:
+    return f" and {len(things) - shown} more" if len(things) > shown else ""

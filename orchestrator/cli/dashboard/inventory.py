@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from swarm.clock import seconds_of
-from swarm.names import STACK_LABEL
+from swarm.names import STACK_LABEL, some_of
 from swarm.rpc.messages import unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
@@ -138,8 +138,7 @@ def _image(name: str, copies: Sequence[tuple[str, system.DiskItem]]) -> Item:
 
 
 def named(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-    return f"{', '.join(names[:MAX_NAMED])}{more}"
+    return some_of(names, MAX_NAMED)
 
 
 def _services(managers: Caller[ControlStub]) -> Iterable[control.ServiceSummary]:

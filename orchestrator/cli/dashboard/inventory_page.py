@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from swarm.names import and_more
+
 from orchestrator.cli.dashboard.inventory import Disk, Item
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, tag
 from orchestrator.cli.dashboard.paths import service_path
@@ -54,7 +56,7 @@ def _region(id_: str, items: Iterable[Item] | None, nothing: str) -> Region:
 
 def _row(id_: str, item: Item) -> Markup:
     links = [tag("a", breakable(name), href=service_path(name)) for name in item.services[:MAX_SERVICES]]
-    more = f" and {len(item.services) - MAX_SERVICES} more" if len(item.services) > MAX_SERVICES else ""
+    more = and_more(item.services, MAX_SERVICES)
     return tag(
         "li",
         tag("strong", breakable(item.name)),

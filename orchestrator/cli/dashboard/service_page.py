@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm.clock import seconds_of
+from swarm.names import and_more
 from swarm.specs import ports
 from swarm.specs.modes import replicas_of
 from swarm.v1 import types_pb2 as types
@@ -143,7 +144,7 @@ def _connections(details: ServiceDetails) -> Iterator[tuple[str, Markup]]:
         yield "published", tag("li", tag("strong", "Published"), f" {published}", id="published")
     for network, services in sorted(details.neighbours.items()):
         links = [tag("a", name, href=service_path(name)) for name in services[:MAX_NEIGHBOURS]]
-        more = f" and {len(services) - MAX_NEIGHBOURS} more" if len(services) > MAX_NEIGHBOURS else ""
+        more = and_more(services, MAX_NEIGHBOURS)
         shown = [part for link in links for part in (", ", link)][1:] or ["no other service"]
         yield f"w-{network}", tag("li", tag("strong", f"Network {network}"), " with ", *shown, more, id=f"w-{network}")
 

@@ -32,8 +32,8 @@ Script = Callable[["Conversation"], Awaitable[None]]
 class Conversation:
     """One session as a manager sees it."""
 
-    def __init__(self, context: Any) -> None:
-        self._context = context
+    def __init__(self, context: Any, hello: dispatcher.SessionHello) -> None:
+        self._context, self.hello = context, hello
 
     async def read(self, kind: str) -> Any:
         """The next message of a kind; others are passed over."""
@@ -64,7 +64,10 @@ class Manager(DispatcherServicer):
         self.done: asyncio.Queue[None] = asyncio.Queue()
 
     async def Session(self, request_iterator: Any, context: Any) -> None:
-        await self.scripts.pop(0)(Conversation(context))
+        hello = (
+            await context.read()
+        ).hello  # first, as a real manager; an agent cannot write to a stream that has ended
+        await self.scripts.pop(0)(Conversation(context, hello))
         self.done.put_nowait(None)
 
 
@@ -135,7 +138,7 @@ async def finished(manager: Manager) -> None:
 
 async def test_hello_names_the_boot_and_what_was_seen(tmp_path: Path) -> None:
     async def script(talk: Conversation) -> None:
-        hello = await talk.read("hello")
+        hello = talk.hello
         assert (hello.boot_id, hello.boot_counter, hello.seen_epoch, hello.seen_index) == ("boot", 4, 1, 9)
         await talk.start()
 
@@ -358,14 +361,13 @@ async def test_a_session_is_opened_anew_with_a_new_certificate(tmp_path: Path) -
     started = asyncio.Event()
 
     async def serve(conversation: Conversation) -> None:
-        await conversation.read("hello")
         await conversation.start()
         await conversation.read("heartbeat")
         started.set()
         await conversation.read("leaving")  # never: the agent ends the session
 
     async def again(conversation: Conversation) -> None:
-        await conversation.read("hello")
+        pass
 
     async with session(tmp_path, [serve, again]) as (connected, _, (manager,)):
         async with asyncio.timeout(10):
