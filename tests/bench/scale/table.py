@@ -171,11 +171,9 @@ def losses(swarm, tasks):
     starting.start()
     until("new sessions", lambda: meter.count("sessions"))
     swarm.until_connected()
-    back = meter.seconds()
+    yield "leader restarts → all sessions back, s", meter.seconds()
     starting.join(LIMIT)
-    yield "leader restarts → all sessions back, s", back
     yield "  the manager serves again, s", serves[0]
-    yield "  from then until all are back, s", max(0.0, back - serves[0])
     yield "healthy hosts declared down", swarm.verdicts() - 1
 
 
