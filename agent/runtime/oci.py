@@ -331,6 +331,8 @@ class OciRuntime(Observation):
         await self._kill(container_id)
         await self._remove_groups(container_id)
         mounting.unmount(files.shared_memory)
+        for left in (self._runtime_root / container_id).glob("runc.*"):  # runc mounts its own program here for a moment
+            mounting.unmount(left)
         for directory in (self._runtime_root / container_id, files.run):
             _remove_tree(directory)
         _remove_tree(files.bundle)

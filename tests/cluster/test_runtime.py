@@ -15,12 +15,14 @@ from pathlib import Path
 
 import pytest
 from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
+from swarm.host.process import run
 
 from agent.host import processes
 from agent.runtime import cgroups, logs
 from agent.runtime.debugger import debugger
 from agent.runtime.interface import BindMount, ContainerPhase, Runtime, TmpfsMount
 from agent.runtime.observation import MONITOR_LOST
+from agent.runtime.oci import OciRuntime
 from tests.cluster.runtime_bench import Bench, opened, printed
 
 pytestmark = [
@@ -277,6 +279,18 @@ async def test_an_interrupted_creation_leaves_nothing(bench: Bench) -> None:
         await asyncio.gather(creating, return_exceptions=True)
         await bench.runtime.delete(f"c{number}")
     assert await bench.leftovers() == []
+
+
+async def test_a_mount_that_a_killed_runc_left_is_removed(tmp_path: Path) -> None:
+    left = tmp_path / "run" / "runc" / "c" / "runc.EdQn6r"
+    left.parent.mkdir(parents=True)
+    left.touch()
+    await run(("mount", "--bind", "/bin/true", str(left)), timeout=30)
+    try:
+        await OciRuntime(tmp_path / "state", tmp_path / "run", f"/swarm-test-{os.getpid()}").delete("c")
+        assert not left.parent.exists()
+    finally:
+        await run(("umount", str(left)), timeout=30, check=False)
 
 
 async def test_exec_is_bounded_in_time_and_output(bench: Bench) -> None:
