@@ -54,5 +54,5 @@ class Refreshed(Generic[T]):
         except SwarmError as error:
             log.info("a part of the dashboard is not up to date: %s", error)
         finally:
-            took = self._clock() - began
-            self._due = began + took + max(self._period, REST * min(took, LONGEST_READ))
+            now = self._clock()
+            self._due = now + max(self._period, REST * min(now - began, LONGEST_READ))

@@ -64,9 +64,8 @@ class Manager(DispatcherServicer):
         self.done: asyncio.Queue[None] = asyncio.Queue()
 
     async def Session(self, request_iterator: Any, context: Any) -> None:
-        hello = (
-            await context.read()
-        ).hello  # first, as a real manager; an agent cannot write to a stream that has ended
+        # First, as a real manager does: an agent cannot write to a stream that has ended.
+        hello = (await context.read()).hello
         await self.scripts.pop(0)(Conversation(context, hello))
         self.done.put_nowait(None)
 

@@ -415,6 +415,13 @@ def test_recent_failures_of_a_revision_count_against_their_node(count: int, ago:
     assert places(snap) == {1: chosen}
 
 
+def test_a_slot_that_keeps_failing_on_one_node_goes_to_a_fuller_one() -> None:
+    web = revision()
+    busy = [task(slot, web, on="n2", state=TASK_STATE_RUNNING) for slot in range(2, 6)]
+    snap, _ = run(snapshot(web, node("n1"), node("n2"), *failures_on("n1", web, 3), *busy, task(1, web, failures=3)))
+    assert places(snap) == {1: "n2"}
+
+
 def test_global_tasks_stay_on_the_node_that_they_were_made_for() -> None:
     web = revision(memory=3 * GIB)
     nodes = [node("n1"), node("n2", memory=GIB)]
