@@ -20,7 +20,7 @@ CA_ROTATION = 2  # `CertificateAuthorityState.cross_signed_pem`
 LOGINS = 4  # objects of the kinds `login` and `service_login`
 ATTACHMENTS = 4  # `Node.attachments`: an older leader would give their addresses to tasks
 NOTIFICATIONS = 4  # `Cluster.notifications`: an older manager would show the URL to viewers
-SUPPORTED = 4  # the highest level that this program reads and writes
+SUPPORTED = 5  # the highest level that this program reads and writes
 
 
 class NewerVersion(InternalError):

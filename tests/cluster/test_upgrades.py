@@ -29,6 +29,7 @@ from tests.support.releases import RELEASES, Program
 NEW = Program()
 PORT = 8300
 KINDS = {1: ("node", "network", "service"), 3: ("node", "network", "service", "secret", "config", "volume")}
+KINDS[4] = KINDS[3]
 
 
 class Visitor:

@@ -11,7 +11,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 # The commit of each release, by its feature level. When you raise `features.SUPPORTED`, add the release before it.
-RELEASES = {1: "0cde787", 3: "310f940"}
+RELEASES = {1: "0cde787", 3: "310f940", 4: "1df8cc12"}
 
 
 def unpack(commit: str, target: Path, *paths: str) -> Path:
