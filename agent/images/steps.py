@@ -14,12 +14,12 @@ import contextlib
 import json
 import logging
 import shlex
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 from swarm.errors import InternalError, SwarmError
+from swarm.host.python import python
 
 from agent.images import build_network, step_runtime
 from agent.images.build_network import BuildNetworks
@@ -127,7 +127,7 @@ def _group(namespace: Path) -> str:
 def _script(scratch: Path, runtime: list[str], file: Path) -> Path:
     """Writes the script that buildah calls as its OCI runtime. It starts Python only for the command `create`."""
     script = scratch / "runtime"
-    create = [sys.executable, "-I", "-S", str(Path(step_runtime.__file__)), str(file)]
+    create = python("-I", "-S", str(Path(step_runtime.__file__)), str(file))
     # Clear buildah's environment, because it contains the build arguments.
     become = 'exec env -i "PATH=$PATH" "TMPDIR=$TMPDIR"'
     script.write_text(

@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 
 from swarm.errors import SwarmError, Unavailable, is_host_exhausted
+from swarm.host.python import python
 
 from agent.host import processes
 from agent.network.dns_records import Record
@@ -202,7 +202,7 @@ class ResolverClient:
         await self._end()
         self._run_dir.mkdir(parents=True, exist_ok=True)
         arguments = [
-            *(sys.executable, "-m", "agent.network.resolver"),
+            *python("-m", "agent.network.resolver"),
             *("--run-dir", str(self._run_dir.absolute()), "--resolv-conf", str(self._resolv_conf.absolute())),
         ]
         try:

@@ -19,13 +19,13 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from itertools import pairwise
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, SwarmError
+from swarm.host.python import python
 from swarm.identity.enrolment import split_address
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.cancellation import cancelled
@@ -49,9 +49,7 @@ _BACKOFF = Backoff(first=0.2, maximum=15.0)
 class DockerSocket:
     """Serves the API at `path` while `run` runs. Afterwards the process serves those who use it already."""
 
-    def __init__(
-        self, options: Options, program: Sequence[str] = (sys.executable, "-m", "orchestrator.docker_api")
-    ) -> None:
+    def __init__(self, options: Options, program: Sequence[str] = python("-m", "orchestrator.docker_api")) -> None:
         self._options = options
         self._program = tuple(program)
 

@@ -12,12 +12,12 @@ import contextlib
 import fcntl
 import logging
 import random
-import sys
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
 from swarm.errors import InternalError, SwarmError
+from swarm.host.python import python
 from swarm.names import CONTROL_SOCKET
 from swarm.rpc.retry import Backoff
 
@@ -49,7 +49,7 @@ class ManagerProcess:
         arguments: Callable[[], Sequence[str]],
         rng: random.Random,
         *,
-        program: Sequence[str] = (sys.executable, "-m", "orchestrator.manager", "run"),
+        program: Sequence[str] = python("-m", "orchestrator.manager", "run"),
     ) -> None:
         self._options = options
         self._arguments = arguments

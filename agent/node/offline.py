@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import sys
 from pathlib import Path
 from typing import Any
 
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
 from swarm.host.process import run
+from swarm.host.python import python
 
 from agent.node.options import Options
 
@@ -22,7 +22,7 @@ async def run_offline(
     FailedPrecondition."""
     done = await run(
         [
-            sys.executable, "-m", "orchestrator.manager", command, *arguments,
+            *python("-m", "orchestrator.manager"), command, *arguments,
             "--state-dir", options.state, "--run-dir", options.run,
             "--advertise", address, "--hostname", options.hostname,
         ],

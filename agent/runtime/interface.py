@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import enum
-import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol
 
 from swarm.errors import FailedPrecondition
+from swarm.host.python import python
 from swarm.specs.log_drivers import DEFAULT_SIZE
 from swarm.v1.containers_pb2 import HostAccess
 
@@ -154,7 +154,7 @@ class Program:
 
 def own_program(module: str, *arguments: str) -> Program:
     """Returns a program that runs one of our Python modules."""
-    return Program((sys.executable, "-P", "-m", module, *arguments))
+    return Program(python("-m", module, *arguments))
 
 
 @dataclass(frozen=True)

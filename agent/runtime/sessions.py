@@ -14,13 +14,13 @@ import json
 import os
 import re
 import socket
-import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 import swarm
 from swarm.errors import InvalidArgument, NotFound, ResourceExhausted
+from swarm.host.python import python
 
 from agent.host import processes
 from agent.runtime.interface import Program, Terminal
@@ -111,10 +111,11 @@ class Sessions:
         """Starts the holder. It waits for its orders, which are sent only after `place` has moved it."""
         reading, writing = os.pipe()
         nothing = os.open(os.devnull, os.O_RDWR)
+        command = python("-S", "-m", "agent.runtime.holder")
         try:
             pid = os.posix_spawn(
-                sys.executable,
-                [sys.executable, "-S", "-P", "-m", "agent.runtime.holder"],
+                command[0],
+                command,
                 {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, dict.fromkeys(_ROOTS)))},
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, reading, 0),

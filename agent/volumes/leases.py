@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from swarm.errors import SwarmError, Unavailable
+from swarm.host.python import python
 from swarm.leases import LEASE
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -116,7 +116,7 @@ class Leases:
             if entries != before:
                 guard.write(self._run, entries)
             if entries and not guard.is_running(self._run):
-                words = [sys.executable, "-P", "-m", "agent.volumes.guard", str(self._run.absolute())]
+                words = python("-m", "agent.volumes.guard", str(self._run.absolute()))
                 try:
                     (await processes.start(words, self._log_path, timeout=GUARD_TIMEOUT)).close()
                 except SwarmError as error:

@@ -16,13 +16,13 @@ import secrets
 import shutil
 import signal
 import subprocess
-import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
 import grpc
 from swarm.errors import DeadlineExceeded, InternalError, SwarmError, from_rpc
+from swarm.host.python import python
 from swarm.identity.peers import write_atomically
 from swarm.rpc.channels import open_local
 from swarm.v1 import node_pb2, node_pb2_grpc
@@ -67,7 +67,7 @@ async def start_daemon(host: LabHost, *options: str, log_level: str = "info") ->
     if not host.metrics_token.exists():
         write_atomically(host.metrics_token, f"{secrets.token_hex()}\n".encode())
     arguments = [
-        sys.executable, "-m", "agent.main",
+        *python("-m", "agent.main"),
         "--state-dir", str(host.state_directory),
         "--run-dir", str(host.run_directory),
         "--cgroup-parent", host.cgroup,

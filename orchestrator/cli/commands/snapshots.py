@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument, ManagerLocked
 from swarm.host.process import run
+from swarm.host.python import python
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
@@ -120,7 +120,7 @@ def read(file: Path) -> dict[str, Any]:
     """What a snapshot holds, as the manager program says: it knows the format. Raises InvalidArgument."""
     import asyncio
 
-    command = [sys.executable, "-m", "orchestrator.manager", "inspect", str(file)]
+    command = python("-m", "orchestrator.manager", "inspect", str(file))
     done = asyncio.run(run(command, timeout=TRANSFER_TIMEOUT, check=False))
     if done.exit_code != 0:
         raise InvalidArgument(done.complaint.removeprefix("error: "))

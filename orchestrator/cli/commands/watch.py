@@ -12,6 +12,7 @@ from typing import Annotated
 
 import typer
 from swarm.errors import InvalidArgument
+from swarm.host.python import python
 
 from orchestrator.cli import output
 from orchestrator.cli.session import Session
@@ -19,7 +20,7 @@ from orchestrator.cli.target import Target
 
 PATIENCE = 3.0  # seconds to find a working manager before the screen says that there is none
 AT_ONCE = 5.0  # seconds
-_PROGRAM = (sys.executable, "-c", "from orchestrator.swarmctl import main; main()")
+_PROGRAM = python("-c", "from orchestrator.swarmctl import main; main()")
 
 
 def watch(

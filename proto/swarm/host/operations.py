@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import IO, Any
 
 from swarm.errors import InternalError, SwarmError, kind_named
+from swarm.host.python import python
 
 TIMEOUT = 120.0  # seconds for one call; a slow host can take long to start Python
 MAX_INPUT_BYTES = 1 << 20
@@ -26,8 +27,7 @@ async def call(module: str, operation: str, values: Values, *, timeout: float | 
     from swarm.host.process import run  # imported here because the other process does not need asyncio
 
     completed = await run(
-        # -P: import no modules from the working directory
-        [sys.executable, "-P", "-m", module, operation],
+        python("-m", module, operation),
         stdin=json.dumps(values).encode(),
         timeout=TIMEOUT if timeout is None else timeout,
     )

@@ -1,0 +1,12 @@
+"""Builds the command line of every Python process that we start."""
+
+from __future__ import annotations
+
+import sys
+
+
+def python(*arguments: str) -> tuple[str, ...]:
+    """This interpreter with `arguments`, for example `-m MODULE`.
+
+    Without `-P`, Python would import from the current directory first, which other users may be able to write to."""
+    return (sys.executable, "-P", *arguments)
