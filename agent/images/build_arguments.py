@@ -26,8 +26,8 @@ _STEERING = re.compile(
     r"|GIT_(SSH\w*|ASKPASS|EXEC_PATH|CONFIG\w*|PROXY_COMMAND|TEMPLATE_DIR|TRACE\w*|ALLOW_PROTOCOL)"
 )
 
-# An ARG up to the end of its first line. A line that continues another instruction declares nothing.
-_DECLARATION = re.compile(r"(?<!\\\n)^(?P<text>[ \t]*ARG[ \t].*?)(?P<end>[ \t]*\\?\s*)$", re.MULTILINE | re.IGNORECASE)
+# The first line of an ARG. A line that continues another instruction declares nothing.
+_DECLARATION = re.compile(r"(?<!\\\n)^[ \t]*ARG[ \t].*", re.MULTILINE | re.IGNORECASE)
 _MARK = " cache_key_"
 
 
@@ -50,9 +50,10 @@ def with_cache_keys(instructions: str, arguments: Mapping[str, str]) -> str:
     """The instructions with one more name in each ARG, which depends on the values that the ARG gives."""
 
     def extended(found: re.Match[str]) -> str:
-        text = found["text"]
-        values = [f"{name}={arguments[name]}" for name in re.findall(r"\w+", text) if name in arguments]
-        return f"{text}{_MARK}{sha256(repr((text, values)).encode(errors='replace')).hexdigest()[:16]}={found['end']}"
+        text = found[0].rstrip().removesuffix("\\").rstrip()
+        end = found[0][len(text) :]
+        values = [f"{name}={arguments[name]}" for name in dict.fromkeys(re.findall(r"\w+", text)) if name in arguments]
+        return f"{text}{_MARK}{sha256(repr((text, values)).encode(errors='replace')).hexdigest()[:16]}={end}"
 
     return _DECLARATION.sub(extended, instructions)
 

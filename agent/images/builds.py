@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+import secrets
 import shutil
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
@@ -16,7 +17,7 @@ from agent.images import confined
 from agent.images.build_arguments import build_arguments, with_cache_keys, without_cache_keys
 from agent.images.commands import BUILD_TIMEOUT
 from agent.images.complaints import PULLED, explain_build
-from agent.images.instructions import DOCUMENTS, File, for_buildah
+from agent.images.instructions import DOCUMENTS, MAX_BYTES, File, check_lines, for_buildah, is_stale, without_build_id
 from agent.images.interface import NO_INPUTS, BuildInputs, ErrorLine
 from agent.images.layers import Layers
 from agent.images.reference import Reference
@@ -64,32 +65,27 @@ class Builds:
         # Use Docker's format, because OCI's does not support health checks.
         words = ["build", "--layers", "--format", "docker", "--identity-label=false"]
         words += [*self._storage.buildah.policy_options(), *self._base_image_options()]
-        for name in names:
-            words += ["--tag", name]
+        words += [f"--tag={name}" for name in names]
         arguments, environment = build_arguments(build_args)
-        words += arguments
-        words += ["--target", target] if target else []
-        words += ["--no-cache"] if no_cache else []
-        words += ["--pull-always"] if pull else []
+        words += [*arguments, *(["--target", target] if target else [])]
+        words += [option for option, wanted in (("--no-cache", no_cache), ("--pull-always", pull)) if wanted]
         words += [f"--add-host={host}" for host in hosts]
         words += [f"--build-context={name}=docker-image://{image}" for name, image in inputs.images.items()]
         words += [f"--label={key}={value}" for key, value in (labels or {}).items()]
-        subject = f"building {', '.join(names) or context.name}"
-        found = await self._storage.logins.file(given=inputs.logins)
         with (
             self._storage.scratch() as scratch,
-            self._storage.buildah.auth_file(found) as logins,
-            self._storage.buildah.secret_files(inputs.secrets) as secrets,
+            self._storage.buildah.auth_file(await self._storage.logins.file(given=inputs.logins)) as logins,
+            self._storage.buildah.secret_files(inputs.secrets) as secret_options,
         ):
             id_file = scratch / "id"
             if instructions is None:
                 instructions = scratch / "instructions"
                 instructions.write_bytes(inputs.instructions)
-            text, files = for_buildah(instructions.read_bytes().decode(errors="surrogateescape"))
+            text, files = await asyncio.to_thread(_rewritten, instructions, build_args)
             words += _write_documents(files, scratch / DOCUMENTS)
             # buildah preprocesses files that end in .in, and `#include` could then read any file of the host.
             copied = scratch / "Containerfile"
-            copied.write_bytes(with_cache_keys(text, build_args).encode(errors="surrogateescape"))
+            copied.write_bytes(text.encode(errors="surrogateescape"))
             words += ["--file", str(copied), "--iidfile", str(id_file)]
             ignored = instructions.with_name(f"{instructions.name}.dockerignore")
             if inputs.filtered:
@@ -98,27 +94,39 @@ class Builds:
             words += ["--ignorefile", str(ignored)] if ignored.is_file() else []
             async with self._tidying:
                 self._running += 1
+            previous, stale = "", False
             try:
                 async with self._steps.contained(
                     scratch, context, self._storage.directory, layers.driver, inputs.network
                 ) as containers:
                     said = self._storage.moving(
-                        [*words, *logins, *secrets, *containers, str(context)],
-                        subject,
+                        [*words, *logins, *secret_options, *containers, str(context)],
+                        f"building {', '.join(names) or context.name}",
                         BUILD_TIMEOUT,
                         environment={**environment, **self._storage.buildah.short_names()},
                         explained=explain_build,
                     )
                     async with aclosing(said) as lines:
                         async for line in lines:
-                            if _SET.fullmatch(line):
-                                continue
-                            if line.removeprefix(_TAGGED) == line or line.removeprefix(_TAGGED) in names:
+                            if not isinstance(line, ErrorLine):
+                                if stale := not no_cache and is_stale(previous, line):
+                                    break
+                                previous = line
+                            other_name = line.startswith(_TAGGED) and line.removeprefix(_TAGGED) not in names
+                            if not other_name and not _SET.fullmatch(line):
                                 yield _shown(line)
             finally:
                 self._running -= 1
                 await asyncio.shield(self._remove_unfinished(layers))
-            yield id_file.read_text().strip()
+            if not stale:
+                yield id_file.read_text().strip()
+                return
+        yield "An ONBUILD step has a bind mount, so the build starts again without the cache"
+        async for line in self.build(
+            context, tags=tags, file=file, build_args=build_args, target=target, no_cache=True,
+            labels=labels, pull=pull, hosts=hosts, inputs=inputs,
+        ):  # fmt: skip
+            yield line
 
     async def _remove_unfinished(self, layers: Layers) -> None:
         """Removes working containers and mounts that a killed build left. Does nothing while other builds run."""
@@ -161,6 +169,17 @@ class Builds:
             return last
 
 
+def _rewritten(instructions: Path, build_args: Mapping[str, str]) -> tuple[str, list[File]]:
+    """The text for buildah, and the files that it needs. Raises InvalidArgument."""
+    if instructions.stat().st_size > MAX_BYTES:
+        raise InvalidArgument(f"the Dockerfile is larger than {MAX_BYTES >> 20} MiB; COPY long texts from files")
+    written = instructions.read_bytes().decode(errors="surrogateescape")
+    text, files = for_buildah(written, secrets.token_hex(8))
+    text = with_cache_keys(text, build_args)
+    check_lines(text, written)
+    return text, files
+
+
 def _write_documents(files: list[File], directory: Path) -> list[str]:
     """Returns the option that makes the directory a build context, if there are files."""
     for file in files:
@@ -174,7 +193,7 @@ def _write_documents(files: list[File], directory: Path) -> list[str]:
 def _shown(line: str) -> str:
     """buildah also reports its progress on standard error. That is no error output."""
     is_error = isinstance(line, ErrorLine) and not line.startswith(("Trying to pull ", *PULLED))
-    return (ErrorLine if is_error else str)(without_cache_keys(line))
+    return (ErrorLine if is_error else str)(without_build_id(without_cache_keys(line)))
 
 
 def find_instructions(context: Path, file: str) -> Path:

@@ -37,6 +37,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host import disk, mounting
 from agent.images import confined
+from agent.images.instructions import MAX_LINE
 from agent.images.interface import ImageStore
 from agent.images.store import BuildahImages
 from tests.cluster import registry as registries
@@ -677,3 +678,49 @@ async def test_a_missing_buildah_is_named(base: Path, authority: Authority, monk
     monkeypatch.setenv("PATH", str(base))
     with pytest.raises(FailedPrecondition, match=r"buildah.*not installed"):
         await images.ensure("localhost/x")
+
+
+async def test_a_step_with_a_bind_mount_sees_changed_sources(base: Path, authority: Authority) -> None:
+    images = store(base, "a", authority)
+    text = """FROM scratch AS sources
+COPY main /main
+FROM scratch AS base
+COPY busybox /bin/busybox
+FROM base AS staged
+RUN --mount=type=bind,from=sources,target=/src ["/bin/busybox", "cp", "/src/main", "/from-stage"]
+FROM base
+RUN --mount=type=bind,target=/src ["/bin/busybox", "cp", "/src/main", "/from-context"]
+COPY --from=staged /from-stage /
+"""
+    directory = context(base, text)
+    for version in ("old", "new"):
+        (directory / "main").write_text(version)
+        await build(images, directory, "localhost/x")
+    root = await images.mount("c", await images.ensure("localhost/x"))
+    assert [(root / name).read_text() for name in ("from-context", "from-stage")] == ["new", "new"]
+    assert not list(root.glob("dev/.*"))
+
+
+async def test_a_long_here_document_is_built_and_a_long_line_is_refused(base: Path, authority: Authority) -> None:
+    images, data = store(base, "a", authority), ("x" * 69 + "\n") * 2000
+    start = 'FROM scratch\nCOPY busybox /bin/busybox\nSHELL ["/bin/busybox", "sh", "-c"]\n'
+    await build(images, context(base, f"{start}RUN busybox cat <<E >/data\n{data}E\nUSER 33\n"), "localhost/x")
+    image = await images.ensure("localhost/x")
+    assert image.config.user == "33"
+    assert (await images.mount("c", image) / "data").read_text() == data
+    longest = "#" * MAX_LINE
+    await build(images, context(base, f"FROM scratch\n{longest}\nUSER 34\n"), "localhost/x")
+    assert (await images.ensure("localhost/x")).config.user == "34"
+    with pytest.raises(InvalidArgument, match="line 2 of the Dockerfile"):
+        await build(images, context(base, f"FROM scratch\n{longest}#\nUSER 33\n"), "localhost/x")
+
+
+async def test_an_onbuild_step_with_a_bind_mount_sees_changed_sources(base: Path, authority: Authority) -> None:
+    images = store(base, "a", authority)
+    step = 'RUN --mount=type=bind,target=/src ["/bin/busybox", "cp", "/src/main", "/main"]'
+    await build(images, context(base, f"FROM scratch\nCOPY busybox /bin/busybox\nONBUILD {step}\n"), "localhost/base")
+    directory = context(base, "FROM localhost/base\n")
+    for version in ("old", "new"):
+        (directory / "main").write_text(version)
+        await build(images, directory, "localhost/x")
+    assert (await images.mount("c", await images.ensure("localhost/x")) / "main").read_text() == "new"

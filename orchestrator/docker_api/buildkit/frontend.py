@@ -21,11 +21,12 @@ FRONTEND = "dockerfile.v0"
 UPLOAD = "http://buildkit-session/"  # the client has the context as an archive
 _OF_BUILDKIT = "BUILDKIT_"  # build arguments that steer BuildKit and not the instructions
 _EXPORTERS = ("", "moby")  # nothing, and the host's images
-_ARG = re.compile(r"^\s*ARG\s+(\w+)=(\S*)", re.MULTILINE | re.IGNORECASE)
+_ARG = re.compile(r"^[ \t]*ARG\s+(\w+)=(\S*)", re.MULTILINE | re.IGNORECASE)
 _IMAGE_NAME = re.compile(
-    r"^\s*FROM\s+(?:--\S+\s+)*(\S+)|\s--from=(\S+)|[,=]from=([^\s,]+)", re.MULTILINE | re.IGNORECASE
+    r"^[ \t]*FROM\s+(?:--\S+\s+)*+(\S+)|\s--from=(\S+)|[,=]from=([^\s,]+)", re.MULTILINE | re.IGNORECASE
 )
-_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::?-([^}]*))?\}|(\w+))")
+_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::?-([^}$]*))?\}|(\w+))")
+_MAX_NAME = 512  # characters of an image name that matter; the registry is at its start
 _MOUNT = re.compile(r"--mount=(\S+)")
 
 
@@ -135,9 +136,11 @@ def registries(instructions: str, arguments: Mapping[str, str], images: Iterable
     values = {**dict(_ARG.findall(instructions)), **arguments}
 
     def value(found: re.Match[str]) -> str:
-        return str(values.get(found[1] or found[3], found[2] or "")).strip("\"'")
+        return str(values.get(found[1] or found[3], found[2] or ""))[:_MAX_NAME].strip("\"'")
 
-    names = {_VARIABLE.sub(value, "".join(groups)) for groups in _IMAGE_NAME.findall(instructions)}
+    names = {
+        _VARIABLE.sub(value, "".join(groups)[:_MAX_NAME])[:_MAX_NAME] for groups in _IMAGE_NAME.findall(instructions)
+    }
     found = set()
     for name in (*names, *images):
         try:

@@ -3,11 +3,22 @@
 from __future__ import annotations
 
 import subprocess
+import tracemalloc
 
 import pytest
 from swarm.errors import InvalidArgument
 
-from agent.images.instructions import DOCUMENTS, File, check_changes, for_buildah
+from agent.images.build_arguments import with_cache_keys
+from agent.images.instructions import (
+    DOCUMENTS,
+    MAX_BYTES,
+    MAX_LINE,
+    File,
+    check_changes,
+    check_lines,
+    for_buildah,
+    without_build_id,
+)
 
 
 def test_changes_of_a_commit_only_set_the_configuration() -> None:
@@ -69,3 +80,54 @@ def test_a_script_that_names_its_interpreter_is_mounted_and_its_step_changes_wit
     assert file == File("E", "#!/usr/bin/python3\nprint('$A')\n", 0o755)
     assert f"from={DOCUMENTS},source={file.path}," in text
     assert for_buildah("RUN <<E\n#!/usr/bin/python3\nprint('$B')\nE\n")[0] != text
+
+
+@pytest.mark.parametrize(
+    ("text", "cached"),
+    [
+        ("RUN --mount=type=bind,target=/src make\n", False),
+        ("run --mount=target=/src make\n", False),
+        ("RUN --mount=type=cache,target=/c \\\n # why\n\n --mount=from=first,type=bind,target=/src make\n", False),
+        ("RUN --mount=type=$KIND,target=/src <<E\nmake\nE\n", False),
+        ("RUN --mount=type=bind,target=/src <<E\n#!/bin/sh\nE\n", False),
+        ("# escape=`\nRUN --network=none `\n --mount=type=bind,target=/src make\n", False),
+        ("RUN --mount=type=cache,target=/c --mount=id=a,type=secret make\n", True),
+        ("RUN echo --mount=type=bind\n", True),
+        ("RUN <<E\n#!/bin/sh\nE\n", True),
+    ],
+)
+def test_only_steps_with_bind_mounts_differ_between_builds(text: str, cached: bool) -> None:
+    first, second = for_buildah(text, "1")[0], for_buildah(text, "2")[0]
+    assert (first == second) is cached
+    assert without_build_id(first) == without_build_id(second)
+
+
+def test_a_line_that_buildah_would_not_read_is_refused() -> None:
+    with pytest.raises(InvalidArgument, match="line 2 of the Dockerfile is longer than 65,535 bytes"):
+        check_lines("FROM a\nRUN " + "ö" * (MAX_LINE // 2))
+    with pytest.raises(InvalidArgument, match="longer than"):
+        check_changes(["ENV A=" + "x" * MAX_LINE, "USER 33"])
+    continued = "COPY --link " + "name \\\n" * 20_000 + "/\n"
+    with pytest.raises(InvalidArgument, match="the instruction 'COPY name name"):
+        check_lines(for_buildah(continued)[0], continued)
+
+
+@pytest.mark.parametrize(
+    ("start", "repeated"),
+    [
+        ("LABEL a=", "x"),
+        ('RUN "', "x"),
+        ("RUN ", "--a "),
+        ("ARG ", " "),
+        ("", "RUN cat <<NEVER_ENDS\n"),
+        ("RUN \\\n", "# a comment\n"),
+    ],
+)
+def test_a_large_dockerfile_takes_little_memory(start: str, repeated: str) -> None:
+    text = start + repeated * (MAX_BYTES // 8 // len(repeated)) + "x"
+    tracemalloc.start()
+    try:
+        with_cache_keys(for_buildah(text)[0], {})
+        assert tracemalloc.get_traced_memory()[1] < 40 * len(text)
+    finally:
+        tracemalloc.stop()
