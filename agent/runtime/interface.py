@@ -20,9 +20,8 @@ from agent.runtime.devices import DeviceNode
 class BindMount:
     source: Path
     target: str
-    read_only: bool = False
+    read_only: bool = False  # also the mounts below the source
     recursive: bool = True  # with the mounts below the source
-    recursive_read_only: bool = False  # `read_only` holds for the mounts below the source too
     propagation: str = "rprivate"  # (r)private, (r)slave or (r)shared
 
 

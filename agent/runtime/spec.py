@@ -316,11 +316,9 @@ def _mounts(settings: ContainerSettings, host: HostFacts) -> list[dict[str, Any]
 
 
 def _bind(wanted: BindMount, target: str) -> dict[str, Any]:
-    access = "rw"
-    if wanted.read_only:
-        access = "rro" if wanted.recursive_read_only else "ro"
+    access = ("ro", "rro") if wanted.read_only else ("rw",)  # runc before 1.1 ignores "rro"
     depth = "rbind" if wanted.recursive else "bind"
-    return _mount("bind", target, depth, wanted.propagation, access, source=str(wanted.source))
+    return _mount("bind", target, depth, wanted.propagation, *access, source=str(wanted.source))
 
 
 def _root_propagation(settings: ContainerSettings) -> dict[str, str]:

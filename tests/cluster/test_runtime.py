@@ -17,7 +17,7 @@ import pytest
 from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
 from swarm.host.process import run
 
-from agent.host import processes
+from agent.host import mounting, processes
 from agent.runtime import cgroups, logs
 from agent.runtime.debugger import debugger
 from agent.runtime.interface import BindMount, ContainerPhase, Runtime, TmpfsMount
@@ -437,3 +437,18 @@ async def test_a_container_does_not_reach_the_host_through_a_debug_shell(
     assert (done.returncode, done.stdout) == (7, "host-c\n/proc/1/root/bin/busybox\nsh\n")
     assert apart == bool(capabilities) == ("SYS_PTRACE" in done.stderr)
     assert [line async for line in printed(settings.log_path)] == []
+
+
+async def test_a_read_only_mount_covers_the_file_systems_below_it(bench: Bench) -> None:
+    outer, other = bench.base / "outer", bench.base / "other"
+    for directory in (outer / "disk", outer / "own", other):
+        directory.mkdir(parents=True)
+    mounting.mount_shared_memory(outer / "disk", 1 << 20)
+    try:
+        script = "for place in /x /x/disk /x/own; do touch $place/file 2>/dev/null && echo $place; done"
+        mounts = (BindMount(outer, "/x", read_only=True), BindMount(other, "/x/own"))
+        _, writable = await bench.output(replace(bench.settings("c", "sh", "-c", script), mounts=mounts))
+        (outer / "disk" / "of-the-host").touch()
+    finally:
+        mounting.unmount(outer / "disk")
+    assert writable == ["/x/own"]

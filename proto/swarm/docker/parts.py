@@ -26,6 +26,7 @@ WITHOUT_EFFECT = {
 MEANINGLESS: dict[str, tuple[Any, ...]] = {
     "TaskTemplate.Runtime": ("container",),
     "BindOptions.Propagation": ("rprivate", "private"),  # of a mount
+    "BindOptions.ReadOnlyForceRecursive": (True,),  # read-only mounts always are
     "Consistency": ("default", "consistent", "cached", "delegated"),  # of a mount; they are the same on Linux
 }
 

@@ -111,9 +111,9 @@ def test_device_rules_and_gpus() -> None:
 
 
 def test_bind_mounts_that_pass_on_mounts() -> None:
-    mount = BindMount(Path("/a"), "/a", read_only=True, recursive=False, recursive_read_only=True, propagation="rslave")
+    mount = BindMount(Path("/a"), "/a", read_only=True, recursive=False, propagation="rslave")
     found = document(HostAccess(), mounts=(mount,))
-    assert at(found, "/a")["options"] == ["bind", "rslave", "rro"]
+    assert at(found, "/a")["options"] == ["bind", "rslave", "ro", "rro"]
     assert found["linux"]["rootfsPropagation"] == "rslave"
 
 
