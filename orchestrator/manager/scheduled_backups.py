@@ -79,6 +79,7 @@ class ScheduledBackups:
             status.secret_id = secret_id(snapshot, plan)
             if made is not None:
                 status.contents_at.CopyFrom(made.contents_at)
+                status.stored_in = plan.target
             return [Update(changed)]
 
         try:
@@ -87,13 +88,14 @@ class ScheduledBackups:
             log.warning("the backup of %s was not recorded and will be repeated: %s", subject.spec.name, error)
 
     async def _back_up(self, snapshot: Snapshot, subject: Subject) -> Backup:
+        request = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
+        request.has_backups = subject.backup.stored_in == request.plan.target
         if isinstance(subject, Volume):
-            request = repository(snapshot, subject.spec.backups, subject.spec.name)
             return await ask_agent(
                 snapshot.nodes[subject.home.node_id],
                 lambda node: NodeVolumesStub(self._agent_channel(node)).BackUp(request, timeout=DATA_TIMEOUT),
             )
-        restic = Restic(repository(snapshot, subject.spec.backups))
+        restic = Restic(request)
         await restic.prepare()
         async with self._saved() as path:
             made = await restic.back_up(path, self._clock.wall())

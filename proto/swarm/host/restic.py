@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import os
-from collections.abc import Iterator
+import re
+import shlex
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,10 +23,18 @@ from swarm.host.process import Completed, run
 from swarm.specs.backups import SFTP, WRONG_PASSWORD, credentials, kept
 from swarm.v1.control_pb2 import Backup, BackupRepository
 
+log = logging.getLogger(__name__)
+
 LOOK_TIMEOUT = 120.0  # seconds for commands that move no data
 DATA_TIMEOUT = 24 * 3600.0
 MAX_COMPLAINT = 300  # characters
-_NO_REPOSITORY = b"Is there a repository at"
+# What a directory, an sftp server and S3 answer if the file is not there. Any other error says nothing about that.
+_NO_REPOSITORY = re.compile(
+    rb"unable to open config file: .*(no such file or directory|file does not exist|specified (key|bucket) does not exist)"
+)
+_LOCKED = "repository is already locked"
+_INCOMPLETE = 3  # restic's exit code if it stored a backup without some files
+_LINKS = "symbolic-links"  # in a backup, beside the directory
 _SSH = (
     "ssh -F none -o BatchMode=yes -o IdentitiesOnly=yes -o StrictHostKeyChecking=yes -o GlobalKnownHostsFile=none "
     "-o UpdateHostKeys=no -o HostKeyAlias=backups -o ConnectTimeout=30 -o ServerAliveInterval=30 -o LogLevel=ERROR"
@@ -35,46 +46,94 @@ class Restic:
 
     def __init__(self, repository: BackupRepository) -> None:
         self._plan = repository.plan
+        self._has_backups = repository.has_backups
         self._credentials = credentials(repository.plan, repository.secret)
         self._path = f"volumes/{repository.volume}" if repository.volume else "swarm"
         self._ours = f"--host={repository.cluster_id}"
 
     async def prepare(self) -> None:
-        """Creates the repository if there is none, and removes the locks of backups that were killed."""
-        done = await self._run("unlock", check=False)
-        if _NO_REPOSITORY in done.stderr:
-            await self._run("init")
-        else:
-            self._check(done)
+        """Creates the repository if there surely is none, and removes the locks of backups that were killed.
 
-    async def back_up(self, path: Path, at: float) -> Backup:
-        """Stores a file or directory under its last name. `at`: the moment that it shows, in seconds since the epoch."""
+        `init` of restic 0.14 takes any error for a missing repository. It then overwrites the key of all backups."""
+        done = await self._run("unlock", check=False)
+        if not _NO_REPOSITORY.search(done.stderr):
+            self._check(done)
+        elif self._has_backups or await asyncio.to_thread(self._has_keys):
+            raise FailedPrecondition(
+                f"{self._plan.target}: the repository with the earlier backups is missing; mount it or put it back, "
+                f"or start a new one in an empty place: restic -r {shlex.quote(self._location())} init"
+            )
+        else:
+            await self._run("init")
+
+    async def back_up(self, path: Path, at: float, tags: Sequence[str] = ()) -> Backup:
+        """Stores a file or directory under its last name. Its parent is a scratch directory.
+
+        `at`: the moment that it shows, in seconds since the epoch. `tags` have no commas."""
         time = f"--time={datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M:%S}"
-        done = await self._run("backup", "--json", self._ours, time, path.name, cwd=path.parent, timeout=DATA_TIMEOUT)
-        return Backup(id=json.loads(done.text.splitlines()[-1])["snapshot_id"], contents_at=timestamp(int(at)))
+        words = (
+            "backup",
+            "--json",
+            self._ours,
+            time,
+            *(f"--tag={tag}" for tag in tags),
+            path.name,
+            *await _note_links(path),
+        )
+        done = await self._run(*words, check=False, cwd=path.parent, timeout=DATA_TIMEOUT)
+        if done.exit_code == _INCOMPLETE:  # it must not become `latest`
+            await self._run("forget", _snapshot_id(done), check=False)
+        self._check(done)
+        return Backup(id=_snapshot_id(done), contents_at=timestamp(int(at)), tags=tags)
 
     async def remove_old(self) -> None:
-        """Applies the retention. Backups that another swarm made stay."""
+        """Applies the retention, unless the repository is in use. Backups that another swarm made stay."""
         keep = (f"--keep-{key}={number}" for key, number in kept(self._plan).items())
-        await self._run("forget", "--prune", self._ours, "--group-by=host", *keep, timeout=DATA_TIMEOUT)
+        words = "forget", "--prune", self._ours, "--group-by=host", *keep
+        done = await self._run(*words, check=False, timeout=DATA_TIMEOUT)
+        if done.exit_code != 0 and _LOCKED in done.stderr.decode(errors="replace"):
+            # The lock of a lost host expires by itself. Breaking it would do harm if that host is only cut off.
+            log.warning("%s is locked, so old backups stay until the next backup", self._location())
+        else:
+            self._check(done)
 
     async def backups(self) -> list[Backup]:
         """The oldest first."""
         listed = json.loads((await self._run("snapshots", "--json", "--no-lock")).stdout) or ()
-        found = sorted((datetime.fromisoformat(each["time"]).timestamp(), each["short_id"]) for each in listed)
-        return [Backup(id=id_, contents_at=timestamp(at)) for at, id_ in found]
+        found = sorted(
+            (datetime.fromisoformat(each["time"]).timestamp(), each["id"][:8], each.get("tags") or [])
+            for each in listed
+        )
+        return [Backup(id=id_, contents_at=timestamp(at), tags=tags) for at, id_, tags in found]
 
     async def restore(self, backup_id: str, directory: Path) -> None:
-        """Puts what `back_up` stored into `directory`."""
-        await self._run("restore", "--no-lock", f"--target={directory}", "--", backup_id, timeout=DATA_TIMEOUT)
+        """Puts what `back_up` stored into `directory`. Before restic 0.15, holes need room until the restore ends."""
+        sparse = ("--sparse",) if b"--sparse" in (await run(["restic", "help", "restore"])).stdout else ()
+        await self._run("restore", "--no-lock", *sparse, f"--target={directory}", "--", backup_id, timeout=DATA_TIMEOUT)
+        try:
+            await asyncio.to_thread(_repair_links, directory)
+            if not sparse:
+                await _dig_holes(directory)
+        except (OSError, ValueError) as error:
+            raise FailedPrecondition(f"the backup {backup_id} cannot be restored: {error}") from error
+
+    def _has_keys(self) -> bool:
+        """Whether a directory holds a repository that has lost only its file `config`."""
+        return self._plan.target.startswith("/") and any(Path(self._location(), "keys").glob("*"))
+
+    def _location(self) -> str:
+        """The repository as restic writes it. With a single slash, an sftp path would begin in the home directory."""
+        target = self._plan.target
+        if sftp := SFTP.fullmatch(target):
+            target = f"{target[: sftp.start('path')]}/{sftp['path']}"
+        return f"{target.rstrip('/')}/{self._path}"
 
     async def _run(
         self, *words: str, check: bool = True, cwd: Path | None = None, timeout: float = LOOK_TIMEOUT
     ) -> Completed:
         target, variables = self._plan.target, self._credentials.variables
-        # restic would create the directory, and so hide that a disk is not mounted.
-        if target.startswith("/") and not await asyncio.to_thread(os.path.isdir, target):
-            raise FailedPrecondition(f"there is no directory {target}; create or mount it")
+        if target.startswith("/"):
+            await _check_mounted(target)
         options = ["--quiet", "--no-cache"]
         with ExitStack() as files:
             if sftp := SFTP.fullmatch(target):
@@ -101,7 +160,77 @@ class Restic:
                 reason = "ssh cannot log in; check the address, the user and both keys"
             elif WRONG_PASSWORD in reason:
                 reason += f"; put the earlier RESTIC_PASSWORD back: swarmctl secret rotate {self._plan.secret} FILE"
+            elif skipped := [line for line in lines if line.startswith("ignoring error for ")]:
+                reason = f"{reason}; the first: {skipped[0].removeprefix('ignoring error for ')}"
+            elif any(_LOCKED in line for line in lines):
+                reason += "; the lock of a host that was lost expires after 30 minutes"
             raise FailedPrecondition(f"{self._plan.target}: {reason[:MAX_COMPLAINT]}")
+
+
+def _snapshot_id(done: Completed) -> str:
+    return str(json.loads(done.text.splitlines()[-1])["snapshot_id"])
+
+
+async def _check_mounted(target: str) -> None:
+    """Raises FailedPrecondition if backups to a directory would land on the wrong disk."""
+    if not await asyncio.to_thread(os.path.isdir, target):  # restic would create it
+        raise FailedPrecondition(f"there is no directory {target}; create or mount it")
+    place = Path(await asyncio.to_thread(os.path.realpath, target))
+    if wanted := await _mount_points("--fstab") & {place, *place.parents[:-1]}:
+        for missing in wanted - await _mount_points("--kernel"):
+            raise FailedPrecondition(f"{target}: /etc/fstab lists {missing}, but nothing is mounted there; mount it")
+
+
+async def _mount_points(table: str) -> set[Path]:
+    done = await run(["findmnt", table, "--list", "--json", "--output=TARGET"], check=False)  # fails if it is empty
+    return {Path(each["target"]) for each in json.loads(done.text or "{}").get("filesystems", ()) if each["target"]}
+
+
+async def _note_links(path: Path) -> list[str]:
+    """Lists the symbolic links whose targets are not ASCII, in a file beside `path`. Returns its name, if there are any.
+
+    Before 0.16, restic damages targets that are not UTF-8."""
+    words = "find", path.name, "-lname", "*[! -~]*", "-printf", r"%p\0%l\0"
+    found = (await run(words, cwd=path.parent, env={"LC_ALL": "C"}, timeout=DATA_TIMEOUT)).stdout
+    if not found:
+        return []
+    path.with_name(_LINKS).write_bytes(found)
+    return [_LINKS]
+
+
+def _repair_links(directory: Path) -> None:
+    """Gives links the targets that `_note_links` listed. Raises OSError or ValueError."""
+    noted, root = directory / _LINKS, directory.resolve()
+    if noted.is_symlink() or not noted.is_file():
+        return
+    words = os.fsdecode(noted.read_bytes()).split("\0")[:-1]
+    noted.unlink()
+    for name, target in zip(words[::2], words[1::2], strict=True):
+        link = root / name
+        if os.path.realpath(link.parent) != str(link.parent) or not link.is_relative_to(root):
+            raise ValueError(f"its link {name!r} is outside of the volume")
+        if os.readlink(link) != target:  # noqa: PTH115  a Path would drop a trailing slash
+            with _keeping_times(link.parent), _keeping_times(link) as status:
+                link.unlink()
+                link.symlink_to(target)
+                os.lchown(link, status.st_uid, status.st_gid)
+
+
+async def _dig_holes(directory: Path) -> None:
+    """Turns the zeros of large files into holes. Skips files with capabilities, which they would lose."""
+    words = "find", str(directory), "-type", "f", "-size", "+1M", "-print0"
+    for name in (await run(words, timeout=DATA_TIMEOUT)).stdout.split(b"\0")[:-1]:
+        path = Path(os.fsdecode(name))
+        if "security.capability" not in os.listxattr(path):
+            with _keeping_times(path):
+                await run(["fallocate", "--dig-holes", path], timeout=DATA_TIMEOUT, check=False)
+
+
+@contextmanager
+def _keeping_times(path: Path) -> Iterator[os.stat_result]:
+    status = path.lstat()
+    yield status
+    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns), follow_symlinks=False)
 
 
 @contextmanager

@@ -1,0 +1,168 @@
+"""The real restic, with directories and a stand-in for S3: no fault costs earlier backups, and restores are exact."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+from swarm.errors import FailedPrecondition
+from swarm.host.process import kill_group, run
+from swarm.host.restic import Restic
+from swarm.v1.control_pb2 import BackupRepository
+from swarm.v1.types_pb2 import BackupPlan
+
+SECRET = b"RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=made-up\nAWS_SECRET_ACCESS_KEY=made-up\nAWS_DEFAULT_REGION=us-east-1"
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs mounts or namespaces")
+
+
+def restic(target: object, *, has_backups: bool = False) -> Restic:
+    plan = BackupPlan(target=str(target), keep_last=1)
+    return Restic(BackupRepository(plan=plan, volume="data", secret=SECRET, cluster_id="ours", has_backups=has_backups))
+
+
+class S3(ThreadingHTTPServer):
+    """Answers every read of an object with `status`, and notes which objects are written."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), _S3Request)
+        self.status, self.written = 404, list[str]()
+        self.target = f"s3:http://127.0.0.1:{self.server_port}/bucket"
+
+
+class _S3Request(BaseHTTPRequestHandler):
+    server: S3
+
+    def do_GET(self) -> None:
+        self._answer(200 if self.path.rstrip("/") == "/bucket" else self.server.status)
+
+    do_HEAD = do_GET
+
+    def do_PUT(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.written.append(self.path)
+        self._answer(200, hashlib.md5(body).hexdigest())
+
+    def _answer(self, status: int, etag: str = "") -> None:
+        self.send_response(status)
+        self.send_header("ETag", f'"{etag}"')
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def s3() -> Iterator[S3]:
+    with S3() as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def target(tmp_path: Path) -> Path:
+    (tmp_path / "my target").mkdir()
+    return tmp_path / "my target"
+
+
+@pytest.fixture
+def content(tmp_path: Path) -> Path:
+    (tmp_path / "scratch/content").mkdir(parents=True)
+    return tmp_path / "scratch/content"
+
+
+@pytest.mark.parametrize(("status", "has_backups"), [(403, False), (400, False), (404, True)])
+async def test_a_fault_of_s3_never_creates_a_repository(s3: S3, status: int, has_backups: bool) -> None:
+    s3.status = status
+    with pytest.raises(FailedPrecondition):
+        await restic(s3.target, has_backups=has_backups).prepare()
+    assert not s3.written
+
+
+async def test_the_first_backup_to_s3_creates_the_repository(s3: S3) -> None:
+    await restic(s3.target).prepare()
+    assert "/bucket/volumes/data/config" in s3.written
+
+
+async def test_a_repository_that_lost_its_config_gets_no_new_key(target: Path) -> None:
+    (target / "volumes/data/keys").mkdir(parents=True)
+    (target / "volumes/data/keys/0a").touch()
+    with pytest.raises(FailedPrecondition, match="earlier backups is missing"):
+        await restic(target).prepare()
+
+
+async def test_no_backup_goes_to_a_bare_mount_point(
+    target: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(FailedPrecondition, match="earlier backups is missing; mount it"):
+        await restic(target, has_backups=True).prepare()
+    escaped = str(target).replace(" ", r"\040")
+    (tmp_path / "fstab").write_text(f"/dev/made-up {escaped} ext4 defaults 0 0\n/dev/other none swap sw 0 0\n")
+    monkeypatch.setenv("LIBMOUNT_FSTAB", str(tmp_path / "fstab"))
+    (target / "below").mkdir()
+    for place in (target, target / "below"):
+        with pytest.raises(FailedPrecondition, match="nothing is mounted there"):
+            await restic(place).prepare()
+    assert [path.name for path in target.rglob("*")] == ["below"]
+
+
+async def test_a_restore_keeps_holes_link_targets_and_times(target: Path, content: Path, tmp_path: Path) -> None:
+    with (content / "image").open("wb") as image:
+        image.seek(20_000_000)
+        image.write(b"end")
+    targets = {"latin": os.fsdecode(b"caf\xe9"), "utf-8": "café", "plain": "image"}
+    for name, leads_to in targets.items():
+        (content / name).symlink_to(leads_to)
+    await restic(target).prepare()
+    made = await restic(target).back_up(content, 1000.0, tags=["one=1", "two"])
+    assert await restic(target).backups() == [made] and made.tags == ["one=1", "two"]
+    await restic(target).restore(made.id, tmp_path / "back")
+    (back,) = (tmp_path / "back").iterdir()
+    assert {name: str((back / name).readlink()) for name in targets} == targets
+    assert (back / "image").read_bytes() == (content / "image").read_bytes()
+    assert (back / "image").stat().st_blocks < 2000
+    for name in (".", "image", *targets):
+        assert (back / name).lstat().st_mtime_ns == (content / name).lstat().st_mtime_ns
+
+
+@needs_root
+async def test_a_restore_that_does_not_fit_fails(target: Path, content: Path, tmp_path: Path) -> None:
+    (content / "table").write_bytes(os.urandom(2_000_000))
+    await restic(target).prepare()
+    made = await restic(target).back_up(content, 1000.0)
+    await run(["mount", "--mkdir", "-t", "tmpfs", "-o", "size=1m", "small", tmp_path / "back"])
+    try:
+        with pytest.raises(FailedPrecondition, match="no space left"):
+            await restic(target).restore(made.id, tmp_path / "back")
+    finally:
+        await run(["umount", tmp_path / "back"])
+
+
+@needs_root
+async def test_the_lock_of_a_lost_host_fails_no_backup(target: Path, content: Path) -> None:
+    await restic(target).prepare()
+    line = 'echo other > /proc/sys/kernel/hostname && exec restic --quiet --no-cache -r "$0" backup --stdin'
+    repository = target / "volumes/data"
+    other = await asyncio.create_subprocess_exec(
+        *("unshare", "--uts", "sh", "-c", line, repository),
+        stdin=asyncio.subprocess.PIPE,
+        env={**os.environ, "RESTIC_PASSWORD": "a"},
+        start_new_session=True,
+    )
+    try:
+        async with asyncio.timeout(60):
+            while not any(len(lock.name) == 64 for lock in repository.glob("locks/*")):  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+    finally:
+        await kill_group(other)
+    await restic(target).prepare()
+    made = await restic(target).back_up(content, 1000.0)
+    await restic(target).remove_old()
+    assert await restic(target).backups() == [made]
