@@ -1,33 +1,46 @@
 """Keeps the copies that this node has of volumes that other nodes use.
 
-STATE/volumes/.copies/NAME has at most two directories, each with the files in `content` and a message `about` them:
-`complete` is the newest complete copy, and `incoming` is the next one. Files that did not change are hard links to those
-in `complete`. When `incoming` is complete, the two exchange their names in one step, and the older one is removed. So an
-interruption at any point leaves one complete copy, and the next pass goes on with what has arrived.
+STATE/volumes/.copies/NAME has these directories, each with the files in `content` and a message `about` them:
+
+* `complete` is the newest complete copy.
+* `incoming` is the next one. Files that did not change are hard links to those in `complete`. When it is complete, the two
+  exchange their names in one step. An interruption leaves one complete copy, and the next pass uses what has arrived.
+* `earlier/*` are some copies that were replaced (`earlier` decides which). They share unchanged files in the same way.
+
 Beside them, `versions` is the list of files that came with the last pass.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
+import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
-from swarm.errors import DeadlineExceeded, Unavailable
+from swarm.clock import seconds_of
+from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
 from swarm.host.process import run
+from swarm.identity.peers import write_atomically
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy
 
-from agent.host.disk import disk_error, exchange, remove_tree, tree_sizes
+from agent.host.disk import RESERVE, disk_error, exchange, remove_tree, reserve, tree_sizes
 from agent.volumes import versions
+from agent.volumes.earlier import SHRUNK, Earlier, kept
+
+log = logging.getLogger(__name__)
 
 LOCK_TIMEOUT = 10.0  # for an earlier pass whose connection has just broken
 SYNC_TIMEOUT = 600.0
-_CONTENT, _ABOUT = "content", "about"
+SHORT_OF_ROOM = 5  # reserves; with less free space, earlier copies are removed
+IN_FLIGHT = 1 << 20  # bytes that rsync may still write after a check for room
+MAX_RESERVED_INODES = 10_000
+_CONTENT, _ABOUT, _SIZE, _EARLIER = "content", "about", "size", "earlier"
 About = CopyTransfer.Start  # what contents are
 
 
@@ -71,6 +84,16 @@ class CopyStore:
         """The files of the complete copy. Later passes may remove them, except in a `hold` context."""
         return self._directory / volume / "complete" / _CONTENT
 
+    def earlier(self, volume: str) -> Sequence[tuple[About, Path]]:
+        """Copies from before the complete one, newest first, each with the directory of its files.
+
+        Later passes may remove them, except in a `hold` context. They share files with other copies, so never write to them
+        or move them into a volume: copy them."""
+        if not self.content(volume).exists():  # it became a volume, whose writes change the shared files
+            return []
+        places = (place for _, place in sorted(self._earlier(volume).items(), reverse=True))
+        return [(about, place / _CONTENT) for place in places if (about := read_about(place / _ABOUT)) is not None]
+
     @asynccontextmanager
     async def hold(self, volume: str) -> AsyncIterator[None]:
         """In this context, no pass changes the copies of the volume. Raises Unavailable."""
@@ -96,11 +119,29 @@ class CopyStore:
         before = read_about(incoming / _ABOUT)
         if before is None or before.HasField("contents_at"):
             await remove_tree(incoming)  # a pass stopped while it linked the files or removed an older copy
+        if not self.content(start.volume).exists():
+            await remove_tree(incoming.with_name(_EARLIER))
         try:
+            incoming.parent.mkdir(parents=True, exist_ok=True)
+            await self.make_room(start.volume)
             (incoming / _CONTENT).mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:
             raise disk_error(error, incoming.parent) from error
         return incoming / _CONTENT
+
+    async def make_room(self, volume: str) -> None:
+        """Removes earlier copies if the disk is short of room. The caller holds the volume.
+
+        Raises ResourceExhausted if a pass would use the reserve of the disk."""
+        place = self._directory / volume
+        await self._thin_out(volume)
+        if not _has_room(place, 1):
+            raise ResourceExhausted(f"the disk of {place} is full")
+
+    async def drop_incoming(self, volume: str) -> None:
+        """Frees the room of a copy that cannot be completed. The caller holds the volume."""
+        self._moments.pop(volume, None)
+        await _remove_copy(self._directory / volume / "incoming")
 
     async def compare(self, volume: str, pieces: AsyncIterator[bytes]) -> None:
         """Call this with the sender's list of versions, before rsync looks at files. The caller holds the volume. Raises
@@ -129,6 +170,7 @@ class CopyStore:
         incoming, complete = place / "incoming", place / "complete"
         try:
             write_about(incoming / _ABOUT, start)
+            size = await _size(incoming)
             await run(["sync", "--file-system", incoming], timeout=SYNC_TIMEOUT)
             if complete.exists():
                 exchange(incoming, complete)
@@ -136,7 +178,50 @@ class CopyStore:
                 incoming.rename(complete)
         except OSError as error:
             raise disk_error(error, place) from error
-        await remove_tree(incoming)
+        try:
+            await self._retire(start, incoming, size)
+        except OSError as error:
+            log.warning("no earlier copy of the volume %s was kept: %s", start.volume, error)
+        await _remove_copy(incoming)
+        await self._thin_out(start.volume)
+
+    async def _retire(self, new: About, replaced: Path, new_size: int) -> None:
+        """Adds a copy to the earlier ones, and removes those that are no longer needed. Raises OSError."""
+        about, now = read_about(replaced / _ABOUT), seconds_of(new.contents_at)
+        if about is None or not (replaced / _CONTENT).exists():
+            return
+        size, directory = await _size(replaced), replaced.with_name(_EARLIER)
+        number = max((each.number for each in self._earlier(new.volume)), default=0) + 1
+        directory.mkdir(exist_ok=True)
+        replaced.rename(directory / f"{number}_{size if new_size < size * SHRUNK else 0}_{now:.0f}")
+        found = self._earlier(new.volume)
+        staying = {found[each] for each in kept(list(found), now)}
+        for place in set(directory.iterdir()) - staying:
+            await _remove_copy(place)
+
+    def _earlier(self, volume: str) -> dict[Earlier, Path]:
+        found = {}
+        for place in (self._directory / volume / _EARLIER).glob("*_*_*"):
+            if (about := read_about(place / _ABOUT)) is not None:
+                number, size, replaced_at = map(int, place.name.split("_"))
+                found[Earlier(number, seconds_of(about.contents_at), size, replaced_at)] = place
+        return found
+
+    async def _thin_out(self, held: str) -> None:
+        """Removes earlier copies while the disk is short of room: first those of the volume that the caller holds."""
+        if _has_room(self._directory / held, SHORT_OF_ROOM):
+            return
+        for volume in dict.fromkeys([held, *self.names()]):
+            lock = asyncio.Lock() if volume == held else self._locks.setdefault(volume, asyncio.Lock())
+            if lock.locked():
+                continue
+            async with lock:
+                for _, place in sorted(self._earlier(volume).items()):
+                    if not _has_room(place, SHORT_OF_ROOM):
+                        log.warning(
+                            "an earlier copy of the volume %s is removed, because the disk is nearly full", volume
+                        )
+                        await _remove_copy(place)
 
     async def remove(self, volume: str) -> int:
         """Removes all copies of a volume. Returns how many bytes they had. Raises Unavailable."""
@@ -149,6 +234,29 @@ class CopyStore:
         """Like `remove`, for a caller that holds the volume."""
         self._moments.pop(volume, None)
         await remove_tree(self._directory / volume)
+
+
+def _has_room(place: Path, reserves: int) -> bool:
+    """Whether the disk has so many times its reserve, of bytes and of inodes."""
+    disk = os.statvfs(place)
+    has_inodes = disk.f_favail >= reserves * min(disk.f_files * RESERVE, MAX_RESERVED_INODES)
+    return has_inodes and disk.f_bavail * disk.f_frsize - IN_FLIGHT >= reserves * reserve(disk)
+
+
+async def _size(copy: Path) -> int:
+    """Bytes of a finished copy, with a block for each name so that empty files count. Raises OSError or SwarmError."""
+    with suppress(FileNotFoundError, ValueError):
+        return int((copy / _SIZE).read_text())
+    found = await run(["find", copy / _CONTENT, "-printf", r"%b\n"], timeout=SYNC_TIMEOUT, check=False)
+    size = sum(512 * int(blocks) + 4096 for blocks in found.stdout.split())
+    (copy / _SIZE).write_text(str(size))
+    return size
+
+
+async def _remove_copy(copy: Path) -> None:
+    with suppress(OSError):
+        (copy / _ABOUT).unlink()  # first, so that a part of it never counts as a copy
+    await remove_tree(copy)
 
 
 def copied_to(volume: types.Volume) -> tuple[str, ...]:
@@ -166,7 +274,5 @@ def read_about(path: Path) -> About | None:
 
 
 def write_about(path: Path, about: About) -> None:
-    """Raises OSError."""
-    new = path.with_name(f"{path.name}.new")
-    new.write_bytes(about.SerializeToString())
-    new.rename(path)
+    """The new note is on the disk when this returns. Raises OSError."""
+    write_atomically(path, about.SerializeToString())

@@ -63,10 +63,10 @@ class Copying:
         os.utime(path, (at, at))
         return path
 
-    async def send(self, *, sender: str = "n1", complete: bool = True, settled: bool = True) -> int:
+    async def send(self, *, sender: str = "n1", complete: bool = True, settled: bool = True, at: float = NOW) -> int:
         start = CopyTransfer.Start(volume="data", generation=1)
         if complete:
-            start.contents_at.CopyFrom(timestamp(NOW))
+            start.contents_at.CopyFrom(timestamp(at))
         with tempfile.TemporaryFile() as listing:
             await write_list(self.source, time.time() + (60 if settled else -60), listing, changing=True)
             steps = Steps(listing)

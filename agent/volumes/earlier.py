@@ -1,0 +1,35 @@
+"""Decides which earlier copies of a volume a node keeps, so that a deletion is not final at once. Pure.
+
+* One copy is always at least an hour old, or is the first. So whenever files are deleted, a copy from before stays for an hour.
+* Another one waits to take its place. So the old one is rarely more than two hours old.
+* If a volume shrinks much, the copy from just before stays for an hour too. It has the latest writes before an `rm -rf`.
+
+Each copy costs the room of the files that changed since, so there are only a few.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+KEPT_FOR = 3600.0  # seconds
+SHRUNK = 0.9  # a volume has shrunk much if less than this share is left
+MAX_BEFORE_SHRINKING = 3  # the largest ones stay
+
+
+@dataclass(frozen=True, order=True)
+class Earlier:
+    number: int  # rises with each copy
+    contents_at: float  # seconds since the epoch
+    size: int = 0  # bytes, if the next copy was much smaller
+    replaced_at: float = 0.0  # `contents_at` of that copy
+
+
+def kept(copies: Sequence[Earlier], now: float) -> set[Earlier]:
+    """Those of `copies` that stay. There is at least one. `now`: the moment that the complete copy shows."""
+    copies = sorted(copies)
+    old = next((each for each in reversed(copies) if now - each.contents_at >= KEPT_FOR), copies[0])
+    waiting = [each for each in copies if each > old and abs(each.contents_at - old.contents_at) >= KEPT_FOR]
+    large = [each for each in copies if each.size and abs(now - each.replaced_at) < KEPT_FOR]
+    large.sort(key=lambda each: (each.size, each.number))
+    return {old, *waiting[:1], *large[-MAX_BEFORE_SHRINKING:]}
