@@ -42,17 +42,6 @@ async def list_events(
                 return
 
 
-def program_of(command: str) -> str:
-    """Only the program of a command line. Its arguments may contain passwords, which viewers and logs must not show."""
-    return command.partition(" ")[0]
-
-
-def action_without_arguments(event: Event) -> str:
-    """What happened. If somebody ran a command in a task, this names only the program."""
-    action, colon, command = event.action.partition(": ")
-    return f"{action}{colon}{program_of(command)}" if action == "exec_start" else event.action
-
-
 def _answers(
     found: Iterable[bytes], request: overview_pb2.ListEventsRequest, position: int
 ) -> Iterator[overview_pb2.ListEventsResponse]:

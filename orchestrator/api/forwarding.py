@@ -35,7 +35,6 @@ from swarm.errors import (
     SwarmError,
     Unavailable,
 )
-from swarm.identity.peers import Role
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
 from swarm.rpc.streams import Pumped
@@ -43,7 +42,6 @@ from swarm.since import check_managers
 
 from orchestrator.api.leader_search import Lost, Search, in_the_end, lost_or_refused
 from orchestrator.api.request_ids import remembered_id
-from orchestrator.api.viewers import for_viewers
 from orchestrator.consensus import Consensus, Leadership, Member
 from orchestrator.store import features
 
@@ -73,8 +71,7 @@ class _Method:
 
 def _written(method: _Method, answer: Any) -> bytes:
     """The bytes of this manager's own answer. Those of another manager are passed on as they are."""
-    shown = for_viewers(answer) if current_peer().role is Role.VIEWER else answer
-    return bytes(method.handler.response_serializer(shown))
+    return bytes(method.handler.response_serializer(answer))
 
 
 class _Recorder:

@@ -14,7 +14,7 @@ from typing import Any
 
 import grpc
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
-from swarm.identity.peers import Role
+from swarm.identity.redaction import action_without_arguments
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.rpc.servers import current_peer, first_request
 from swarm.v1 import inside_pb2 as inside
@@ -22,7 +22,6 @@ from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
 
 from orchestrator.api.agents import AgentChannel, in_turns
-from orchestrator.api.events import action_without_arguments, program_of
 from orchestrator.api.lookup import find_service, find_task, name_of_task
 from orchestrator.consensus import Consensus
 from orchestrator.store import Snapshot, Store
@@ -58,7 +57,7 @@ class InsideService(InsideServicer):
 
     def _note(self, event: types_pb2.Event) -> None:
         """Records who accesses a task. Nobody waits for this, because access must also work without a leader."""
-        attributes, action = event.attributes, action_without_arguments(event)
+        attributes, action = event.attributes, action_without_arguments(event.action)
         log.info("%s: %s in task %s on node %s", attributes["user"], action, event.id, attributes["node"])
         recording = asyncio.create_task(self._recorded(event))
         self._recording.add(recording)
@@ -69,7 +68,7 @@ class InsideService(InsideServicer):
             await self._record(event)
         except SwarmError as error:
             raise_if_cancelled()
-            action = action_without_arguments(event)
+            action = action_without_arguments(event.action)
             log.warning("only this log says that %s used %s: %s", event.attributes["user"], action, error)
 
     async def Connect(
@@ -91,9 +90,7 @@ class InsideService(InsideServicer):
             yield answer
 
     async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
-        """Asks the nodes of the tasks. Adds a notice for each node that does not answer.
-
-        Viewers see only the programs of processes, without their arguments."""
+        """Asks the nodes of the tasks. Adds a notice for each node that does not answer."""
         tasks = await self._looked_at(request.references)
         if len(tasks) > MAX_LOOKED and request.hosts:
             tasks = ()
@@ -112,9 +109,6 @@ class InsideService(InsideServicer):
         joined = inside.LookResponse()
         for answer in answers:
             joined.MergeFrom(answer)
-        if current_peer().role is Role.VIEWER:
-            for process in (process for task in joined.tasks for process in task.processes):
-                process.command = program_of(process.command)
         return joined
 
     async def _looked_at(self, references: Iterable[str]) -> Collection[types_pb2.Task]:

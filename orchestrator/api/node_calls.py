@@ -4,7 +4,7 @@ A node's agent has no network port for people. So the managers serve `Containers
 agent of the node that its metadata names. Without a name, `BuildHost` always chooses the same node while that is ready and has
 room. So its cache of layers speeds up later builds, and an image that was built is there when it is pushed.
 
-The messages are passed on as they are, without knowledge of their types.
+The messages are passed on as bytes. The server hides what the caller may not see, as in every answer (`swarm.rpc.servers`).
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any
 
 import grpc
 from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.identity.authorization import RELAYED
 from swarm.names import DISK_FULL, NODE_METADATA_KEY, some_of
 from swarm.rpc.servers import current_peer, first_request
 from swarm.rpc.streams import relayed
@@ -27,13 +28,7 @@ from orchestrator.store.tables import node_name
 
 log = logging.getLogger(__name__)
 
-_IMAGES, _CONTAINERS = "/swarm.v1.BuildHost/", "/swarm.v1.Containers/"
-_OF_NODE = {_IMAGES: "/swarm.v1.Images/", _CONTAINERS: "/swarm.v1.NodeContainers/"}
-_ELSEWHERE = {  # methods of `Containers` that are in other services of a node
-    f"{_CONTAINERS}Open": "/swarm.v1.NodeInside/Connect",
-    f"{_CONTAINERS}Look": "/swarm.v1.NodeInside/Look",
-    f"{_CONTAINERS}Logs": "/swarm.v1.NodeAgent/TaskLogs",
-}
+_IMAGES = "/swarm.v1.BuildHost/"
 
 
 def build_host(snapshot: Snapshot) -> types.Node:
@@ -69,10 +64,9 @@ class NodeCalls(grpc.GenericRpcHandler):
 
     def service(self, handler_call_details: Any) -> Any:
         called: str = handler_call_details.method
-        service = called[: called.rfind("/") + 1]
-        if service not in _OF_NODE:
+        if called not in RELAYED:
             return None
-        target = _ELSEWHERE.get(called) or _OF_NODE[service] + called.removeprefix(service)
+        service, target = called[: called.rfind("/") + 1], RELAYED[called]
         given = dict(handler_call_details.invocation_metadata or ())
         reference = bytes(given.get(NODE_METADATA_KEY, b"")).decode(errors="replace")
 

@@ -11,15 +11,14 @@ from typing import Any
 import grpc
 from swarm.clock import Clock
 from swarm.errors import NotLeader, from_rpc
-from swarm.identity.peers import Role
 from swarm.ids import IdSource
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff, retry
-from swarm.rpc.servers import RpcServer, current_peer
+from swarm.rpc.servers import RpcServer
 from swarm.v1 import overview_pb2, types_pb2
 from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_OverviewServicer_to_server
 
-from orchestrator.api.events import action_without_arguments, list_events
+from orchestrator.api.events import list_events
 from orchestrator.api.forwarding import Forwarder
 from orchestrator.api.status import status_of
 from orchestrator.consensus import Consensus, Member
@@ -87,11 +86,8 @@ class OverviewService(OverviewServicer):
         self, request: overview_pb2.ListEventsRequest, context: Context
     ) -> AsyncIterator[overview_pb2.ListEventsResponse]:
         await self._read()
-        is_viewer = current_peer().role is Role.VIEWER
         async with aclosing(list_events(self._store.history, request, self._clock.wall)) as answers:
             async for answer in answers:
-                for event in answer.events if is_viewer else ():
-                    event.action = action_without_arguments(event)
                 yield answer
 
     async def RecordEvent(

@@ -69,11 +69,12 @@ class Session:
 
     def may_change(self) -> bool:
         """Whether the managers accept changes from this user. They refuse them from viewers."""
-        from swarm.identity.peers import Role, TlsFiles, peer_from_certificate
+        from swarm.identity.authorization import Action, allowed
+        from swarm.identity.peers import TlsFiles, peer_from_certificate
 
         directories = {manager.tls for manager in self._places.control if manager.tls is not None}
         return all(
-            peer_from_certificate(TlsFiles(directory).certificate.read_bytes()).role is not Role.VIEWER
+            allowed(peer_from_certificate(TlsFiles(directory).certificate.read_bytes()), Action.CHANGE)
             for directory in directories
         )
 

@@ -14,11 +14,13 @@ from swarm.docker.parts import Json, refuse_unknown, understood
 from swarm.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.host.http_connection import RawStream
 from swarm.host.http_messages import Document
+from swarm.identity.authorization import Action, allowed
 from swarm.ids import container_id
 from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.conversing import CommandSession, Connect
+from orchestrator.docker_api.remote import acting
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream
 
 MAX_KNOWN = 1000  # commands; the oldest are forgotten
@@ -186,7 +188,7 @@ def _shown(id_: str, command: Command) -> Json:
         "ProcessConfig": {
             "tty": command.opening.HasField("terminal"),
             "entrypoint": words[0],
-            "arguments": words[1:],
+            "arguments": words[1:] if allowed(acting.get(), Action.SEE_SENSITIVE) else [],
             "privileged": command.opening.exec.privileged,
             "user": command.opening.exec.user,
         },

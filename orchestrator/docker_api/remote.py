@@ -24,11 +24,13 @@ from swarm.errors import (
     ManagerLocked,
     NotManager,
     OutcomeUnknown,
-    PermissionDenied,
     SwarmError,
     Unavailable,
     from_rpc,
 )
+from swarm.identity.authorization import Target, authorize
+from swarm.identity.peers import LOCAL_PEER, Peer, TlsFiles
+from swarm.identity.redaction import redacted
 from swarm.ids import id_source
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.cancellation import raise_if_cancelled
@@ -37,7 +39,6 @@ from swarm.rpc.retry import Backoff
 from swarm.since import FIRST, check_managers, needed_level
 
 if TYPE_CHECKING:
-    from swarm.identity.peers import Peer
     from swarm.v1.containers_pb2_grpc import NodeContainersAsyncStub
     from swarm.v1.control_pb2_grpc import ControlAsyncStub, ManagerLockAsyncStub
     from swarm.v1.inside_pb2_grpc import InsideAsyncStub, NodeInsideAsyncStub
@@ -64,8 +65,6 @@ class Endpoint(NamedTuple):
     def open(self) -> grpc.aio.Channel:
         if self.tls is None:
             return open_local(Path(self.address))
-        from swarm.identity.peers import TlsFiles  # most APIs use local sockets
-
         return open_channel(self.address, TlsFiles(self.tls).read(), MANAGER_TLS_NAME)
 
 
@@ -124,20 +123,25 @@ class Service:
     ) -> None:
         """`replicated`: a request may be repeated at another endpoint, because managers recognise it by its id. `check`
         raises SwarmError for requests that must not be sent."""
-        self._places, self._name = places, make_stub.__name__.removesuffix("Stub")
+        self._places, self._prefix = places, f"/swarm.v1.{make_stub.__name__.removesuffix('Stub')}/"
         self._make_stub = lru_cache(maxsize=1)(make_stub)  # a new stub costs more than a call
         self._replicated, self._check = replicated, check
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
+        self._authorize(name)  # now, so that the client gets the refusal before a streamed answer begins
         method = self._method(self._places.endpoints()[0], name)
         streams = (grpc.aio.UnaryStreamMultiCallable, grpc.aio.StreamStreamMultiCallable)
         return partial(self._stream if isinstance(method, streams) else self._call, name)
 
+    def _authorize(self, name: str, request: Any = None) -> None:
+        kind = getattr(request, "kind", "")
+        authorize(acting.get(), self._prefix + name, Target(kind) if kind else None)
+
     def _method(self, endpoint: Endpoint, name: str) -> Any:
-        _authorize(self._name, name)
         return getattr(self._make_stub(self._places.channel(endpoint)), name)
 
     async def _call(self, name: str, request: Any, *, timeout: float | None = None) -> Any:
+        self._authorize(name, request)
         if isinstance(request, Message) and "request_id" in request.DESCRIPTOR.fields_by_name:
             cast(Any, request).request_id = cast(Any, request).request_id or _new_id()
         if self._check is not None:
@@ -152,11 +156,12 @@ class Service:
                 failure = self._failure(error, endpoint, request)
             else:
                 self._places.keep_to(endpoint)
-                return answer
+                return redacted(acting.get(), self._prefix + name, answer)
         raise failure
 
     async def _stream(self, name: str, request: Any, *, timeout: float | None = None) -> AsyncGenerator[Any, None]:
         """Once the first answer has come, a lost connection is an error."""
+        self._authorize(name, request)
         if self._check is not None:
             await self._check(request)
         failure: SwarmError = Unavailable("nothing answers")
@@ -166,7 +171,7 @@ class Service:
             try:
                 async for answer in call:
                     begun = True
-                    yield answer
+                    yield redacted(acting.get(), self._prefix + name, answer)
             except grpc.aio.AioRpcError as error:
                 failure = self._failure(error, endpoint, request)
                 if begun:
@@ -195,46 +200,9 @@ class Service:
         return failure
 
 
-# Who sent the request that is being answered. None: somebody who may use the local socket.
-acting: ContextVar[Peer | None] = ContextVar("acting", default=None)
-# What viewers may call on a node. For managers, there is `swarm.identity.authorization`.
-_READING = {
-    "NodeContainers": {"Get", "List", "Wait", "Changes", "Events", "GetNetwork", "ListNetworks"},
-    "NodeVolumes": {"List"},
-    "Images": {"List", "Inspect"},
-    "NodeInside": {"Look"},
-    "NodeAgent": {"TaskLogs"},
-    "NodeSystem": {"GetDiskUsage"},
-    "LocalNode": {"GetState", "ListTasks"},
-}
-
-
-def authorize_request(method: str) -> None:
-    """Raises PermissionDenied if the client may only look, and the HTTP method is one for changes."""
-    peer = acting.get()
-    if peer is not None and method not in ("GET", "HEAD"):
-        from swarm.identity.peers import Role
-
-        if peer.role is not Role.ADMIN:
-            raise _only_reads(peer)
-
-
-def _authorize(service: str, method: str) -> None:
-    """Raises PermissionDenied if the client may not make this call."""
-    peer = acting.get()
-    if peer is None:
-        return
-    from swarm.identity.authorization import authorize
-    from swarm.identity.peers import Role
-
-    if service in ("Control", "Overview", "Inside", "System"):
-        authorize(f"/swarm.v1.{service}/{method}", peer)
-    elif peer.role is not Role.ADMIN and method not in _READING.get(service, ()):
-        raise _only_reads(peer)
-
-
-def _only_reads(peer: Peer) -> PermissionDenied:
-    return PermissionDenied(f"{peer.name!r} is a viewer, who may look at this host and not change it")
+# The client whose request is being answered. The local sockets let this process do everything, so `Service` applies the
+# client's rights to each call and to its answers.
+acting: ContextVar[Peer] = ContextVar("acting", default=LOCAL_PEER)
 
 
 async def resumed(

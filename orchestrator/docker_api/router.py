@@ -25,9 +25,10 @@ from swarm.errors import (
 )
 from swarm.host.http_connection import RawStream
 from swarm.host.http_messages import Document, HttpError, Request
+from swarm.identity.authorization import Action, authorize
 
 from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
-from orchestrator.docker_api.remote import Managers, Node, authorize_request
+from orchestrator.docker_api.remote import Managers, Node, acting
 
 log = logging.getLogger(__name__)
 
@@ -62,6 +63,7 @@ Handler = Callable[[Call], Awaitable[Any]]
 
 class Route(NamedTuple):
     method: str
+    path: str
     pattern: re.Pattern[str]
     status: int
     handler: Handler
@@ -79,7 +81,7 @@ class Routes:
         pattern = re.compile(path.replace("{name}", "(?P<name>[^/]+)").replace("{image}", "(?P<name>.+)"))
 
         def added(handler: Handler) -> Handler:
-            self.all.append(Route(method, pattern, status, handler))
+            self.all.append(Route(method, path, pattern, status, handler))
             return handler
 
         return added
@@ -89,7 +91,7 @@ class DockerApi:
     """Answers requests. Of two routes for one path, the first counts."""
 
     def __init__(self, routes: Iterable[Routes], managers: Managers, node: Node | None = None) -> None:
-        self._routes = [route for each in routes for route in each.all]
+        self.routes = [route for each in routes for route in each.all]
         self._managers, self._node = managers, node
 
     async def answer(self, request: Request) -> Document:
@@ -107,11 +109,12 @@ class DockerApi:
         return replace(document, headers={**HEADERS, **document.headers})
 
     async def _answered(self, request: Request) -> Document:
-        authorize_request(request.method)
+        if request.method not in ("GET", "HEAD"):  # some of these routes make no call that would refuse them
+            authorize(acting.get(), Action.CHANGE)
         if any("\0" in text for text in (request.path, *request.query.values())):
             raise InvalidArgument("the URL contains a NUL character; leave it out")
         api, path = _split(request.path)
-        for route in self._routes:
+        for route in self.routes:
             if route.method == request.method and (found := route.pattern.fullmatch(path)):
                 name = found.groupdict().get("name") or ""
                 answer = await route.handler(Call(request, self._managers, self._node, name, api))

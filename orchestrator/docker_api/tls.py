@@ -3,8 +3,8 @@
 asyncio's own TLS cannot end one direction of a connection, as `docker run -i` needs it. So `_Tls` runs OpenSSL on buffers in
 memory, and passes the plain bytes through a pair of sockets to the HTTP server.
 
-Every call on behalf of a client is checked against its role (`remote.acting`): administrators may do everything, viewers only
-read.
+Each request, and each open connection once a second, needs a certificate that is still valid (`_Certificates`). The calls that
+answer a request have the client's rights (`remote.acting`).
 """
 
 from __future__ import annotations
@@ -13,17 +13,28 @@ import asyncio
 import logging
 import socket
 import ssl
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
 
-from swarm.errors import PermissionDenied, SwarmError
+from swarm.errors import SwarmError, Unauthenticated, Unavailable
 from swarm.host.http_messages import PIECE, Document, Request
 from swarm.host.http_server import HttpServer
-from swarm.identity.peers import Peer, Role, TlsFiles, check_not_revoked, peer_from_certificate
-from swarm.rpc.cancellation import cancelled
+from swarm.identity.authorization import Action, authorize
+from swarm.identity.peers import (
+    Peer,
+    TlsFiles,
+    check_authority,
+    check_not_expired,
+    check_not_revoked,
+    peer_from_certificate,
+)
+from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.v1.control_pb2 import GetClusterRequest
+from swarm.v1.types_pb2 import Cluster
 
 from orchestrator.docker_api.remote import Managers, acting
 from orchestrator.docker_api.router import refusal_of
@@ -32,6 +43,9 @@ log = logging.getLogger(__name__)
 
 HANDSHAKE_TIMEOUT = 10.0  # seconds
 MAX_CLIENTS = 1000
+CHECK_PERIOD = 1.0  # seconds between two checks of an open connection's certificate
+CHECK_TIMEOUT = 10.0  # seconds for the managers to say which certificates are revoked
+MAX_UNCHECKED = 60.0  # seconds that a connection stays open while they cannot, so that it survives an election
 
 T = TypeVar("T")
 
@@ -41,7 +55,7 @@ class TlsListener:
     certificate of the swarm's CA, which clients must be from."""
 
     def __init__(self, server: HttpServer, managers: Managers, own: TlsFiles, authority: Path) -> None:
-        self._server, self._managers = server, managers
+        self._server, self._certificates = server, _Certificates(managers)
         self._own, self._authority = own, authority
         self._listener: asyncio.Server | None = None
         self._clients: set[asyncio.Task[Any] | None] = set()  # Python frees tasks that only the loop knows
@@ -65,11 +79,12 @@ class TlsListener:
             try:
                 async with asyncio.timeout(HANDSHAKE_TIMEOUT):
                     peer = await tls.handshake()
-                    refused = await self._refused(peer)
             finally:
                 self._server.connections -= 1
-            acting.set(peer)
-            await self._hand_on(tls, refused)
+            await self._hand_on(tls, replace(peer, relayed=True))
+        except SwarmError as error:
+            log.warning("a client of Docker's API is disconnected: %s", error)
+            writer.transport.abort()  # `close` would wait for a client that does not read
         except (OSError, TimeoutError, asyncio.CancelledError):  # ssl.SSLError is an OSError
             pass
         finally:
@@ -85,31 +100,76 @@ class TlsListener:
         context.verify_mode = ssl.CERT_REQUIRED
         return context
 
-    async def _refused(self, peer: Peer) -> Document | None:
-        """What this client gets instead of answers. So it is if no manager can tell whether the certificate was revoked."""
-        try:
-            if peer.role not in (Role.ADMIN, Role.VIEWER):
-                raise PermissionDenied(f"the certificate of {peer.name!r} belongs to no person")
-            check_not_revoked((await self._managers.control.GetCluster(GetClusterRequest())).cluster, peer)
-        except SwarmError as error:
-            log.warning("a client of Docker's API is refused: %s", error)
-            return refusal_of(error)
-        return None
+    async def _hand_on(self, tls: _Tls, peer: Peer) -> None:
+        """Serves the connection. Raises SwarmError if its certificate stops being valid."""
+        admitted = asyncio.Event()
 
-    async def _hand_on(self, tls: _Tls, refused: Document | None) -> None:
-        async def refuse(_: Request) -> Document:
-            assert refused is not None
-            return refused
+        async def answer(request: Request) -> Document:
+            try:
+                authorize(peer, Action.USE_DOCKER_PORT)
+                await self._certificates.check(peer)
+            except SwarmError as error:
+                log.warning("a client of Docker's API is refused: %s", error)
+                return replace(refusal_of(error), headers={"Connection": "close"})
+            admitted.set()
+            acting.set(peer)
+            return await self._server.answer(request)
+
+        async def watch() -> None:
+            await admitted.wait()  # a client that is refused from the start gets an answer with the reason
+            await self._certificates.watch(peer)
 
         near, far = socket.socketpair()
         served = await asyncio.open_unix_connection(sock=far, limit=PIECE)
         plain = await asyncio.open_unix_connection(sock=near, limit=PIECE)
-        serving = asyncio.create_task(self._server.serve(*served, refuse if refused is not None else None))
+        serving = asyncio.create_task(self._server.serve(*served, answer))
+        carrying, watching = asyncio.create_task(tls.carry(*plain)), asyncio.create_task(watch())
         try:
-            await tls.carry(*plain)
+            done, _ = await asyncio.wait([carrying, watching], return_when=asyncio.FIRST_COMPLETED)
+            if watching in done:
+                serving.cancel()
+            for task in done:
+                task.result()
         finally:
+            await cancelled(carrying, watching)
             plain[1].close()
             await asyncio.wait([serving])
+
+
+class _Certificates:
+    """Checks the certificates of clients as the managers do. All connections share the answers of the managers."""
+
+    def __init__(self, managers: Managers) -> None:
+        self._managers = managers
+        self._asking = asyncio.Lock()
+        self._cluster, self._asked_at = Cluster(), float("-inf")
+
+    async def check(self, peer: Peer, max_age: float = 0.0) -> None:
+        """Raises Unauthenticated, or another SwarmError if no manager answers. The list of revoked certificates may be
+        `max_age` seconds old."""
+        check_not_expired(peer, time.time())
+        oldest = time.monotonic() - max_age
+        try:
+            async with asyncio.timeout(CHECK_TIMEOUT), self._asking:
+                if self._asked_at <= oldest:
+                    asked_at = time.monotonic()
+                    self._cluster = (await self._managers.control.GetCluster(GetClusterRequest())).cluster
+                    self._asked_at = asked_at
+        except TimeoutError as error:
+            raise Unavailable("no manager says whether the certificate was revoked; try again later") from error
+        check_not_revoked(self._cluster, peer)
+        check_authority(self._cluster, peer, time.time())
+
+    async def watch(self, peer: Peer) -> None:
+        """Checks again and again. Ends only with an error of `check`."""
+        while True:
+            await asyncio.sleep(CHECK_PERIOD)
+            try:
+                await self.check(peer, CHECK_PERIOD)
+            except SwarmError as error:
+                raise_if_cancelled()
+                if isinstance(error, Unauthenticated) or time.monotonic() - self._asked_at > MAX_UNCHECKED:
+                    raise
 
 
 class _Tls:

@@ -17,6 +17,7 @@ from swarm.docker.wording import NEVER, when
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.host.http_messages import Document
 from swarm.host.process import run
+from swarm.identity.authorization import Action, allowed, authorize
 from swarm.ids import container_id
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
@@ -24,24 +25,35 @@ from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.registry import default_registry
+from orchestrator.docker_api.remote import acting
 from orchestrator.docker_api.router import JSON, Routes
 
 routes = Routes()
 SECOND = 1_000_000_000  # nanoseconds
 PERIOD = 1.0  # seconds between two samples
 PS_TIMEOUT = 10.0
+PS_OPTIONS = "-ef"
 
 
 @routes.add("GET", "/containers/{name}/top")
 async def top(call: Call) -> Json:
-    """Runs `ps` with the client's arguments, and shows the rows of the container's processes."""
+    """Runs `ps` with the client's arguments, and shows the rows of the container's processes.
+
+    `ps` prints arguments and environments. So a client that may not see them gets the node's own list instead."""
+    options = call.query.get("ps_args") or PS_OPTIONS
+    if options != PS_OPTIONS:
+        authorize(acting.get(), Action.SEE_SENSITIVE)
     found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
     if not is_up(found):
         raise FailedPrecondition(f"container {found.id} is not running")
     looked = await call.node.inside.Look(inside.LookRequest(references=[found.id], processes=True))
+    if not allowed(acting.get(), Action.SEE_SENSITIVE):
+        from orchestrator.docker_api.as_containers import processes
+
+        return processes(looked.tasks[0] if looked.tasks else inside.TaskUsage())
     pids = {str(process.pid) for task in looked.tasks for process in task.processes}
     try:
-        arguments = shlex.split(call.query.get("ps_args") or "-ef")
+        arguments = shlex.split(options)
     except ValueError as error:
         raise InvalidArgument(f"ps_args: {error}") from error
     done = await run(["ps", *arguments], timeout=PS_TIMEOUT, check=False)

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, ResourceExhausted, Unauthenticated
+from swarm.identity.authorization import Action, allowed
 from swarm.identity.peers import Peer, Role
 from swarm.ids import IdSource
 from swarm.names import VXLAN_PORT, is_node_address
@@ -160,7 +161,7 @@ class CertificatesService(CertificatesServicer):
 
     async def _note_own_certificate(self, manager: Peer) -> None:
         """Records that the agent of this manager has its own certificate, which must stay a worker's."""
-        if manager.role is not Role.MANAGER:
+        if not allowed(manager, Action.ACT_AS_MANAGER):
             raise PermissionDenied(f"node {manager.name} is no manager; it renews its own certificate")
 
         def decide(snapshot: Snapshot) -> Sequence[Change]:

@@ -19,13 +19,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from functools import lru_cache
 
 from swarm.clock import Clock, seconds_of
-from swarm.errors import FailedPrecondition, SwarmError, Unauthenticated
-from swarm.identity.certificate_text import key_identifier
+from swarm.errors import FailedPrecondition, SwarmError
 from swarm.identity.keys import ders_of, pem_of
-from swarm.identity.peers import JOINING_GRACE, Peer
+from swarm.identity.peers import authorities
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1 import control_pb2, types_pb2
 
@@ -96,31 +94,6 @@ def step(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decis
     del ended.certificates[:]
     ended.certificates.extend(kept)
     return Decision((Update(ended),), None)
-
-
-def check_authority(cluster: types_pb2.Cluster | None, peer: Peer, now: float) -> None:
-    """Raises Unauthenticated if a former CA signed the certificate of `peer`.
-
-    TLS already refuses new connections with such a certificate. This check also ends the open ones. A replica may not
-    know the newest CA yet, so new certificates are accepted for a while.
-    """
-    if cluster is None or not peer.authority or peer.issued_at + JOINING_GRACE >= now:
-        return
-    if peer.authority not in authorities(cluster.ca.certificate_pem):
-        remedy = (
-            "it connects again with its new one"
-            if peer.is_node
-            else "have a new one issued on a manager's host (`swarmctl cert issue`)"
-        )
-        raise Unauthenticated(
-            f"the certificate of {peer.name!r} was signed by a CA that the swarm has replaced; {remedy}"
-        )
-
-
-@lru_cache(maxsize=16)
-def authorities(ca_pem: bytes) -> tuple[str, ...]:
-    """The key identifiers of the CAs that members trust. The current CA is first."""
-    return tuple(key_identifier(der) for der in ders_of(ca_pem))
 
 
 class RotationKeeper:

@@ -21,7 +21,7 @@ import signal
 from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
 from swarm.host import footprint
-from swarm.identity.peers import Peer, Role, check_not_revoked, write_atomically
+from swarm.identity.peers import Peer, Role, check_authority, check_not_revoked, write_atomically
 from swarm.identity.tokens import new_secret
 from swarm.ids import id_source, stocked_id_source
 from swarm.rpc.probe import Probe
@@ -49,7 +49,7 @@ from orchestrator.identity.certificates import UnlistedCertificates
 from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.identity.membership import join_host_port
 from orchestrator.identity.revocation import check_history, is_demoted, is_revoked
-from orchestrator.identity.rotation import RotationKeeper, check_authority
+from orchestrator.identity.rotation import RotationKeeper
 from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.bootstrap import commit_bootstrap, is_founder

@@ -12,8 +12,9 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, TypeVar
 
 import grpc
-from swarm.errors import InvalidArgument, PermissionDenied, Unavailable
-from swarm.identity.peers import Role, peer_from_auth_context
+from swarm.errors import InvalidArgument, Unavailable
+from swarm.identity.authorization import Action, authorize
+from swarm.identity.peers import peer_from_auth_context
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
@@ -96,8 +97,7 @@ class RaftService(rpc.RaftServicer):
     def _caller(self, context: grpc.aio.ServicerContext[Any, Any]) -> str:
         """The id of the calling member. It comes from the connection's certificate, never from a message."""
         peer = peer_from_auth_context(context.auth_context())
-        if peer.role is not Role.MANAGER:
-            raise PermissionDenied(f"{peer.name!r} is not a manager")
+        authorize(peer, Action.ACT_AS_MANAGER)
         self._links.check_caller(peer.name, wanted_log(context.invocation_metadata()))
         if self._links.receiver is None:
             raise Unavailable("this manager is starting or stopping; repeat later")

@@ -21,7 +21,7 @@ from swarm.errors import (
     PermissionDenied,
     Unavailable,
 )
-from swarm.identity.authorization import authorize_kind
+from swarm.identity.authorization import Target, authorize
 from swarm.identity.peers import Peer, Role
 from swarm.rpc.messages import packed
 from swarm.v1 import control_pb2 as control
@@ -234,10 +234,10 @@ def test_the_api_refuses_what_is_wrong_with_a_widget(managers: ServedApi, swarmc
 
 def test_viewers_may_only_look_at_widgets() -> None:
     viewer = Peer("v", Role.VIEWER, "c")
-    authorize_kind("/swarm.v1.Control/ListObjects", "widget", viewer)
+    authorize(viewer, "/swarm.v1.Control/ListObjects", Target("widget"))
     for method, kind in (("CreateObject", "widget"), ("ListObjects", "gadget")):
         with pytest.raises(PermissionDenied):
-            authorize_kind(f"/swarm.v1.Control/{method}", kind, viewer)
+            authorize(viewer, f"/swarm.v1.Control/{method}", Target(kind))
 
 
 # --------------------------------------------------------------------------------------------------------------- agent

@@ -32,7 +32,7 @@ class HttpServer:
     """Passes each request to `answer`."""
 
     def __init__(self, answer: Answer, limits: Limits = DEFAULT) -> None:
-        self._answer = answer
+        self.answer = answer
         self._limits = limits
         self._server: asyncio.Server | None = None
         self.connections = 0  # that are being served
@@ -93,7 +93,7 @@ class HttpServer:
         from swarm.host.http_connection import Connection  # many daemons are never asked for their metrics
 
         here = asyncio.current_task()
-        self._tasks[here] = connection = Connection(reader, writer, answer or self._answer, self._limits)
+        self._tasks[here] = connection = Connection(reader, writer, answer or self.answer, self._limits)
         try:
             if self.connections >= self._limits.connections:
                 await connection.refuse(HttpError("503 Service Unavailable", "too many connections"))

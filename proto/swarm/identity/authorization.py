@@ -1,13 +1,37 @@
-"""The one table of which role may call which method.
+"""Decides who may do what: `allowed(caller, action, target)`. No other code compares roles to grant a right. Pure.
 
-The keys are full method names. Nobody may call a method that is not in the table. `peers.Role` defines the roles. The
-handlers check which objects a node may touch (its own session, its own tasks), with `servers.current_peer()`.
+An action is the full name of a gRPC method, or an `Action`. Nobody may do what the tables lack. `peers.Role` defines the
+roles. The handlers check which objects a node may touch (its own session, its own tasks), with `servers.current_peer()`.
+
+Users never call a node's agent themselves. A manager relays their calls (`RELAYED`), or Docker's TCP port does
+(`Peer.relayed`). Both ways follow one rule: viewers may call the methods in `_READS_OF_NODES`, and administrators all.
 """
 
 from __future__ import annotations
 
+import enum
+from typing import Any, NamedTuple
+
 from swarm.errors import PermissionDenied, Unauthenticated
 from swarm.identity.peers import Peer, Role
+
+
+class Action(enum.StrEnum):
+    """The actions that are not gRPC methods. A value completes the sentence "The caller may …"."""
+
+    USE_DOCKER_PORT = "use Docker's API"
+    CHANGE = "change anything"
+    SEE_SENSITIVE = "see passwords, or the arguments and environment of processes"  # `redaction` hides them otherwise
+    EXPORT_CA_KEY = "copy the key of the swarm's CA"  # the target holds the `ClusterSpec`
+    ACT_AS_MANAGER = "act as a manager"
+
+
+class Target(NamedTuple):
+    """The object of an action: its kind, such as `secret`, and its spec if the caller of `allowed` has it."""
+
+    kind: str
+    spec: Any = None
+
 
 _READ = frozenset({Role.VIEWER, Role.ADMIN, Role.MANAGER, Role.LOCAL})
 _WRITE = frozenset({Role.ADMIN, Role.MANAGER, Role.LOCAL})
@@ -20,6 +44,57 @@ _ANYBODY = frozenset({Role.ANONYMOUS})
 _CONTROL = "/swarm.v1.Control/"
 _IMAGES = "/swarm.v1.Images/"
 _LOCAL_NODE = "/swarm.v1.LocalNode/"
+_NODE_CONTAINERS = "/swarm.v1.NodeContainers/"
+
+_CONTAINER_READS = ("Get", "List", "Wait", "Changes", "Events", "GetNetwork", "ListNetworks")
+_CONTAINER_CALLS = (
+    *_CONTAINER_READS,
+    "Create", "Start", "Stop", "Restart", "Signal", "Pause", "Unpause", "Rename", "Update", "Remove", "Commit",
+    "Export", "ReadFiles", "WriteFiles", "CreateNetwork", "RemoveNetwork", "Connect", "Disconnect", "CreateVolume",
+)  # fmt: skip
+_IMAGE_CALLS = (
+    "Build",
+    "Pull",
+    "Push",
+    "List",
+    "Inspect",
+    "Tag",
+    "Remove",
+    "Prune",
+    "Import",
+    "Load",
+    "Save",
+    "Resolve",
+)
+
+# The methods of managers that relay a call, and the method of the node that gets it.
+RELAYED = {
+    **{"/swarm.v1.BuildHost/" + method: _IMAGES + method for method in _IMAGE_CALLS},
+    **{"/swarm.v1.Containers/" + method: _NODE_CONTAINERS + method for method in _CONTAINER_CALLS},
+    "/swarm.v1.Containers/Open": "/swarm.v1.NodeInside/Connect",
+    "/swarm.v1.Containers/Look": "/swarm.v1.NodeInside/Look",
+    "/swarm.v1.Containers/Logs": "/swarm.v1.NodeAgent/TaskLogs",
+}
+_READS_OF_NODES = frozenset((
+    *(_NODE_CONTAINERS + method for method in _CONTAINER_READS),
+    _IMAGES + "List", _IMAGES + "Inspect", _LOCAL_NODE + "GetState", _LOCAL_NODE + "ListTasks",
+    "/swarm.v1.NodeVolumes/List", "/swarm.v1.NodeInside/Look", "/swarm.v1.NodeAgent/TaskLogs",
+    "/swarm.v1.NodeSystem/GetDiskUsage",
+))  # fmt: skip
+
+
+def _relayed_for(method: str) -> frozenset[Role]:
+    """The roles for which a node's method is called."""
+    return _READ if method in _READS_OF_NODES else _WRITE
+
+
+_ACTIONS: dict[str, frozenset[Role]] = {
+    Action.USE_DOCKER_PORT: frozenset({Role.ADMIN, Role.VIEWER}),
+    Action.CHANGE: _WRITE,
+    Action.SEE_SENSITIVE: _WRITE | _NODE,
+    Action.EXPORT_CA_KEY: _MANAGER_OR_LOCAL,
+    Action.ACT_AS_MANAGER: _MANAGER,
+}
 
 ALLOWED: dict[str, frozenset[Role]] = {
     **{
@@ -56,23 +131,8 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.NodeCopies/Receive": _NODE,
     **{"/swarm.v1.NodeVolumes/" + method: _MANAGER_OR_LOCAL for method in ("List", "Remove", "Transfer")},
     **{"/swarm.v1.NodeVolumes/" + method: _MANAGER_OR_LOCAL for method in ("BackUp", "ListBackups", "RemoveCopy")},
-    **{
-        service + method: callers
-        for service, looking, changing in (
-            ("/swarm.v1.NodeContainers/", _MANAGER_OR_LOCAL, _MANAGER_OR_LOCAL), ("/swarm.v1.Containers/", _READ, _WRITE),
-        )
-        for callers, methods in (
-            (looking, ("Get", "List", "Wait", "Changes", "Events", "GetNetwork", "ListNetworks")),
-            (changing, (
-                "Create", "Start", "Stop", "Restart", "Signal", "Pause", "Unpause", "Rename", "Update", "Remove", "Commit",
-                "Export", "ReadFiles", "WriteFiles", "CreateNetwork", "RemoveNetwork", "Connect", "Disconnect",
-                "CreateVolume",
-            )),
-        )
-        for method in methods
-    },
-    "/swarm.v1.Containers/Logs": _READ,
-    **{"/swarm.v1.Containers/" + method: _WRITE for method in ("Open", "Look")},  # processes show their arguments
+    **{method: _relayed_for(target) for method, target in RELAYED.items()},
+    **{_NODE_CONTAINERS + method: _MANAGER_OR_LOCAL for method in _CONTAINER_CALLS},
     "/swarm.v1.NodeContainers/Attach": _LOCAL,
     "/swarm.v1.Inside/Connect": _WRITE,
     "/swarm.v1.Inside/Look": _READ,
@@ -83,14 +143,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
         "/swarm.v1.NodeSystem/" + method: _MANAGER_OR_LOCAL
         for method in ("FindPortConflicts", "GetDiskUsage", "Prune", "Diagnose", "ExchangeProbes")
     },
-    **{
-        service + method: callers
-        for service, callers in ((_IMAGES, _MANAGER_OR_LOCAL), ("/swarm.v1.BuildHost/", _WRITE))
-        for method in (
-            "Build", "Pull", "Push", "List", "Inspect", "Tag", "Remove", "Prune", "Import", "Load", "Save", "Resolve",
-        )
-    },
-    _IMAGES + "CheckLogin": _MANAGER_OR_LOCAL,
+    **{_IMAGES + method: _MANAGER_OR_LOCAL for method in (*_IMAGE_CALLS, "CheckLogin")},
     **{_LOCAL_NODE + method: _LOCAL for method in ("GetState", "ListTasks", "Init", "Join", "Leave", "Recover", "Restore")},
 }  # fmt: skip
 
@@ -111,24 +164,35 @@ ALLOWED_KINDS: dict[tuple[str, str], frozenset[Role]] = {
 }
 
 
-def authorize(method: str, peer: Peer) -> None:
-    """Raises PermissionDenied unless the table lets `peer` call `method`."""
-    _check(method, peer, ALLOWED.get(method, frozenset()))
+def allowed(caller: Peer, action: str, target: Target | None = None) -> bool:
+    """Whether `caller` may do `action` to `target`. Without a target: to any object at all.
+
+    A server asks twice: without the target before it reads the request, and with it if the right depends on the object."""
+    return caller.role in _roles(action, target, relayed=caller.relayed)
 
 
-def authorize_kind(method: str, kind: str, peer: Peer) -> None:
-    """Raises PermissionDenied unless the table lets `peer` call the generic method `method` for objects of `kind`."""
-    _check(method, peer, ALLOWED_KINDS.get((method, kind), frozenset()))
-
-
-def _check(method: str, peer: Peer, allowed: frozenset[Role]) -> None:
-    if peer.role in allowed:
+def authorize(caller: Peer, action: str, target: Target | None = None) -> None:
+    """Raises PermissionDenied or Unauthenticated unless `allowed`."""
+    if allowed(caller, action, target):
         return
-    if peer.role is Role.ANONYMOUS:
-        raise Unauthenticated(f"{method} needs a certificate of the cluster")
-    if peer.role is Role.VIEWER and Role.ADMIN in allowed:
+    if caller.role is Role.ANONYMOUS:
+        raise Unauthenticated(f"{action} needs a certificate of the cluster")
+    is_method = not isinstance(action, Action)
+    if caller.role is Role.VIEWER and Role.ADMIN in _roles(action, target, relayed=caller.relayed):
+        refused = f"change it ({action.rpartition('/')[2]})" if is_method else action
         raise PermissionDenied(
-            f"{peer.name!r} is a viewer, who may look at the swarm and not change it "
-            f"({method.rpartition('/')[2]}); an administrator's certificate comes from `swarmctl cert issue --role admin`"
+            f"{caller.name!r} is a viewer, who may look at the swarm and not {refused}; "
+            "an administrator's certificate comes from `swarmctl cert issue --role admin`"
         )
-    raise PermissionDenied(f"the role {peer.role.value} of {peer.name!r} may not call {method}")
+    raise PermissionDenied(f"the role {caller.role.value} of {caller.name!r} may not {'call ' * is_method}{action}")
+
+
+def _roles(action: str, target: Target | None, *, relayed: bool) -> frozenset[Role]:
+    if action == Action.EXPORT_CA_KEY and target is not None and target.spec.remote_snapshots:
+        return _WRITE
+    if isinstance(action, Action):
+        return _ACTIONS[action]
+    if target is not None and action.endswith(("Object", "Objects")):
+        return ALLOWED_KINDS.get((action, target.kind), frozenset())
+    roles = ALLOWED.get(action, frozenset())
+    return _relayed_for(action) if relayed and roles in (_LOCAL, _MANAGER_OR_LOCAL) else roles

@@ -50,6 +50,11 @@ class Peer:
     issued_at: float = 0.0  # seconds since the epoch; not backdated
     serial: str = ""  # serial number of the certificate, hexadecimal
     authority: str = ""  # the key that signed the certificate (`certificate_text.key_identifier` of its CA)
+    relayed: bool = False  # a client of Docker's TCP port, for whom that process calls the local sockets
+
+    @property
+    def is_user(self) -> bool:
+        return self.role in (Role.ADMIN, Role.VIEWER)
 
     @property
     def is_node(self) -> bool:
@@ -122,6 +127,37 @@ def check_not_revoked(cluster: Cluster | None, peer: Peer) -> None:
     others = [each for each in cluster.certificates if not each.serial and each.name == peer.name]
     if any(each.HasField("revoked_at") for each in listed or others):
         raise Unauthenticated(f"the certificate of {peer.name!r} was revoked; ask an administrator for a new one")
+
+
+def check_not_expired(peer: Peer, now: float) -> None:
+    """Raises Unauthenticated. TLS checks this only when a connection opens."""
+    if peer.expires_at <= now:
+        raise Unauthenticated(f"the certificate of {peer.name!r} has expired")
+
+
+def check_authority(cluster: Cluster | None, peer: Peer, now: float) -> None:
+    """Raises Unauthenticated if a former CA signed the certificate of `peer`.
+
+    TLS already refuses new connections with such a certificate. This check also ends the open ones. A replica may not
+    know the newest CA yet, so new certificates are accepted for a while.
+    """
+    if cluster is None or not peer.authority or peer.issued_at + JOINING_GRACE >= now:
+        return
+    if peer.authority not in authorities(cluster.ca.certificate_pem):
+        remedy = (
+            "it connects again with its new one"
+            if peer.is_node
+            else "have a new one issued on a manager's host (`swarmctl cert issue`)"
+        )
+        raise Unauthenticated(
+            f"the certificate of {peer.name!r} was signed by a CA that the swarm has replaced; {remedy}"
+        )
+
+
+@lru_cache(maxsize=16)
+def authorities(ca_pem: bytes) -> tuple[str, ...]:
+    """The key identifiers of the CAs that members trust. The current CA is first."""
+    return tuple(certificate_text.key_identifier(der) for der in certificate_text.ders_of_pem(ca_pem))
 
 
 @dataclass(frozen=True)

@@ -3,8 +3,9 @@
 There are three kinds of listeners. Mutual TLS identifies callers by their certificate. The enrolment port uses TLS
 without client certificates, so its callers are anonymous. Callers on the Unix socket are `local`.
 
-An interceptor wraps every handler. It authenticates the caller, checks the table in `swarm.identity.authorization`, and
-turns a `SwarmError` into a gRPC status. It also ends a stream when the caller's certificate expires or is revoked.
+An interceptor wraps every handler. It authenticates the caller, asks `swarm.identity.authorization`, hides what the caller may
+not see (`swarm.identity.redaction`), and turns a `SwarmError` into a gRPC status. It also ends a stream when the caller's
+certificate expires or is revoked.
 
 The interceptor checks callers before it reads their request, which must arrive within REQUEST_TIMEOUT. Each worker, each
 person and each anonymous address has a limited number of concurrent calls. So a caller that leaves thousands of calls
@@ -40,8 +41,17 @@ from swarm.errors import (
     Unauthenticated,
     to_status,
 )
-from swarm.identity.authorization import authorize
-from swarm.identity.peers import ANONYMOUS_PEER, LOCAL_PEER, Peer, Role, TlsMaterial, peer_from_auth_context
+from swarm.identity.authorization import Action, allowed, authorize
+from swarm.identity.peers import (
+    ANONYMOUS_PEER,
+    LOCAL_PEER,
+    Peer,
+    Role,
+    TlsMaterial,
+    check_not_expired,
+    peer_from_auth_context,
+)
+from swarm.identity.redaction import redacted
 from swarm.names import SOCKET_GROUP
 from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
@@ -244,7 +254,7 @@ class _Guard(grpc.aio.ServerInterceptor):
         forwarded = self._forwarded_peer(caller, context)
         peers = (caller,) if forwarded is None else (caller, forwarded)
         self._still_welcome(peers)
-        authorize(method, peers[-1])
+        authorize(peers[-1], method)
         _peer.set(peers[-1])
         _forwarded.set(forwarded is not None)
         return peers
@@ -264,7 +274,7 @@ class _Guard(grpc.aio.ServerInterceptor):
             return self._slots.hold(caller_address(context))
         if caller.role is Role.WORKER:
             return self._slots.hold(f"node {caller.name}")
-        if caller.role in (Role.VIEWER, Role.ADMIN):
+        if caller.is_user:
             return self._slots_of_people.hold(f"{caller.role.name.lower()} {caller.name!r}")
         return contextlib.nullcontext()
 
@@ -281,7 +291,7 @@ class _Guard(grpc.aio.ServerInterceptor):
         }
         if FORWARDED_PEER_KEY not in said:
             return None
-        if caller.role is not Role.MANAGER:
+        if not allowed(caller, Action.ACT_AS_MANAGER):
             raise ManagerDemoted(f"{caller.name!r} is no manager and may not speak for others; ask another manager")
         role, _, name = said[FORWARDED_PEER_KEY].partition(" ")
         try:
@@ -307,10 +317,12 @@ class _Guard(grpc.aio.ServerInterceptor):
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
             async with _Fence(method, context):
-                with self._admitted(method, context), self._right_of_way.taken():
+                with self._admitted(method, context) as peers, self._right_of_way.taken():
                     if handler.request_streaming:
-                        return await handler.stream_unary(requests, context)
-                    return await handler.unary_unary(await first_request(requests), context)
+                        answer = await handler.stream_unary(requests, context)
+                    else:
+                        answer = await handler.unary_unary(await first_request(requests), context)
+                    return redacted(peers[-1], method, answer)
 
         return serve
 
@@ -326,7 +338,7 @@ class _Guard(grpc.aio.ServerInterceptor):
                         answers = handler.unary_stream(await first_request(requests), context)
                     async with contextlib.aclosing(self._while_welcome(method, peers, answers)) as welcome:
                         async for answer in welcome:
-                            yield answer
+                            yield redacted(peers[-1], method, answer)
 
         return serve
 
@@ -338,6 +350,7 @@ class _Guard(grpc.aio.ServerInterceptor):
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> None:
             async with _Fence(method, context):
                 with self._admitted(method, context) as peers:
+                    authorize(peers[-1], Action.SEE_SENSITIVE)  # its answers do not pass `redacted`
                     await handler.stream_stream(requests, context, lambda: self._still_allowed(method, peers))
 
         return serve
@@ -370,12 +383,11 @@ class _Guard(grpc.aio.ServerInterceptor):
                 raise ManagerDemoted(
                     f"{caller.name!r} is no manager any more and may not speak for others; ask another manager"
                 )
-            authorize(method, caller)
+            authorize(caller, method)
 
     def _still_welcome(self, peers: tuple[Peer, ...]) -> None:
         for peer in peers:
-            if peer.expires_at <= time.time():
-                raise Unauthenticated(f"the certificate of {peer.name!r} has expired")
+            check_not_expired(peer, time.time())
             if self._is_revoked(peer):
                 raise NodeRemoved(f"{peer.name!r} is not, or no longer, a member of this swarm")
 

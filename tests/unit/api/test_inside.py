@@ -86,10 +86,6 @@ async def test_passwords_in_command_lines_are_for_administrators(
         async def Connect(self, requests: Any, context: Any) -> AsyncIterator[inside.ConnectResponse]:
             yield inside.ConnectResponse(opened=inside.Opened())
 
-        async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
-            process = inside.TaskProcess(command="psql --password secret")
-            return inside.LookResponse(tasks=[inside.TaskUsage(task_id="t1", processes=[process])])
-
     async def requests() -> AsyncIterator[inside.ConnectRequest]:
         opening = inside.Opening(reference="t1")
         opening.exec.arguments.extend(["psql", "--password", "secret"])
@@ -107,10 +103,7 @@ async def test_passwords_in_command_lines_are_for_administrators(
     agent.listen_unix(tmp_path / "agent.sock")
     await agent.start()
     manager: Any = InsideService(api.store, api.log, lambda _: open_local(tmp_path / "agent.sock"), record)
-    for role, shown in ((Role.ADMIN, "psql --password secret"), (Role.VIEWER, "psql")):
-        servers._peer.set(Peer("ann", role, "cluster1"))
-        answer = await manager.Look(inside.LookRequest(references=["t1"], processes=True), None)
-        assert [process.command for process in answer.tasks[0].processes] == [shown]
+    servers._peer.set(Peer("ann", Role.ADMIN, "cluster1"))
     with caplog.at_level("INFO"):
         assert [answer async for answer in manager.Connect(requests(), None)]
         await asyncio.sleep(0)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, ResourceExhausted
+from swarm.identity.peers import LOCAL_PEER
 from swarm.rpc.messages import packed, unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1.types_pb2 import LoginSpec
@@ -20,8 +21,7 @@ from tests.unit.api.support import CONTEXT, Api, web
 
 @pytest.fixture(autouse=True)
 def _administrator(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.api.plain.authorize_kind", lambda *_: None)
-    monkeypatch.setattr("orchestrator.api.plain.current_peer", lambda: None)
+    monkeypatch.setattr("orchestrator.api.plain.current_peer", lambda: LOCAL_PEER)
 
 
 async def create(api: Api, name: str, username: str = "ann", password: str = "sesame") -> Any:

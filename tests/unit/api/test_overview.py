@@ -10,8 +10,6 @@ import pytest
 import pytest_asyncio
 from swarm.clock import timestamp
 from swarm.errors import InvalidArgument
-from swarm.identity.peers import Peer, Role
-from swarm.rpc import servers
 from swarm.v1 import types_pb2
 from swarm.v1.control_pb2 import Filter
 from swarm.v1.overview_pb2 import ListEventsRequest
@@ -77,13 +75,3 @@ async def test_a_used_port_is_one_event_and_not_one_for_each_connection(api: Api
     api.clock.advance(REPEATED + 1)
     await recorder.record(event)
     assert api.log.index == before + 2
-
-
-async def test_viewers_do_not_see_the_arguments_of_commands(api: Api) -> None:
-    event = types_pb2.Event(type="task", action="exec_start: psql --password secret", id="t1")
-    await api.transactions.commit([], events=[event])
-    request = ListEventsRequest(filters=[Filter(key="event", value="exec_start")])
-    for role, shown in ((Role.ADMIN, event.action), (Role.VIEWER, "exec_start: psql")):
-        servers._peer.set(Peer("ann", role, "cluster1"))
-        answer = await first(api.overview.ListEvents(request, CONTEXT))
-        assert [found.action for found in answer.events] == [shown]

@@ -273,9 +273,9 @@ def test_use_of_a_processor_is_what_was_used_between_two_looks() -> None:
 
 def test_viewers_look_and_only_administrators_go_inside() -> None:
     viewer = Peer("v", Role.VIEWER, "c")
-    authorize("/swarm.v1.Inside/Look", viewer)
+    authorize(viewer, "/swarm.v1.Inside/Look")
     with pytest.raises(PermissionDenied):
-        authorize("/swarm.v1.Inside/Connect", viewer)
+        authorize(viewer, "/swarm.v1.Inside/Connect")
 
 
 def test_usage_has_dockers_field_names() -> None:

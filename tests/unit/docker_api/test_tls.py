@@ -96,6 +96,7 @@ async def serving(managers: ServedApi, directory: Path) -> AsyncIterator[Served]
     known = Managers(lambda: [endpoint])
     listening = socket.create_server(("127.0.0.1", 0))
     served = Served(directory, listening.getsockname()[1])
+    served.authority.root = managers.api.authority
     node, made = TlsFiles(directory / "node"), served.authority.node("n1")
     node.write(made.key, made.certificate, made.ca)
     api = DockerApi([routes], known, Node(Endpoint("swarmd", str(directory / "none"))))

@@ -29,7 +29,7 @@ class TestAuthority:
         chain = self.root.issue_node(keys.csr_pem, node_id, role, now=time.time() - age, validity=validity)
         return TlsMaterial(keys.key_pem, chain, self.root.certificate_pem)
 
-    def person(self, name: str, role: Role) -> TlsMaterial:
+    def person(self, name: str, role: Role, addresses: tuple[str, ...] = (), *, age: float = 0.0) -> TlsMaterial:
         keys = new_key_and_request(name)
-        chain = self.root.issue(keys.csr_pem, Subject(name, role), now=time.time())
+        chain = self.root.issue(keys.csr_pem, Subject(name, role, addresses), now=time.time() - age)
         return TlsMaterial(keys.key_pem, chain, self.root.certificate_pem)

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from swarm.errors import FailedPrecondition, InvalidArgument, Unauthenticated
 from swarm.identity.keys import check_issued, der_of, new_key_and_request, pem_of
-from swarm.identity.peers import Role, TlsMaterial
+from swarm.identity.peers import Role, TlsMaterial, check_authority
 from swarm.identity.tokens import new_secret, parse_token
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
@@ -25,7 +25,7 @@ from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlS
 
 from orchestrator.identity.authority import RootAuthority, join_token, successor
 from orchestrator.identity.membership import bootstrap_objects, new_node
-from orchestrator.identity.rotation import check_authority, check_may_rotate, progress, rotating, step
+from orchestrator.identity.rotation import check_may_rotate, progress, rotating, step
 from orchestrator.store import Create, Snapshot, Update, copy_of
 
 NOW = time.time()

@@ -29,26 +29,26 @@ def test_every_method_has_its_row_and_every_row_its_method() -> None:
 @pytest.mark.parametrize("role", [role for role in Role if role is not Role.ANONYMOUS])
 def test_only_a_host_without_a_certificate_may_join(role: Role) -> None:
     with pytest.raises(PermissionDenied):
-        authorize("/swarm.v1.Enrolment/Join", Peer("x", role, "c"))
-    authorize("/swarm.v1.Enrolment/Join", ANONYMOUS_PEER)
+        authorize(Peer("x", role, "c"), "/swarm.v1.Enrolment/Join")
+    authorize(ANONYMOUS_PEER, "/swarm.v1.Enrolment/Join")
 
 
 @pytest.mark.parametrize("method", sorted(set(ALLOWED) - {"/swarm.v1.Enrolment/Join"}))
 def test_nothing_else_is_open_to_a_host_without_one(method: str) -> None:
     with pytest.raises(Unauthenticated, match="needs a certificate"):
-        authorize(method, ANONYMOUS_PEER)
+        authorize(ANONYMOUS_PEER, method)
 
 
 @pytest.mark.parametrize("method", sorted(ALLOWED))
 def test_servers_may_call_nothing(method: str) -> None:
     with pytest.raises(PermissionDenied):
-        authorize(method, Peer("registry", Role.SERVER, "c"))
+        authorize(Peer("registry", Role.SERVER, "c"), method)
 
 
 def test_viewers_only_look_and_workers_only_speak_for_themselves() -> None:
     viewer, worker = Peer("v", Role.VIEWER, "c"), Peer("w", Role.WORKER, "c")
-    authorize("/swarm.v1.Control/ListServices", viewer)
-    authorize("/swarm.v1.Certificates/Renew", worker)
+    authorize(viewer, "/swarm.v1.Control/ListServices")
+    authorize(worker, "/swarm.v1.Certificates/Renew")
     for method, peer in (
         ("/swarm.v1.Control/CreateService", viewer),
         ("/swarm.v1.Control/GetJoinTokens", viewer),
@@ -59,11 +59,11 @@ def test_viewers_only_look_and_workers_only_speak_for_themselves() -> None:
         ("/swarm.v1.Unknown/Method", LOCAL_PEER),
     ):
         with pytest.raises(PermissionDenied):
-            authorize(method, peer)
+            authorize(peer, method)
 
 
 def test_a_viewer_is_told_what_would_help() -> None:
     with pytest.raises(
         PermissionDenied, match=r"'v' is a viewer, who may look .*CreateService.*cert issue --role admin"
     ):
-        authorize("/swarm.v1.Control/CreateService", Peer("v", Role.VIEWER, "c"))
+        authorize(Peer("v", Role.VIEWER, "c"), "/swarm.v1.Control/CreateService")

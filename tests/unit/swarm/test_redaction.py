@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import pytest
 from google.protobuf.message import Message
+from swarm.identity.peers import Peer, Role
+from swarm.identity.redaction import redacted
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.viewers import for_viewers
-
 OPTIONS = "username=ann,password=geheim,vers=3.0"
 SHOWN = "username=ann,password=********,vers=3.0"
+
+
+def for_viewers(answer: Message) -> Message:
+    return redacted(Peer("vic", Role.VIEWER, "c"), "", answer)
 
 
 def service(options: str) -> control.GetServiceResponse:
@@ -42,3 +46,20 @@ def test_viewers_see_mount_options_without_passwords(make) -> None:
 def test_other_answers_are_passed_on_as_they_are() -> None:
     answer: Message = control.GetInfoResponse(node_id="password=x")
     assert for_viewers(answer) is answer
+
+
+@pytest.mark.parametrize(
+    ("options", "shown"),
+    [
+        ("pass=a,ro", "pass=********,ro"),
+        ("ro,pass2=a,password2=b", "ro,pass2=********,password2=********"),
+        ("password=a,,b,ro", "password=********,ro"),
+        ('password="a,b",ro', "password=********,ro"),
+        ("ro, PASSWORD=a", "ro, PASSWORD=********"),
+        ("username=ann%a,ro", "username=ann%********,ro"),
+        ("name=admin,secret=a", "name=admin,secret=********"),
+        ("username=ann,nopass=1,sec=krb5", "username=ann,nopass=1,sec=krb5"),
+    ],
+)
+def test_every_spelling_of_a_password_is_hidden(options: str, shown: str) -> None:
+    assert for_viewers(service(options)) == service(shown)
