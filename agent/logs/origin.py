@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from swarm.specs.log_drivers import attributes, tag_values
 from swarm.specs.templates import Values, expanded, values_of
 from swarm.v1 import types_pb2 as types
 
@@ -28,19 +29,7 @@ def origin_of(task: types.Task, spec: types.ServiceSpec, node: types.NodeDescrip
     container, options = spec.task.container, spec.task.log.options
     common = values_of(task, spec, node)
     name = common.plain[".Task.Name"]
-    values = {
-        ".ID": task.id[:SHORT_ID],
-        ".FullID": task.id,
-        ".Name": name,
-        ".ImageName": container.image,
-        ".DaemonName": "swarm",
-    }
-    variables = dict(entry.partition("=")[::2] for entry in container.env)
-    chosen = {
-        key: source[key]
-        for option, source in (("labels", dict(container.labels)), ("env", variables))
-        for key in options[option].split(",")
-        if key in source
-    }
+    values = tag_values(task.id, name, container.image)
+    chosen = attributes(options, container.labels, container.env)
     tag = expanded(options["tag"] or "{{.ID}}", Values({**common.plain, **values}, common.labels))
     return Origin(task.id, name, container.image, tag, chosen)

@@ -2,7 +2,7 @@
 
 The container never waits for the server, because its output goes to the file first. Lines are sent in order and
 repeated after a failure. The position is stored beside the log, so a restarted agent continues there; it may repeat the
-last lines. Lines are lost only if the server is away until the full log file starts again.
+last lines. Lines are lost only if the server is away until rotation has deleted them.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import json
 import logging
+import os
 import random
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -23,7 +24,7 @@ from agent.logs.fluentd import Fluentd
 from agent.logs.journald import Journald
 from agent.logs.origin import Origin, origin_of
 from agent.logs.syslog import Syslog
-from agent.runtime.logs import LogFile, LogLine
+from agent.runtime.logs import LogFile, LogLine, Place
 
 log = logging.getLogger(__name__)
 
@@ -71,16 +72,16 @@ async def ship(path: Path, connect: Callable[[], Destination], ended: asyncio.Ev
     link = _Link(path, connect, rng)
     try:
         with LogFile(path) as file:
-            file.resume(_read_place(place))
+            file.resume(*_read_place(place))
             while True:
                 over = ended.is_set()  # check before reading, so that output from before the end is still sent
                 while (lines := file.next_lines()) is not None:
                     if lines:
                         await link.send(lines)
-                        _write_place(place, file.place)
-                if file.reopen_if_replaced():
-                    continue
+                        _write_place(place, file.place, lines[-1].at_ns)
                 if over:
+                    if lines := file.unfinished():
+                        await link.send(lines)
                     return
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(ended.wait(), LOOK_PERIOD)
@@ -116,16 +117,18 @@ class _Link:
             self._destination.close()
 
 
-def _read_place(path: Path) -> tuple[int, int]:
+def _read_place(path: Path) -> tuple[Place, int]:
+    """The place behind the last line that was sent, and the time of that line."""
     try:
         inode, offset = json.loads(path.read_text())
-        return int(inode), int(offset)
+        return Place(int(inode), int(offset)), path.stat().st_mtime_ns
     except (OSError, ValueError, TypeError):
-        return 0, 0
+        return Place(0, 0), 0
 
 
-def _write_place(path: Path, place: tuple[int, int]) -> None:
+def _write_place(path: Path, place: Place, at_ns: int) -> None:
     try:
         path.write_text(json.dumps(place))
+        os.utime(path, ns=(at_ns, at_ns))  # older versions accept no third number in the file
     except OSError as error:  # the disk is full, or the task was removed
         log.debug("%s cannot be written: %s", path, error)

@@ -10,7 +10,7 @@ from typing import Any, Protocol
 
 from swarm.errors import FailedPrecondition
 from swarm.host.python import python
-from swarm.specs.log_drivers import DEFAULT_SIZE
+from swarm.specs.log_drivers import DEFAULT_FILES, DEFAULT_SIZE
 from swarm.v1.containers_pb2 import HostAccess
 
 from agent.runtime.devices import DeviceNode
@@ -57,7 +57,8 @@ class ContainerSettings:
     hostname: str
     network_namespace: Path | None  # None: the host's
     log_path: Path  # where the monitor writes the container's output
-    log_limit: int = DEFAULT_SIZE  # bytes; a full log is replaced by an empty one; 0: the output is discarded
+    log_limit: int = DEFAULT_SIZE  # bytes of all files of the log; 0: the output is discarded
+    log_files: int = DEFAULT_FILES  # at least 2
     groups: tuple[str, ...] = ()
     mounts: tuple[BindMount | TmpfsMount, ...] = ()
     nano_cpus: int = 0  # limit; 0: none
@@ -197,7 +198,7 @@ class Runtime(Protocol):
         ...
 
     async def wait(self, container_id: str) -> ContainerState:
-        """Waits until the container ends, even if an earlier agent process started it."""
+        """Waits until the container ends, even if an earlier agent process started it. Rotates its log meanwhile."""
         ...
 
     async def state(self, container_id: str) -> ContainerState | None:

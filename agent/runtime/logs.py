@@ -4,8 +4,8 @@ Each line of a log is a record, `TIME STREAM TAG TEXT` (the CRI format of Kubern
 lines into several records. TAG is F for the last piece of an output line and P for the pieces before it. This module
 joins them.
 
-When a log reaches its size limit, the monitor replaces it with an empty file. So a reader that follows a log must check
-whether the path still names its open file. inotify tells it when to read again.
+A log consists of several files (`agent.logs.files`). A reader opens newer files before rotation deletes them, so it loses no
+lines unless it falls very far behind. inotify tells it when to read again.
 """
 
 from __future__ import annotations
@@ -13,21 +13,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator
 from datetime import datetime
 from functools import lru_cache
-from itertools import takewhile
+from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from swarm.errors import ResourceExhausted
 
+from agent.logs.files import NumberedFile, numbered_files
 from agent.runtime.inotify import DirectoryWatch
 
 CHUNK = 64 * 1024
 MAX_LINE = 256 * 1024  # bytes; longer lines are returned in pieces
 LAST_LINE_LENGTH = 300  # characters
+# How many unread files a reader keeps open, and how many bytes. Rotation may have deleted them.
+FILES_AHEAD, BYTES_AHEAD = 64, 64 << 20
 
 
 class LogLine(NamedTuple):
@@ -120,8 +124,9 @@ def _lines_until(records: list[bytes], until_ns: int | None) -> int:
     return count
 
 
-def tail_offset(stream: BinaryIO, lines: int, until_ns: int | None = None) -> int:
-    """Returns an offset from which at least the last `lines` whole lines up to `until_ns` can be read.
+def tail_offset(stream: BinaryIO, lines: int, until_ns: int | None = None) -> tuple[int, int]:
+    """Returns an offset from which at least the last `lines` whole lines up to `until_ns` can be read, and the number of
+    lines from there.
 
     The offset may be a few lines too early, and it may be in the middle of an output line.
     """
@@ -136,8 +141,26 @@ def tail_offset(stream: BinaryIO, lines: int, until_ns: int | None = None) -> in
         found += _lines_until(complete, until_ns)
         # One extra line makes sure that the first wanted line has all its pieces.
         if found > lines and position > 0:
-            return position + len(first) + 1
-    return 0
+            return position + len(first) + 1, found
+    return 0, found + _lines_until([behind], until_ns)
+
+
+def skip_to_line(stream: BinaryIO) -> None:
+    """Moves from any offset to the start of the next line of output. In an endless line it stops at a record."""
+    limit = stream.tell() + MAX_LINE
+    stream.readline()
+    while (record := stream.readline()) and not _is_last_piece(record) and stream.tell() < limit:
+        pass
+
+
+def _time_at(file: NumberedFile, offset: int) -> int | None:
+    """The time of the first record that starts at `offset` or later."""
+    with contextlib.suppress(FileNotFoundError), file.path.open("rb") as stream:
+        if offset:
+            stream.seek(offset - 1)
+            stream.readline()
+        return next((at for record in stream if (at := _time_of(record)) is not None), None)
+    return None
 
 
 async def read(
@@ -158,7 +181,7 @@ async def read(
     directory is removed, or at the first line after `until_ns`. Raises ResourceExhausted if the host lacks inotify
     watches or file descriptors.
     """
-    async for lines in _follow(path, tail, until_ns, follow, ended):
+    async for lines in _follow(path, tail, since_ns, until_ns, follow=follow, ended=ended):
         wanted, over = lines, False
         if until_ns is not None:
             wanted = list(takewhile(lambda line: line.at_ns <= until_ns, lines))
@@ -172,9 +195,15 @@ async def read(
 
 
 async def _follow(
-    path: Path, tail: int | None, until_ns: int | None, follow: bool, ended: asyncio.Event | None
+    path: Path,
+    tail: int | None,
+    since_ns: int | None,
+    until_ns: int | None,
+    *,
+    follow: bool,
+    ended: asyncio.Event | None,
 ) -> AsyncIterator[list[LogLine]]:
-    """Yields the lines of the tail and all later ones. May stop at a line after `until_ns`."""
+    """Yields the lines of the tail and all later ones. May skip those before `since_ns` and after `until_ns`."""
     try:
         watch = DirectoryWatch(path.parent) if follow else None
     except FileNotFoundError:
@@ -189,13 +218,13 @@ async def _follow(
             yield newest
             if later:
                 return
+        elif since_ns is not None:
+            file.skip_to_time(since_ns)
         while True:
             over = ended is not None and ended.is_set()  # checked before reading, so that no last line is missed
             while (lines := file.next_lines()) is not None:
                 yield lines
                 await asyncio.sleep(0)  # lets other tasks run while a long log is read
-            if file.reopen_if_replaced():
-                continue
             if watch is None or over or not path.parent.is_dir():
                 if over:
                     yield file.unfinished()
@@ -206,87 +235,164 @@ async def _follow(
                 raise ResourceExhausted(f"the log {path} cannot be followed any longer: {error.strerror}") from error
 
 
+class Place(NamedTuple):
+    """A position in a log."""
+
+    inode: int
+    offset: int
+
+
+_readers: dict[Path, set[LogFile]] = {}
+
+
+def open_ahead(path: Path) -> None:
+    """Lets this process's readers of a log open the files that they have not read yet. Call it before deleting any."""
+    for reader in _readers.get(path, ()):
+        with contextlib.suppress(OSError):  # no free descriptors
+            reader.open_newer()
+
+
 class LogFile:
-    """An open log file with its read position and the pieces of incomplete lines."""
+    """Reads the files of a log as one. It starts at the oldest line. Use it as a context manager."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._stream: BinaryIO | None = None
-        self.place = (0, 0)  # (inode, offset) behind the last returned line
-        self._open()
+        self._streams: deque[BinaryIO] = deque()  # the first one is being read
+        self._number = 0  # files up to this number were opened or skipped
+        self._joiner, self._rest = Joiner(), b""
+        self.place = Place(0, 0)  # behind the last returned line
 
     def __enter__(self) -> LogFile:
+        _readers.setdefault(self._path, set()).add(self)
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._stream is not None:
-            self._stream.close()
+        _readers[self._path].remove(self)
+        if not _readers[self._path]:
+            del _readers[self._path]
+        for stream in self._streams:
+            stream.close()
 
-    def _open(self) -> None:
-        self._joiner, self._rest = Joiner(), bytearray()
+    def _files(self) -> list[NumberedFile]:
+        """The files with output, oldest first. The current one has the number 0 if it has none yet."""
         try:
-            self._stream = self._path.open("rb")
+            current = self._path.stat()  # before the others, so that none of them can be missed
         except FileNotFoundError:
-            self._stream = None
+            current = None
+        files = {file.inode: file for file in numbered_files(self._path) if file.size}
+        if current is not None and current.st_size:
+            files.setdefault(current.st_ino, NumberedFile(0, self._path, current.st_ino, current.st_size))
+        return list(files.values())
+
+    def open_newer(self) -> None:
+        """Opens the files behind those that are open, within the limits."""
+        held = {status.st_ino: status.st_size for stream in self._streams if (status := os.fstat(stream.fileno()))}
+        ahead = sum(list(held.values())[1:])
+        for file in self._files():
+            if file.inode not in held and not 0 < file.number <= self._number:
+                if len(self._streams) > FILES_AHEAD or ahead > BYTES_AHEAD:
+                    return
+                with contextlib.suppress(FileNotFoundError):
+                    stream = file.path.open("rb")
+                    if not file.number and os.fstat(stream.fileno()).st_ino != file.inode:  # it was just replaced
+                        stream.close()
+                        return
+                    self._streams.append(stream)
+                    ahead += file.size
+            self._number = max(self._number, file.number)
+
+    def _start_at(self, files: list[NumberedFile], index: int, offset: int) -> None:
+        """Skips everything before an offset in one of the files. Call it before the first read."""
+        self._number = max((file.number for file in files[:index]), default=0)
+        while self._streams:
+            self._streams.pop().close()
+        self.open_newer()
+        if self._streams and os.fstat(self._streams[0].fileno()).st_ino == files[index].inode:
+            self._streams[0].seek(offset)
+
+    def _next_chunk(self) -> bytes:
+        while True:
+            if self._streams and (data := self._streams[0].read(CHUNK)):
+                return data
+            self.open_newer()
+            if not self._streams:
+                return b""
+            # The monitor may have written more before it started the next file.
+            stream = self._streams[0]
+            if data := stream.read(CHUNK):
+                return data
+            if os.fstat(stream.fileno()).st_size < stream.tell():  # an operator has emptied it
+                stream.seek(0)
+            elif len(self._streams) > 1:
+                self._streams.popleft().close()
+            else:
+                return b""
+            self._rest = b""
 
     def next_lines(self) -> list[LogLine] | None:
-        """Returns the lines of the next chunk, or None at the end of the file."""
-        if self._stream is None:
-            return None
-        data = self._stream.read(CHUNK)
+        """Returns the lines of the next chunk, or None at the end of the log."""
+        data = self._next_chunk()
         if not data:
             return None
-        *complete, last = (bytes(self._rest) + data).split(b"\n")
-        self._rest[:] = last if len(last) < 4 * MAX_LINE else b""  # the monitor never writes records this long
+        *complete, last = (self._rest + data).split(b"\n")
+        self._rest = last if len(last) < 4 * MAX_LINE else b""  # the monitor never writes records this long
         lines = [line for record in complete if (line := self._joiner.feed(record)) is not None]
         if self._joiner.idle:
-            self.place = (os.fstat(self._stream.fileno()).st_ino, self._stream.tell() - len(self._rest))
+            stream = self._streams[0]
+            self.place = Place(os.fstat(stream.fileno()).st_ino, stream.tell() - len(self._rest))
         return lines
 
-    def resume(self, place: tuple[int, int]) -> None:
-        """Continues at a `place` saved earlier, if this is still the same file."""
-        inode, offset = place
-        if self._stream is not None:
-            status = os.fstat(self._stream.fileno())
-            if status.st_ino == inode and status.st_size >= offset:
-                self._stream.seek(offset)
+    def resume(self, place: Place, saved_ns: int) -> None:
+        """Continues at a `place` that was saved at the time `saved_ns`, if its file still exists."""
+        files = self._files()
+        for index, file in enumerate(files):
+            # A later file may have got the inode of a deleted one.
+            if file.inode == place.inode and file.size >= place.offset and (_time_at(file, 0) or 0) <= saved_ns:
+                self._start_at(files, index, place.offset)
+                self.place = place
+
+    def skip_to_time(self, since_ns: int) -> None:
+        """Skips most lines before a time, by binary search."""
+        files = self._files()
+        starts = [0, *accumulate(file.size for file in files)]
+
+        def located(position: int) -> tuple[int, int]:
+            index = bisect_left(starts, position + 1) - 1
+            return index, position - starts[index]
+
+        def is_late(position: int) -> bool:
+            index, offset = located(position)
+            times = (_time_at(file, offset if file is files[index] else 0) for file in files[index:])
+            return next((at >= since_ns for at in times if at is not None), True)
+
+        # A line has the time of its last piece, so its first pieces may be older.
+        first = bisect_left(range(0, starts[-1], CHUNK), True, key=is_late) * CHUNK - CHUNK - 2 * MAX_LINE
+        if first > 0:
+            self._start_at(files, *located(first))
 
     def unfinished(self) -> list[LogLine]:
         """Returns the incomplete last lines. Call it only after the container has ended."""
         return self._joiner.unfinished()
 
     def tail(self, count: int, until_ns: int | None = None, ended: bool = False) -> tuple[list[LogLine], bool]:
-        """Returns the last `count` whole lines up to `until_ns`, and whether the file has later ones."""
+        """Returns the last `count` whole lines up to `until_ns`, and whether the log has later ones."""
+        files, missing = self._files(), count
+        for index in reversed(range(len(files))):
+            with contextlib.suppress(FileNotFoundError), files[index].path.open("rb") as stream:
+                offset, found = tail_offset(stream, missing, until_ns)
+                missing -= found
+                if missing < 0:
+                    self._start_at(files, index, offset)
+                    break
         newest: deque[LogLine] = deque(maxlen=max(0, count))
-        if self._stream is not None:
-            self._stream.seek(tail_offset(self._stream, count, until_ns))
-            while (lines := self.next_lines()) is not None:
-                for line in lines:
-                    if until_ns is not None and line.at_ns > until_ns:
-                        return list(newest), True
-                    newest.append(line)
-            if ended:
-                newest.extend(self.unfinished())
+        while (lines := self.next_lines()) is not None:
+            for line in lines:
+                if until_ns is not None and line.at_ns > until_ns:
+                    return list(newest), True
+                newest.append(line)
+        if ended:
+            newest.extend(self.unfinished())
         return list(newest), False
-
-    def reopen_if_replaced(self) -> bool:
-        """Opens the new file if the log was replaced. Returns whether there is a new file."""
-        if self._stream is not None:
-            if not _replaced(self._path, self._stream):
-                return False
-            self._stream.close()
-        self._open()
-        return self._stream is not None
-
-
-def _replaced(path: Path, stream: BinaryIO) -> bool:
-    """Whether the path now names another file, or the file was truncated."""
-    try:
-        named = path.stat()
-    except FileNotFoundError:
-        return True
-    opened = os.fstat(stream.fileno())
-    return (named.st_ino, named.st_dev) != (opened.st_ino, opened.st_dev) or opened.st_size < stream.tell()
 
 
 async def _next_change(watch: DirectoryWatch, ended: asyncio.Event | None) -> None:

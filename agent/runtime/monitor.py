@@ -77,6 +77,11 @@ class MonitorFiles:
         return self.bundle / "ctl"
 
     @cached_property
+    def rotation(self) -> Path:
+        """The limits of the log."""
+        return self.bundle / "rotation.json"
+
+    @cached_property
     def shared_memory(self) -> Path:
         """What the container has at /dev/shm if others may join its IPC namespace. Else it does not exist."""
         return self.run / "shm"
@@ -96,10 +101,16 @@ class MonitorFiles:
 
 
 def arguments(
-    files: MonitorFiles, settings: ContainerSettings, *, conmon: Path, runtime: Path, runtime_arguments: Sequence[str]
+    files: MonitorFiles,
+    settings: ContainerSettings,
+    limit: int,
+    *,
+    conmon: Path,
+    runtime: Path,
+    runtime_arguments: Sequence[str],
 ) -> list[str]:
-    """Returns the command line of a container's monitor. With a `log_limit` of 0 the monitor discards the output."""
-    name, limit = settings.id, settings.log_limit
+    """Returns the command line of a container's monitor. It starts a new log file at `limit` bytes; 0 discards the output."""
+    name = settings.id
     words: list[str] = [
         *(str(conmon), "--api-version", "1", "--cid", name, "--cuuid", name, "--name", name),
         *("--runtime", str(runtime), "--bundle", str(files.bundle)),

@@ -11,6 +11,7 @@ import json
 import logging
 import shutil
 import signal
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -28,11 +29,13 @@ from swarm.v1.containers_pb2 import HostAccess
 
 from agent.host import mounting, processes
 from agent.host.disk import disk_error
+from agent.logs.rotation import Rotation
 from agent.runtime import cgroups, host, monitor
 from agent.runtime.access import Neighbour, grant_all, neighbours_of, updated_limits, with_access
 from agent.runtime.compiled_filters import CompiledFilters
 from agent.runtime.devices import all_devices
 from agent.runtime.execution import execute, new_pid_file
+from agent.runtime.inotify import SharedWatch
 from agent.runtime.interface import (
     ContainerPhase,
     ContainerSettings,
@@ -81,6 +84,8 @@ class OciRuntime(Observation):
         self._conmon: Path | None = None
         self._facts: HostFacts | None = None
         self._filters = CompiledFilters()
+        self._log_watch = SharedWatch()
+        self._rotating: set[str] = set()  # ids of containers
 
     # ------------------------------------------------------------------------------------------------------- creation
 
@@ -111,15 +116,22 @@ class OciRuntime(Observation):
         who = identity(settings.rootfs, settings.user, settings.groups)
         spec = self._specification(settings, who, facts)
         for mount in spec.document["mounts"]:
+            if "rro" in mount["options"] and not Path(mount["source"]).is_dir():
+                mount["options"].remove("rro")  # crun 1.8 fails on a file with it
             own = mount["source"] == str(files.shared_memory)  # it is made below
             if mount["type"] == "bind" and not own and not Path(mount["source"]).exists():
                 raise NotFound(
                     f"{mount['source']} does not exist on this host; it was to be mounted at {mount['destination']}"
                 )
+        rotation = Rotation(settings.log_path, settings.log_limit, settings.log_files)
         try:
             for directory in (files.bundle, files.run, settings.log_path.parent):
                 directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             files.configuration.write_text(json.dumps(self._filters.added_to(spec.document)))
+            if rotation.limit:
+                rotation.save(files.rotation)
+                rotation.path.touch(0o600)
+                rotation.link()
             if settings.access is not None:
                 _prepare_access(settings.access, files)
         except OSError as error:
@@ -129,6 +141,7 @@ class OciRuntime(Observation):
         words = monitor.arguments(
             files,
             settings,
+            rotation.monitor_limit if rotation.limit else 0,
             conmon=conmon,
             runtime=runtime,
             runtime_arguments=("--root", str(self._runtime_root)),
@@ -205,10 +218,11 @@ class OciRuntime(Observation):
         """See `Runtime`. If the monitor was killed, this kills the container, because nothing reads its output."""
         if not self._files(container_id).configuration.exists():
             raise NotFound(f"there is no container {container_id} on this node")
-        watched = self._monitor(container_id)
-        if watched is not None:
-            with watched:
-                await watched.ended()
+        async with self._log_rotation(container_id):
+            watched = self._monitor(container_id)
+            if watched is not None:
+                with watched:
+                    await watched.ended()
         state = self._ended(container_id)
         if state is not None:
             if self._files(container_id).without_namespace.exists():
@@ -223,6 +237,28 @@ class OciRuntime(Observation):
         return self._ended(container_id) or ContainerState(
             container_id, ContainerPhase.EXITED, exit_code=KILLED, reason=MONITOR_LOST
         )
+
+    @contextlib.asynccontextmanager
+    async def _log_rotation(self, container_id: str) -> AsyncIterator[None]:
+        """Rotates the container's log during a block that waits for the monitor's exit, unless another such block does."""
+        files = self._files(container_id)
+        rotation = None if container_id in self._rotating else Rotation.load(files.rotation)
+        if rotation is None:
+            yield
+            return
+        self._rotating.add(container_id)
+        try:
+            running = asyncio.create_task(rotation.run(files.control, self._log_watch))
+            try:
+                yield
+            finally:
+                running.cancel()
+                await asyncio.wait([running])
+            await rotation.finish()
+        finally:
+            self._rotating.remove(container_id)
+            if not self._rotating:
+                self._log_watch.close()
 
     def _record_exit(self, container_id: str, code: int) -> None:
         files = self._files(container_id)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 from operator import itemgetter
 from pathlib import Path
@@ -28,7 +28,6 @@ from agent.runtime.logs import read
 from agent.tasks.worker import TaskWorker
 
 QUEUE_BATCHES = 16  # kept in memory for a slow client; further lines stay on disk
-GAP_LINES = 10_000  # lines that a task may write between reading the existing lines and following; more are lost
 
 _STREAMS = {"stdout": control.LOG_STREAM_STDOUT, "stderr": control.LOG_STREAM_STDERR}
 
@@ -95,12 +94,17 @@ class NodeAgentService(NodeAgentServicer):
         until = _nanoseconds(request.until) if request.HasField("until") else None
         tail = request.tail if request.tail >= 0 else None
         history_until = now if until is None else min(until, now)
-        parts = [merged(logs, tail=tail, since=since, until=history_until)]
-        if request.follow and (until is None or until > now):
-            parts.append(following(logs, max(now + 1, since or 0), until))
-        for part in parts:
-            async with aclosing(part) as batches:
-                async for batch in batches:
+        async with AsyncExitStack() as stack:
+            parts = [
+                await stack.enter_async_context(aclosing(merged(logs, tail=tail, since=since, until=history_until)))
+            ]
+            if request.follow and (until is None or until > now):
+                parts.append(
+                    await stack.enter_async_context(aclosing(following(logs, max(now + 1, since or 0), until)))
+                )
+                await anext(parts[1])
+            for part in parts:
+                async for batch in part:
                     for record in records(batch, in_runs=request.in_runs):
                         yield record
 
@@ -123,11 +127,13 @@ async def merged(
 
 
 async def following(logs: Sequence[TaskLog], since: int, until: int | None) -> AsyncGenerator[list[Line], None]:
-    """Yields lines written since `since`, until all tasks have ended."""
+    """Yields lines written since `since`, until all tasks have ended.
+
+    The first batch is empty. From then on the logs are open, so rotation takes no lines while the caller does other work."""
     queue: asyncio.Queue[list[Line] | None] = asyncio.Queue(QUEUE_BATCHES)
 
     async def pump(log: TaskLog) -> None:
-        async with aclosing(log.lines(tail=GAP_LINES, since_ns=since, until_ns=until, follow=True)) as batches:
+        async with aclosing(log.lines(since_ns=since, until_ns=until, follow=True)) as batches:
             async for batch in batches:
                 await queue.put(batch)
 
@@ -149,6 +155,7 @@ async def following(logs: Sequence[TaskLog], since: int, until: int | None) -> A
 
     pumping = asyncio.create_task(finish())
     try:
+        yield []
         over = False
         while not over:
             batches = [await queue.get()]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Any
 
 from swarm.clock import seconds_of, timestamp
@@ -21,6 +20,7 @@ from agent.host.disk import tree_sizes
 from agent.host.layout import Directories
 from agent.images.interface import ImageStore
 from agent.images.usage import short_name
+from agent.logs import files as log_files
 from agent.network.host_kernel import underlay
 from agent.network.layout import DEFAULT_MTU
 from agent.node.member import Member
@@ -120,7 +120,7 @@ class SystemService(NodeSystemServicer):
         return [system.DiskItem(name=one.name, size_bytes=one.size_bytes, tasks=users.get(one.name)) for one in stored]
 
     def _log(self, worker: TaskWorker) -> system.DiskItem:
-        size, changed_at = _size_and_time(self._directories.log(worker.task_id))
+        size, changed_at = log_files.size_and_time(self._directories.log(worker.task_id))
         users = [worker.task_id] if worker.needs_log else []
         return system.DiskItem(name=worker.name, size_bytes=size, tasks=users, created_at=timestamp(changed_at))
 
@@ -135,9 +135,9 @@ class SystemService(NodeSystemServicer):
         logs = system.Pruned(type="Logs")
         for worker in self._member().tasks.workers():
             path = self._directories.log(worker.task_id)
-            size, changed_at = _size_and_time(path)
+            size, changed_at = log_files.size_and_time(path)
             if size and not worker.needs_log and allowed(changed_at, worker.labels):
-                path.unlink(missing_ok=True)
+                log_files.remove(path)
                 logs.names.append(worker.name)
                 logs.reclaimed_bytes += size
         names = [short_name(image.id, image.names) for image in images.images]
@@ -154,12 +154,3 @@ def _usage(type_: str, items: list[system.DiskItem]) -> system.DiskUsage:
         reclaimable_bytes=sum(item.size_bytes for item in items if not item.tasks),
         items=items,
     )
-
-
-def _size_and_time(path: Path) -> tuple[int, float]:
-    """The size and the modification time of a file. Zeros if it does not exist."""
-    try:
-        status = path.stat()
-    except FileNotFoundError:
-        return 0, 0.0
-    return status.st_size, status.st_mtime

@@ -13,6 +13,7 @@ from swarm.docker.wording import moment
 from swarm.errors import InvalidArgument
 from swarm.host.http_messages import Document
 from swarm.log_lines import lines_of
+from swarm.specs import log_drivers
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -32,9 +33,7 @@ async def logs(call: Call) -> Document:
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
     found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
     terminal, times = found.spec.task.container.tty, call.says("timestamps")
-    details = (
-        ",".join(f"{key}={value}" for key, value in sorted(labels_of(found).items())) if call.says("details") else ""
-    )
+    details = _details(found) if call.says("details") else ""
     request = node.TaskLogsRequest(
         task_ids=[found.id],
         follow=call.says("follow"),
@@ -58,6 +57,12 @@ async def logs(call: Call) -> Document:
                 yield b"".join(answer)
 
     return Document(parts(), stream_type(call, terminal=terminal))
+
+
+def _details(container: containers.LocalContainer) -> str:
+    task = container.spec.task
+    values = log_drivers.tag_values(container.id, container.name, task.container.image)
+    return log_drivers.details(task.log.options, labels_of(container), container.environment, values)
 
 
 async def lines_before(call: Call, container_id: str) -> AsyncGenerator[tuple[int, bytes], None]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
@@ -11,8 +13,10 @@ from swarm.clock import rfc3339_fixed, timestamp
 from swarm.docker import wording
 from swarm.errors import InvalidArgument, NotFound
 from swarm.host.http_messages import Document
-from swarm.log_lines import Line, lines_of
+from swarm.log_lines import Line, Source, lines_of
+from swarm.specs import log_drivers
 from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker_api import reading
 from orchestrator.docker_api.call import Call
@@ -48,7 +52,9 @@ async def logs_of(call: Call, reference: str) -> Document:
     return await streamed(_frames(call, request, service), stream_type(call, terminal=False))
 
 
-async def _frames(call: Call, request: control.ServiceLogsRequest, service: str) -> AsyncGenerator[bytes, None]:
+async def _frames(
+    call: Call, request: control.ServiceLogsRequest, service: types.Service
+) -> AsyncGenerator[bytes, None]:
     wanted = {control.LOG_STREAM_STDOUT: call.says("stdout"), control.LOG_STREAM_STDERR: call.says("stderr")}
     shown = _shown_as(service, timestamps=call.says("timestamps"), details=call.says("details"))
     yield b""
@@ -56,15 +62,24 @@ async def _frames(call: Call, request: control.ServiceLogsRequest, service: str)
         yield b"".join([shown(line) for line in lines if wanted.get(line.source.stream, True)])
 
 
-def _shown_as(service: str, *, timestamps: bool, details: bool) -> Callable[[Line], bytes]:
+def _shown_as(service: types.Service, *, timestamps: bool, details: bool) -> Callable[[Line], bytes]:
+    @functools.lru_cache(maxsize=1024)
+    def details_of(source: Source) -> bytes:
+        task = service.spec.task
+        of = {"node.id": source.node_id, "service.id": service.id, "task.id": source.task_id}
+        values = log_drivers.tag_values(source.task_id, f"{source.task_name}.{source.task_id}", task.container.image)
+        values[".Service.Name"] = service.spec.name
+        chosen = log_drivers.details(task.log.options, task.container.labels, task.container.env, values)
+        own = [f"com.docker.swarm.{key}={value}" for key, value in of.items()]
+        return f"{','.join(filter(None, [*own, chosen]))} ".encode()
+
     def shown(line: Line) -> bytes:
         at, source, text = line
         if source.notice:
             return b"" if details else frame(STDERR, f"{source.notice}\n".encode())
         words = [f"{rfc3339_fixed(*divmod(at, 10**9))} ".encode()] if timestamps else []
         if details:
-            of = {"node.id": source.node_id, "service.id": service, "task.id": source.task_id}
-            words.append((",".join(f"com.docker.swarm.{key}={value}" for key, value in of.items()) + " ").encode())
+            words.append(details_of(source))
         stream = STDERR if source.stream == control.LOG_STREAM_STDERR else STDOUT
         return frame(stream, b"".join([*words, text, b"\n"]))
 
@@ -83,15 +98,18 @@ async def _lines(managers: Managers, request: control.ServiceLogsRequest) -> Asy
         yield lines
 
 
-async def _service_of(managers: Managers, reference: str) -> str:
-    """The id of a service, or that of a task's service. Raises NotFound."""
+async def _service_of(managers: Managers, reference: str) -> types.Service:
+    """A service, or a task's service. Raises NotFound."""
     try:
-        return (await reading.service(managers, reference)).service.id
+        return (await reading.service(managers, reference)).service
     except NotFound as no_service:
         try:
-            return (await managers.control.GetTask(control.GetRequest(reference=reference))).task.service_id
+            task = (await managers.control.GetTask(control.GetRequest(reference=reference))).task
         except NotFound:
             raise no_service from None
+    with contextlib.suppress(NotFound):  # it is being removed
+        return (await reading.service(managers, task.service_id)).service
+    return types.Service(id=task.service_id)
 
 
 def moment(call: Call, key: str) -> Timestamp | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 import uuid
@@ -16,7 +17,7 @@ from agent.runtime import cgroups, logs
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.oci import OciRuntime
 
-APPLETS = "sh sleep echo cat ls id env mount hostname dd mkdir chown unshare true kill wc touch grep"
+APPLETS = "sh sleep echo cat ls id env mount hostname dd mkdir chown unshare true kill wc touch grep seq"
 PASSWD = "root:x:0:0::/root:/bin/sh\nbob:x:1000:100::/home/bob:/bin/sh\n"
 GROUP = "root:x:0:\nusers:x:100:\nextra:x:7:bob\nmore:x:8:\n"
 
@@ -86,7 +87,9 @@ class Bench:
             if not self.processes():
                 break
             await asyncio.sleep(0.05)
-        return groups + [path for path in files if not path.endswith(("/log", "/crun"))] + self.processes()
+        return (
+            groups + [path for path in files if not re.search(r"/(log(\.\d+|\.tmp)?|crun)$", path)] + self.processes()
+        )
 
     def processes(self) -> list[str]:
         found = []

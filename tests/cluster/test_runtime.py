@@ -18,6 +18,7 @@ from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, In
 from swarm.host.process import run
 
 from agent.host import mounting, processes
+from agent.logs.files import size_and_time
 from agent.runtime import cgroups, logs
 from agent.runtime.debugger import debugger
 from agent.runtime.interface import BindMount, ContainerPhase, Runtime, TmpfsMount
@@ -452,3 +453,30 @@ async def test_a_read_only_mount_covers_the_file_systems_below_it(bench: Bench) 
     finally:
         mounting.unmount(outer / "disk")
     assert writable == ["/x/own"]
+
+
+async def test_a_log_rotates_and_a_follower_loses_no_line(bench: Bench) -> None:
+    """The first burst comes while no agent runs. The container waits for a file before each further one."""
+    script = "for n in 0 1 2 3; do seq ${n}0001 $((n + 1))0000; until [ -e /tmp/$n ]; do sleep 0.02; done; done"
+    settings = replace(bench.settings("c", "sh", "-c", script), log_limit=300_000, log_files=3)
+    log = settings.log_path
+    await bench.run(settings)
+    async with asyncio.timeout(60), contextlib.aclosing(printed(log, follow=True)) as follower:
+        followed = [int((await anext(follower)).line) for _ in range(10_000)]
+        waiting = asyncio.create_task(bench.restarted().wait("c"))
+        for burst in range(4):
+            while (await logs.last_line(log)) != f"{burst + 1}0000" or size_and_time(log)[0] > 300_000:  # noqa: ASYNC110
+                await asyncio.sleep(0.02)
+            kept = [int(line.line) async for line in printed(log)]
+            assert len(kept) > 3500 and kept == list(range(kept[0], kept[-1] + 1))
+            (settings.rootfs / "tmp" / str(burst)).touch()
+        await waiting
+        followed += [int((await anext(follower)).line) for _ in range(30_000)]
+    assert followed == list(range(1, 40_001))
+
+
+async def test_a_log_is_within_its_limit_when_a_burst_ends_the_container(bench: Bench) -> None:
+    settings = replace(bench.settings("c", "seq", "20000"), log_limit=100_000)
+    _, lines = await bench.output(settings)
+    assert lines[-1400:] == [str(number) for number in range(18_601, 20_001)]
+    assert size_and_time(settings.log_path)[0] <= 100_000

@@ -1,6 +1,6 @@
 """The log drivers for the output of containers, and their options.
 
-With every driver except `none`, the node also keeps a log file of limited size, which `service logs` reads.
+With every driver except `none`, the node also keeps a rotated log of limited size, which `service logs` reads.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from swarm.specs.templates import SAMPLE, Values, expanded
 from swarm.v1 import types_pb2 as types
 
 DEFAULT_DRIVER = "json-file"
-DEFAULT_SIZE = 64 << 20  # bytes of one task's log file
+DEFAULT_SIZE = 64 << 20  # bytes of one task's log
+DEFAULT_FILES = 4
 SMALLEST_SIZE = 4096
 MAX_OPTIONS = 64
 TAG_PLACEHOLDERS = (".ID", ".FullID", ".Name", ".ImageName", ".DaemonName")  # besides those of services
@@ -90,14 +91,22 @@ def server_address(value: str, schemes: Sequence[str], where: str) -> tuple[str,
 FLUENTD_SCHEMES = ("tcp", "unix")
 SYSLOG_SCHEMES = ("udp", "tcp", "tcp+tls", "unix", "unixgram")
 
-_FILE: Mapping[str, Check] = {"max-size": _size, "max-file": _files}
+_ATTRIBUTES: Mapping[str, Check] = {"labels": _text, "env": _text}
+_FILE: Mapping[str, Check] = {
+    "max-size": _size,
+    "max-file": _files,
+    "compress": truth,  # the files stay plain; max-size counts uncompressed bytes in Docker too
+    "mode": _one_of("blocking", "non-blocking"),  # the same here, because no line waits for a server
+    "max-buffer-size": byte_count,
+    "tag": _tag,
+    **_ATTRIBUTES,
+}
 _SHIPPED: Mapping[str, Check] = {
     "tag": _tag,
     "mode": _one_of("non-blocking"),  # the only mode, because no driver ever blocks a container
     "cache-max-size": _size,
     "cache-max-file": _files,
 }
-_ATTRIBUTES: Mapping[str, Check] = {"labels": _text, "env": _text}
 OPTIONS: Mapping[str, Mapping[str, Check]] = {
     "json-file": _FILE,
     "local": _FILE,
@@ -125,13 +134,47 @@ OPTIONS: Mapping[str, Mapping[str, Check]] = {
 
 
 def file_limit(log: types.LogDriver) -> int:
-    """How many bytes of a task's output the node keeps. 0 means none. A full log starts again from the beginning."""
+    """How many bytes of a task's output the node keeps. 0 means none."""
     if log.name == "none":
         return 0
     options = log.options
     size = options.get("max-size") or options.get("cache-max-size")
     files = options.get("max-file") or options.get("cache-max-file") or "1"
     return (byte_count(size, "max-size") if size else DEFAULT_SIZE) * int(files)
+
+
+def file_count(log: types.LogDriver) -> int:
+    """Into how many files the node divides `file_limit`. Never 1, because then rotation would delete all output."""
+    files = int(log.options.get("max-file") or log.options.get("cache-max-file") or "1")
+    return files if files > 1 else DEFAULT_FILES
+
+
+def attributes(options: Mapping[str, str], labels: Mapping[str, str], environment: Iterable[str]) -> dict[str, str]:
+    """The labels and variables of a container that the options `labels` and `env` select."""
+    variables = dict(entry.partition("=")[::2] for entry in environment)
+    return {
+        key: source[key]
+        for option, source in (("labels", labels), ("env", variables))
+        for key in options.get(option, "").split(",")
+        if key in source
+    }
+
+
+def details(
+    options: Mapping[str, str], labels: Mapping[str, str], environment: Iterable[str], values: Mapping[str, str]
+) -> str:
+    """The attributes and the tag, as `docker logs --details` shows them. Placeholders that `values` lacks are empty."""
+    from urllib.parse import quote_plus  # imported here to keep `--help` fast
+
+    chosen = attributes(options, labels, environment)
+    if options.get("tag"):
+        chosen["tag"] = expanded(options["tag"], Values({**dict.fromkeys(SAMPLE.plain, ""), **values}))
+    return ",".join(f"{quote_plus(key)}={quote_plus(value)}" for key, value in sorted(chosen.items()))
+
+
+def tag_values(container_id: str, name: str, image: str) -> dict[str, str]:
+    """The values of TAG_PLACEHOLDERS."""
+    return dict(zip(TAG_PLACEHOLDERS, (container_id[:12], container_id, name, image, "swarm"), strict=True))
 
 
 class LogDriver(Setting):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from swarm.errors import InvalidArgument
-from swarm.specs.log_drivers import DEFAULT_SIZE, OPTIONS, file_limit
+from swarm.specs.log_drivers import DEFAULT_SIZE, OPTIONS, details, file_count, file_limit
 from swarm.specs.services import check_service_spec, new_spec
 from swarm.specs.setting import Surroundings
 from swarm.v1 import types_pb2 as types
@@ -18,6 +18,8 @@ def check(driver: str, *options: str) -> None:
     ("driver", "options"),
     [
         ("json-file", ["max-size=10m", "max-file=3"]),
+        ("json-file", ["compress=true", "tag={{.Name}}", "labels=team", "env=ZONE", "mode=non-blocking"]),
+        ("local", ["compress=false", "mode=blocking", "max-buffer-size=4m"]),
         ("none", []),
         ("syslog", ["syslog-address=tcp+tls://logs.corp:6514", "syslog-format=rfc5424", "syslog-facility=local7"]),
         ("syslog", ["syslog-address=unixgram:///dev/log", "tag={{.Name}}/{{.Task.Slot}}"]),
@@ -54,3 +56,15 @@ def test_a_node_keeps_as_much_as_the_files_of_a_driver_may_take() -> None:
     assert file_limit(types.LogDriver(name="json-file", options={"max-size": "10m", "max-file": "3"})) == 30 << 20
     assert file_limit(types.LogDriver(name="syslog", options={"cache-max-size": "1m"})) == 1 << 20
     assert [name for name in OPTIONS if file_limit(types.LogDriver(name=name)) == 0] == ["none"]
+
+
+@pytest.mark.parametrize(("options", "count"), [({}, 4), ({"max-file": "1"}, 4), ({"cache-max-file": "3"}, 3)])
+def test_a_log_always_has_several_files(options: dict[str, str], count: int) -> None:
+    assert file_count(types.LogDriver(options=options)) == count
+
+
+def test_details_are_what_the_options_select() -> None:
+    options = {"labels": "team,missing", "env": "ZONE", "tag": "{{.Name}}"}
+    shown = details(options, {"team": "a,b c", "other": "x"}, ["ZONE=1", "TOKEN=2"], {".Name": "web"})
+    assert shown == "ZONE=1,tag=web,team=a%2Cb+c"
+    assert details({}, {"team": "a"}, ["ZONE=1"], {}) == ""

@@ -1,0 +1,164 @@
+"""Rotates a container's log.
+
+conmon cannot rotate. It can only replace its file with an empty one, at a size limit or on request. Hard links keep the
+replaced files (`files`). `Rotation` makes these links ahead of time, asks for a new file when the current one is full, and
+deletes the oldest output.
+
+conmon's own limit is at least MONITOR_LIMIT, so that it cannot go through the links faster than we make them. A file that
+grew beyond its size in a burst is shortened later. Without the agent the disk use stays bounded: two files of conmon's limit
+are kept, and a third one is replaced again and again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+import os
+from dataclasses import dataclass
+from pathlib import Path
+
+from swarm.errors import InternalError
+
+from agent.logs.files import NumberedFile, numbered, numbered_files, status_of
+from agent.runtime import logs
+from agent.runtime.inotify import SharedWatch
+
+log = logging.getLogger(__name__)
+
+MONITOR_LIMIT = 16 << 20  # bytes
+SHORTEST_PAUSE, LONGEST_PAUSE = 0.05, 0.5  # seconds between two checks of a growing file
+_FAST_OUTPUT = 16 << 20  # bytes a second; the pause is the time in which this would fill the file
+_NEW_FILE = b"2 0 0\n"  # conmon's control message
+_PIECE = 1 << 20
+
+
+@dataclass(frozen=True)
+class Rotation:
+    """The log at `path`, in `files` files that have `limit` bytes together."""
+
+    path: Path
+    limit: int
+    files: int
+
+    @property
+    def size(self) -> int:
+        return self.limit // self.files
+
+    @property
+    def monitor_limit(self) -> int:
+        return max(self.size, MONITOR_LIMIT)
+
+    @property
+    def _next(self) -> Path:
+        return self.path.with_name(f"{self.path.name}.tmp")
+
+    def save(self, file: Path) -> None:
+        file.write_text(json.dumps({"path": str(self.path), "limit": self.limit, "files": self.files}))
+
+    @staticmethod
+    def load(file: Path) -> Rotation | None:
+        """None if the container keeps no log, or if an older version started its monitor. Raises InternalError."""
+        try:
+            stored = json.loads(file.read_text())
+            return Rotation(Path(stored["path"]), stored["limit"], stored["files"])
+        except (FileNotFoundError, ValueError):
+            return None
+        except OSError as error:
+            raise InternalError(f"{file} cannot be read: {error.strerror}") from error
+
+    def link(self) -> None:
+        """Gives numbers to the current file and to its successor. Raises OSError.
+
+        The successor comes first. If the monitor starts a new file in between, the numbers are still in order."""
+        numbers = {file.inode: file.number for file in numbered_files(self.path)}
+        with contextlib.suppress(FileNotFoundError):  # the monitor has just taken it; the watch reports that
+            os.close(os.open(self._next, os.O_WRONLY | os.O_CREAT, 0o600))
+            number = numbers.get(self._next.stat().st_ino)
+            if number is None:
+                number = max(numbers.values(), default=0) + 2
+                os.link(self._next, numbered(self.path, number))
+            if self.path.stat().st_ino not in numbers:
+                with contextlib.suppress(FileExistsError):
+                    os.link(self.path, numbered(self.path, number - 1))
+
+    async def run(self, control: Path, watch: SharedWatch) -> None:
+        """Rotates until it is cancelled. `control` is the monitor's control pipe."""
+        asked_for = 0  # inode of the file that the monitor was asked to close
+        small = self.size < self.monitor_limit  # the monitor closes larger files by itself
+        while True:
+            try:
+                with watch.once(self.path.parent, writes=small) as changed:
+                    try:
+                        self.link()
+                    finally:
+                        await self._trim()  # also on a full disk
+                    current = self.path.stat()
+                    if current.st_size > self.size and current.st_ino != asked_for:
+                        _send(control, _NEW_FILE)
+                        asked_for = current.st_ino
+                    elif current.st_ino != asked_for:
+                        asked_for = 0  # the file system reuses inodes
+                    await changed.wait()
+                if small:
+                    pause = (self.size - current.st_size) / _FAST_OUTPUT
+                    await asyncio.sleep(min(max(pause, SHORTEST_PAUSE), LONGEST_PAUSE))
+            except OSError as error:
+                log.debug("%s cannot be rotated now: %s", self.path, error)
+                await asyncio.sleep(LONGEST_PAUSE)
+
+    async def finish(self) -> None:
+        """Brings the log within its limit after the monitor has exited."""
+        try:
+            if self.path.stat().st_size > self.size:
+                self.link()
+                self._next.rename(self.path)
+            await self._trim()
+        except OSError as error:
+            log.debug("%s cannot be rotated: %s", self.path, error)
+
+    async def _trim(self) -> None:
+        """Deletes the oldest output, so that the current file has room to fill."""
+        in_use = {status.st_ino for path in (self._next, self.path) if (status := status_of(path))}
+        files = numbered_files(self.path)
+        first_in_use = min((file.number for file in files if file.inode in in_use), default=None)
+        closed = [file for file in files if first_in_use is None or file.number < first_in_use]
+        room = self.limit - self.size
+        if sum(file.size for file in closed) > room:
+            logs.open_ahead(self.path)
+        for file in reversed(closed):
+            if room <= 0 or not file.size:
+                file.path.unlink(missing_ok=True)
+            elif file.size > room:
+                await _shorten(file, room)
+            room -= file.size
+
+
+async def _shorten(file: NumberedFile, size: int) -> None:
+    """Replaces a file with the whole lines in its last `size` bytes. Deletes it if the disk has no room for them."""
+    shorter = file.path.with_suffix(".shorter")
+    try:
+        with file.path.open("rb") as source, open(shorter, "wb", opener=_private) as target:  # noqa: ASYNC230 – in pieces
+            source.seek(file.size - size)
+            logs.skip_to_line(source)
+            while piece := source.read(_PIECE):
+                target.write(piece)
+                await asyncio.sleep(0)
+        shorter.rename(file.path)
+    except OSError:
+        file.path.unlink(missing_ok=True)
+    finally:
+        shorter.unlink(missing_ok=True)
+
+
+def _private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _send(pipe: Path, message: bytes) -> None:
+    descriptor = os.open(pipe, os.O_WRONLY | os.O_NONBLOCK)
+    try:
+        os.write(descriptor, message)
+    finally:
+        os.close(descriptor)
