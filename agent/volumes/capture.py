@@ -1,8 +1,11 @@
 """Captures a directory tree as it is at one moment, in another directory of the same host.
 
+It starts from a list of the files' versions (`listing`). A partial capture has only the files that have changed since the list.
+
 1. While containers run, each settled file is copied into a pool. The pool notes its version: the inode and its ctime.
-2. While containers are frozen, the tree is listed. Only versions that the pool lacks are copied.
-3. After the thaw, the new tree is built from the list and the pool. The source is not read again.
+2. While containers are frozen, the tree is compared with the list. Only versions that the pool lacks are copied. An unchanged
+   file costs one `stat`, and an unchanged directory is not read.
+3. After the thaw, the new tree is built from the pool. The source is not read again.
 
 A file is settled if its ctime is older than the last sync. Any later change gives it a new ctime, even a write to a
 mapped page. So a file that changes during step 1 has another version in step 2, and its torn copy is never used.
@@ -17,20 +20,26 @@ from __future__ import annotations
 import asyncio
 import errno
 import fcntl
+import math
 import os
+import shutil
 import stat
 import tempfile
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from typing import IO
 
 from swarm.clock import Clock
 from swarm.errors import DeadlineExceeded, InternalError
 from swarm.host.process import run
 
-from agent.host.disk import check_room, disk_error, remove_tree, tree_sizes
+from agent.host.disk import check_room, disk_error, remove_tree
+from agent.volumes.listing import Tree, join, record, records, split, version
+from agent.volumes.versions import comparing, write_list
 
 MAX_FROZEN = 10.0  # seconds; a copy that needs longer fails, and the containers go on
 SHORT = 1.0  # seconds; after a pass that took no longer, little is left
@@ -43,6 +52,7 @@ _COMPARED_BYTES = 256 << 10  # two such pieces stay in the processor's cache
 _FICLONE = 0x40049409  # from linux/fs.h
 
 Still = Callable[[], AbstractAsyncContextManager[None]]  # in this context no container changes the files
+_Found = tuple[bytes, int, os.stat_result]  # a relative path, an O_PATH descriptor and its status
 
 
 async def settle(source: Path, clock: Clock) -> float:
@@ -65,65 +75,79 @@ async def capture(source: Path, target: Path, still: Still, clock: Clock) -> Non
     """Creates `target` with the contents that `source` has in the context `still()`.
 
     The parent of `target` is a scratch directory that the caller removes. Raises what `Capture` raises."""
-    async with Capture(source, target.parent, clock) as made:
-        await made.prepare()
-        async with still():
-            await made.take(MAX_FROZEN)
-        await made.build(target)
+    with tempfile.TemporaryFile() as listing:
+        await write_list(source, await settle(source, clock), listing)
+        async with Capture(source, target.parent, clock, listing, whole=True) as made:
+            await made.prepare()
+            async with still():
+                await made.take(MAX_FROZEN)
+            await made.build(target)
 
 
 class Capture:
-    """The three steps, in a scratch directory. With `only`, they capture just these files and the directories above them.
+    """The three steps, in a scratch directory. Unless it is `whole`, it has only the files that differ from `listing`.
 
-    They raise ResourceExhausted if there is no room, or another SwarmError."""
+    The steps raise ResourceExhausted if there is no room, or another SwarmError."""
 
-    def __init__(self, source: Path, scratch: Path, clock: Clock, only: Collection[str] = ()) -> None:
-        self._only = only
-        self._source, self._clock = source, clock
-        self._pool = _Pool(source, scratch / "pool", only)
+    def __init__(self, source: Path, scratch: Path, clock: Clock, listing: IO[bytes], *, whole: bool) -> None:
+        self._source, self._clock, self._listing = source, clock, listing
+        self._pool = _Pool(source, scratch / "pool", listing, whole=whole)
         self._thread = ThreadPoolExecutor(1)
+        self._processes = AsyncExitStack()
 
     async def __aenter__(self) -> Capture:
         return self
 
     async def __aexit__(self, *_: object) -> None:
         self._pool.abandoned = True
-        await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while somebody removes the files
+        async with self._processes:
+            await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while somebody removes the files
 
     async def prepare(self) -> None:
-        source, scratch = self._source, self._pool.directory.parent
-        shared = await asyncio.to_thread(has_reflinks, source, scratch)
-        paths = [source / name for name in self._only] or [source]
-        check_room(scratch, 0 if shared else sum(await tree_sizes(paths)))
+        async with self._step(SYNC_TIMEOUT):
+            self._changed = await self._processes.enter_async_context(comparing(self._source, self._listing))
+        async with self._step():
+            await self._run(self._pool.add_listed)
+        took = math.inf
         for _ in range(MAX_PASSES):
-            began = self._clock.monotonic()
-            await self._step(self._pool.add_ahead, await settle(source, self._clock))
-            if self._clock.monotonic() - began <= SHORT:
+            began, settled_at = self._clock.monotonic(), await settle(self._source, self._clock)
+            async with self._step(SYNC_TIMEOUT):
+                changed = await self._changed()
+            async with self._step():
+                await self._run(self._pool.add_ahead, changed, settled_at)
+            took, before = self._clock.monotonic() - began, took
+            if took <= SHORT or took > before / 2:
                 break
 
-    async def take(self, timeout: float) -> list[str]:
-        """Call this while the files are still. Raises DeadlineExceeded after `timeout` seconds.
-
-        Returns those of `only` that are regular files with one name. Others cannot be sent apart from the rest."""
-        try:
-            async with asyncio.timeout(timeout):
-                await self._step(self._pool.add_rest)
-        except TimeoutError as error:
-            raise DeadlineExceeded(
-                f"the volume {self._source.name} changes too fast: its last differences took longer than {MAX_FROZEN:g} s"
-            ) from error
-        return [name for name in self._only if f"./{name}" in self._pool.separate]
+    async def take(self, timeout: float) -> None:
+        """Call this while the files are still. Raises DeadlineExceeded after `timeout` seconds."""
+        async with self._step(timeout):
+            await self._run(self._pool.add_rest, await self._changed())
 
     async def build(self, target: Path) -> None:
-        await self._step(self._pool.build, target)
+        """Afterwards, `listing` has all files of the captured moment."""
+        async with self._step():
+            await self._run(self._pool.build, target)
         await remove_tree(self._pool.directory)
 
-    async def _step(self, work: Callable[..., None], *arguments: object) -> None:
+    async def _run(self, work: Callable[..., None], *arguments: object) -> None:
+        await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
+
+    @asynccontextmanager
+    async def _step(self, timeout: float | None = None) -> AsyncIterator[None]:
+        name = self._source.name
         try:
-            await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
-        except (OSError, RecursionError) as error:
-            otherwise = InternalError(f"the volume {self._source.name} cannot be copied: {error}")
-            raise disk_error(error, self._source, otherwise) from error
+            async with asyncio.timeout(timeout) as deadline:
+                yield
+        except OSError as error:
+            if deadline.expired():
+                raise DeadlineExceeded(
+                    f"the volume {name} changes too fast or has too many files: "
+                    f"its last differences took longer than {timeout:g} s"
+                ) from error
+            raise disk_error(
+                error, self._source, InternalError(f"the volume {name} cannot be copied: {error}")
+            ) from error
 
 
 @dataclass(frozen=True)
@@ -155,48 +179,129 @@ class _Attributes:
 class _Pool:
     """The three steps. They block, and end early once `abandoned` is set."""
 
-    def __init__(self, source: Path, directory: Path, only: Collection[str]) -> None:
+    def __init__(self, source: Path, directory: Path, listing: IO[bytes], *, whole: bool) -> None:
         self.directory = directory
         self.abandoned = False
-        self.separate: set[str] = set()  # the paths of regular files with one name
-        self._only = {f"./{path}" for name in only for path in (name, *Path(name).parents)}
-        self._source = source
+        self._source, self._listing, self._whole = source, listing, whole
+        self._settled_at = 0.0
+        self._listed_names: dict[
+            bytes, bytearray
+        ] = {}  # directory → its entries in the list, each with a slash after it
+        self._missed: set[bytes] = set()  # listed paths that `add_listed` did not find as they were listed
         self._versions: dict[str, int] = {}  # inode → ctime
         self._mendable: dict[str, set[str]] = {}  # inode → the names of the extended attributes of its copy
-        self._files: dict[str, str] = {}  # path → inode
-        self._directories: dict[str, _Attributes] = {}  # parents come first
+        self._files: dict[bytes, str] = {}  # path → inode
+        self._directories: dict[bytes, _Attributes] = {}
+        self._changed: dict[bytes, os.stat_result | None] = {}  # at the captured moment; None if the path is gone
 
-    def add_ahead(self, settled_at: float) -> None:
+    def add_listed(self) -> None:
+        """Adds all directories, and for a whole capture all files."""
         self.directory.mkdir(exist_ok=True)
-        for _, handle, status in _walk(str(self._source.resolve()), self._only, changing=True):
-            self._check_wanted()
+        wanted = {}
+        for each in records(self._listing.fileno()):
+            listed, time, path = each.split(b" ", 2)
+            if path:
+                parent, name = split(path)
+                self._listed_names.setdefault(parent, bytearray()).extend(name + b"/")
+            if self._whole or time == b"d":
+                wanted[path] = listed
+        self._check_room(partial(self._visit, wanted))
+        self._missed = set(wanted)
+        for path, handle, status in self._visit(wanted):
+            if version(status) == wanted[path]:
+                with _ignoring(errno.ENODATA):  # an attribute was just removed, so this version is outdated
+                    self._note(path, handle, status)
+                    self._missed.remove(path)
+
+    def add_ahead(self, changed: list[bytes], settled_at: float) -> None:
+        self._settled_at = settled_at
+        visit = partial(self._visit, self._missed.union(changed), with_new=True)
+        self._check_room(visit)
+        for _, handle, status in visit():
             settled = status.st_ctime < settled_at
             if not stat.S_ISDIR(status.st_mode) and (settled or status.st_size >= LARGE):
-                with _ignoring(errno.ENODATA):  # an attribute was just removed, so this version is outdated
+                with _ignoring(errno.ENODATA):
                     self._add(handle, status, settled=settled)
 
-    def add_rest(self) -> None:
-        for path, handle, status in _walk(str(self._source.resolve()), self._only, changing=False):
-            self._check_wanted()
-            if stat.S_ISDIR(status.st_mode):
-                self._directories[path] = _Attributes.read(_path_of(handle), status)
-            else:
-                self._files[path] = self._add(handle, status, settled=True)
-                if self._only and stat.S_ISREG(status.st_mode) and status.st_nlink == 1:
-                    self.separate.add(path)
+    def add_rest(self, changed: list[bytes]) -> None:
+        self._changed = dict.fromkeys(self._missed.union(changed))
+        for path in self._changed:
+            self._files.pop(path, None)
+            self._directories.pop(path, None)
+        for path, handle, status in self._visit(self._changed, with_new=True):
+            self._changed[path] = status
+            self._note(path, handle, status)
 
     def build(self, target: Path) -> None:
-        for path in self._directories:
-            (target / path).mkdir()
+        self._update_list()
+        paths = set(self._directories if self._whole else [b""])
+        for path in (*self._files, *(path for path, status in self._changed.items() if status is not None)):
+            parent = path if path in self._directories else split(path)[0]
+            while parent not in paths:
+                paths.add(parent)
+                parent = split(parent)[0]
+        directories = {target / os.fsdecode(path): self._directories[path] for path in sorted(paths)}
+        for directory in directories:
+            directory.mkdir()
         for path, inode in self._files.items():
             self._check_wanted()
-            os.link(self.directory / inode, target / path, follow_symlinks=False)
-        for path, attributes in reversed(self._directories.items()):
-            attributes.write(target / path)
+            os.link(f"{self.directory}/{inode}", f"{target}/{os.fsdecode(path)}", follow_symlinks=False)
+        for directory, attributes in reversed(directories.items()):
+            attributes.write(directory)
+
+    def _update_list(self) -> None:
+        """Also adds the unchanged names of captured files, or rsync would break their hard links."""
+        found = {path: status for path, status in self._changed.items() if status is not None}
+        linked = {version(status): self._files[path] for path, status in found.items() if path in self._files}
+        with tempfile.TemporaryFile() as new:
+            for each in records(self._listing.fileno()):
+                listed, _, path = each.split(b" ", 2)
+                if path not in self._changed:
+                    new.write(each + b"\0")
+                    if listed in linked:
+                        self._files.setdefault(path, linked[listed])
+            new.writelines(record(path, status, self._settled_at) for path, status in found.items())
+            new.seek(0)
+            with Path(_path_of(self._listing.fileno())).open("wb") as listing:
+                shutil.copyfileobj(new, listing)
+
+    def _visit(self, paths: Iterable[bytes], *, with_new: bool = False) -> Iterator[_Found]:
+        """Yields those of the paths that exist. `with_new`: also whatever is in their directories but not in the list."""
+        waiting = sorted(paths, reverse=True)
+        with Tree(str(self._source)) as tree:
+            while waiting:
+                self._check_wanted()
+                parent, name = split(path := waiting.pop())
+                if (directory := tree.directory(parent)) is None:
+                    continue
+                try:
+                    handle = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=directory)
+                except FileNotFoundError:
+                    continue
+                try:
+                    yield path, handle, (status := os.fstat(handle))
+                finally:
+                    os.close(handle)
+                if with_new and stat.S_ISDIR(status.st_mode):
+                    listed = bytes(self._listed_names.get(path, b"")).split(b"/")
+                    waiting += (join(path, name) for name in set(tree.names(path)).difference(listed))
+
+    def _check_room(self, visit: Callable[[], Iterator[_Found]]) -> None:
+        """Fails before the pool fills the disk that the containers use."""
+        if not has_reflinks(self._source, self.directory):
+            sizes = {_inode(status): 512 * status.st_blocks for _, _, status in visit() if stat.S_ISREG(status.st_mode)}
+            new = sizes.keys() - self._versions.keys() - self._mendable.keys()
+            check_room(self.directory, sum(sizes[inode] for inode in new))
+
+    def _note(self, path: bytes, handle: int, status: os.stat_result) -> None:
+        if stat.S_ISDIR(status.st_mode):
+            self._directories[path] = _Attributes.read(_path_of(handle), status)
+        else:
+            self._files[path] = self._add(handle, status, settled=True)
 
     def _add(self, handle: int, status: os.stat_result, *, settled: bool) -> str:
         """Makes sure that the pool has this version of a file. Returns its name there."""
-        inode = f"{status.st_dev}-{status.st_ino}"
+        inode = _inode(status)
         if self._versions.get(inode) == status.st_ctime_ns:
             return inode
         copy, attributes = self.directory / inode, _Attributes.read(_path_of(handle), status)
@@ -260,24 +365,8 @@ def _is_mendable(status: os.stat_result) -> bool:
     return stat.S_ISREG(status.st_mode) and LARGE <= status.st_size <= 2 * 512 * status.st_blocks
 
 
-def _walk(
-    name: str, only: Collection[str], parent: int | None = None, path: str = ".", *, changing: bool
-) -> Iterator[tuple[str, int, os.stat_result]]:
-    """Yields the relative path, an O_PATH descriptor and the status of `name` and of everything below it, or of the
-    paths in `only` if there are any.
-
-    With descriptors, a container cannot lead the walk out of its volume by exchanging a file for a symbolic link."""
-    try:
-        with _opened(name, os.O_PATH | os.O_NOFOLLOW, parent) as handle:
-            status = os.fstat(handle)
-            yield path, handle, status
-            if stat.S_ISDIR(status.st_mode):
-                for child in [entry.name for entry in os.scandir(_path_of(handle))]:
-                    if not only or f"{path}/{child}" in only:
-                        yield from _walk(child, only, handle, f"{path}/{child}", changing=changing)
-    except FileNotFoundError:
-        if not changing:
-            raise
+def _inode(status: os.stat_result) -> str:
+    return f"{status.st_dev}-{status.st_ino}"
 
 
 def _reflink(old: int, new: int) -> bool:
@@ -293,8 +382,8 @@ def _path_of(handle: int) -> str:
 
 
 @contextmanager
-def _opened(name: str, flags: int, parent: int | None = None) -> Iterator[int]:
-    handle = os.open(name, flags, dir_fd=parent)
+def _opened(name: str, flags: int) -> Iterator[int]:
+    handle = os.open(name, flags)
     try:
         yield handle
     finally:

@@ -23,7 +23,7 @@ from weakref import WeakValueDictionary
 from google.protobuf.message import DecodeError
 from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
-from swarm.host.process import run
+from swarm.host.process import CommandFailed, run
 from swarm.identity.peers import write_atomically
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
@@ -157,18 +157,21 @@ class CopyStore:
                 async for piece in pieces:
                     listing.write(versions.unpacked(piece))
             await versions.take_list(new, place / "versions", [incoming / _CONTENT, complete])
-        except OSError as error:
+        except (OSError, CommandFailed) as error:
+            await self.make_room(volume)  # programs say it in their own words
             raise disk_error(error, place) from error
 
-    async def finish(self, start: About) -> None:
+    async def finish(self, start: About, *, partial: bool = False) -> None:
         """Call this after a successful pass. The last one makes `incoming` the complete copy. The caller holds the
-        volume. Raises SwarmError."""
+        volume. Raises Conflict if a `partial` pass leaves other files than the sender listed, or another SwarmError."""
         if not start.HasField("contents_at"):
             self._moments[start.volume] = start.moment
             return
         place = self._directory / start.volume
         incoming, complete = place / "incoming", place / "complete"
         try:
+            if partial:
+                await versions.match_list(place / "versions", incoming / _CONTENT)
             write_about(incoming / _ABOUT, start)
             size = await _size(incoming)
             await run(["sync", "--file-system", incoming], timeout=SYNC_TIMEOUT)

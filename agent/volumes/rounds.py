@@ -1,12 +1,11 @@
 """Makes one copy of a volume on other nodes, as the volume is at one moment.
 
-A round first copies the differences while containers go on. That is repeated until little is left. Then containers are
-frozen while rsync reads the rest, or while this node captures it (`capture`). Captured files are sent after the thaw.
+A round first sends the differences while containers run. Then this node captures the files that have changed since (`capture`),
+and freezes the containers for the end of that. After the thaw, a partial pass sends the captured files.
 
-* With reflinks, the whole volume is captured.
-* Without, a capture writes its files once more. So it has only the large files that keep changing: rsync would need
-  seconds for each gigabyte of them.
-* If the passes are slow even without those files, the whole volume is captured too.
+* Without room for a capture, passes are repeated until little is left. Then containers are frozen while rsync reads the rest.
+  The same happens if a partial pass does not result in the right files.
+* Older agents take no partial pass. If their passes are slow, the whole volume is captured.
 """
 
 from __future__ import annotations
@@ -14,39 +13,23 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import os
 import secrets
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
-from swarm.errors import DeadlineExceeded, ResourceExhausted, SwarmError
-from swarm.host.process import run
+from swarm.errors import Conflict, DeadlineExceeded, ResourceExhausted, SwarmError
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.copies_pb2 import CopyTransfer
 
-from agent.volumes import rsync
-from agent.volumes.capture import (
-    LARGE,
-    MAX_FROZEN,
-    MAX_PASSES,
-    SHORT,
-    SYNC_TIMEOUT,
-    Capture,
-    Still,
-    has_reflinks,
-    settle,
-)
+from agent.volumes.capture import MAX_FROZEN, MAX_PASSES, SHORT, SYNC_TIMEOUT, Capture, Still, settle
 from agent.volumes.transfer import Steps, Target, send
 from agent.volumes.versions import write_list
 
 log = logging.getLogger(__name__)
-
-MAX_BUSY = 500  # files that are captured apart; each is a rule of rsync
-SLOW = MAX_FROZEN / 2  # seconds; after a pass that took longer, a frozen one might not end in time
 
 
 @dataclass(frozen=True)
@@ -76,30 +59,26 @@ async def copy_round(
     `scratch` makes a directory for a capture. Raises SwarmError if the files cannot be kept still or captured."""
     passes = _Passes(targets)
     making = _Making(start, source, passes, still, clock, changing)
-    scratch = None if changing else scratch
     try:
-        took = await making.send_ahead(but_busy=scratch is not None)
-        ahead = frozenset(targets) - frozenset(passes.problems)
-        moment = None
-        if scratch is not None and ahead:
-            try:
-                async with scratch() as directory:
-                    whole = took > SLOW or await asyncio.to_thread(has_reflinks, source, directory)
-                    if whole or making.busy:
-                        moment = await making.send_with_capture(directory, () if whole else making.busy)
-            except ResourceExhausted as error:
-                log.info("the rest of the volume %s is sent while its containers are frozen: %s", start.volume, error)
-                await passes.cancel()
-        at, froze = moment or await making.send_frozen()
+        if start.HasField("left_at"):
+            await making.send_unused()
+            ahead = frozenset(passes.waiting())
+        else:
+            await making.send_ahead(until_exact=scratch is not None and not changing)
+            ahead = frozenset(passes.waiting())
+            if scratch is not None and not changing:
+                await making.send_captured(scratch)
+            if passes.waiting():
+                await making.send_frozen()
     finally:
         with passes.listing:
             await passes.cancel()
-    return Round(at, 0.0 if changing else froze, passes.sent, passes.problems, ahead)
+    return Round(making.at, 0.0 if changing else making.froze, passes.sent, passes.problems, ahead)
 
 
 @dataclass
 class _Making:
-    """The steps of one round. The last one returns when the files were still, and for how many seconds."""
+    """The steps of one round."""
 
     start: CopyTransfer.Start
     source: Path
@@ -107,76 +86,98 @@ class _Making:
     still: Still
     clock: Clock
     changing: bool
-    busy: Sequence[str] = ()  # large files that changed during this round
+    moment: str = field(default_factory=lambda: secrets.token_hex(8))  # joins a partial pass to the one before
     settled_at: float = 0.0
+    took: float = math.inf  # seconds of the last pass ahead
+    at: float = 0.0  # when the files were still
+    froze: float = 0.0  # seconds
 
-    async def send_ahead(self, *, but_busy: bool) -> float:
-        """Sends differences until little is left. Returns the seconds of the last pass."""
-        took = math.inf
+    async def send_unused(self) -> None:
+        """Nothing will write any more, so one pass is enough, however long it takes."""
+        async with self.still():
+            await self._list()
+            self.at = self.clock.wall()
+            await self.passes.send(self._last(), self.source)
+
+    async def send_ahead(self, *, until_exact: bool = False) -> None:
+        """Sends differences until little is left. `until_exact`: or until a partial pass can follow."""
+        start = _copy_of(self.start, moment=self.moment)
+        start.ClearField("contents_at")
         for _ in range(MAX_PASSES):
             began = self.clock.monotonic()
-            self.settled_at = await settle(self.source, self.clock)
-            await write_list(self.source, self.settled_at, self.passes.listing, changing=True)
-            await self.passes.send(self._unfinished(), self.source, rsync.all_but(self.busy), changing=True)
-            took, before = self.clock.monotonic() - began, took
-            if but_busy:
-                self.busy = list(dict.fromkeys([*self.busy, *await self._changed_large_files()]))[:MAX_BUSY]
-            if took <= SHORT or took > before / 2:
+            await self._list()
+            await self.passes.send(start, self.source, changing=True)
+            self.took, before = self.clock.monotonic() - began, self.took
+            is_exact = self.passes.are_modern and not self.passes.missed_files
+            if (until_exact and is_exact) or self.took <= SHORT or self.took > before / 2:
                 break
-        return took
 
-    async def send_frozen(self) -> tuple[float, float]:
-        at = self.clock.wall()
-        self.start.contents_at.CopyFrom(timestamp(at))
-        self.passes.begin(self.start, self.source, changing=self.changing)
-        return at, (await self._freeze(None))[0]
+    async def send_captured(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
+        """Completes the copies if it can. Afterwards, little is left for the targets that still wait."""
+        passes = self.passes
+        partial = passes.are_modern
+        if not passes.waiting() or passes.missed_files or (not partial and self.took <= SHORT):
+            return
+        try:
+            async with scratch() as directory:
+                async with Capture(self.source, directory, self.clock, passes.listing, whole=not partial) as capture:
+                    await capture.prepare()
+                    self.at = self.clock.wall()
+                    async with self._frozen():
+                        await capture.take(MAX_FROZEN)
+                    await capture.build(directory / "content")
+                await passes.send(self._last(self.moment if partial else ""), directory / "content", partial=partial)
+            passes.done = set(passes.waiting())
+        except ResourceExhausted as error:
+            log.info("the rest of the volume %s is sent while its containers are frozen: %s", self.start.volume, error)
+        for id_ in [id_ for id_, problem in passes.problems.items() if isinstance(problem, Conflict)]:
+            log.info("the volume %s is sent again: %s", self.start.volume, passes.problems.pop(id_))
+        if passes.waiting():
+            await self.send_ahead()
 
-    async def send_with_capture(self, directory: Path, only: Sequence[str]) -> tuple[float, float]:
-        """Captures `only` these files, or all. rsync reads the others while containers are frozen."""
-        async with Capture(self.source, directory, self.clock, only) as capture:
-            await capture.prepare()
-            last = CopyTransfer.Start()
-            last.CopyFrom(self.start)
-            if only:
-                last.moment = secrets.token_hex(8)
-                self.passes.begin(self._unfinished(last.moment), self.source, changing=False)
-            at = self.clock.wall()
-            froze, captured = await self._freeze(capture)
-            await capture.build(directory / "content")
-        last.contents_at.CopyFrom(timestamp(at))
-        await self.passes.send(last, directory / "content", rsync.nothing_but(captured) if only else (), changing=False)
-        return at, froze
-
-    async def _freeze(self, capture: Capture | None) -> tuple[float, list[str]]:
-        """Lets the capture and the passes that have begun read the still files. Returns the seconds, and what
-        `Capture.take` returned."""
+    async def send_frozen(self) -> None:
+        """rsync reads the files while they are still."""
         passes, limit = self.passes, SYNC_TIMEOUT if self.changing else MAX_FROZEN
+        self.at = self.clock.wall()
+        passes.begin(self._last(), self.source, changing=self.changing)
         await passes.ready()
-        async with self.still():
+        async with self._frozen():
             began = self.clock.monotonic()
             try:
                 async with asyncio.timeout(limit):
-                    await write_list(self.source, self.settled_at, passes.listing, changing=self.changing)
+                    await write_list(self.source, self.settled_at, passes.listing)
             except TimeoutError as error:
                 raise DeadlineExceeded(
                     f"the files of the volume {self.start.volume} cannot be listed within {limit:g} s"
                 ) from error
-            captured = await capture.take(began + limit - self.clock.monotonic()) if capture is not None else []
-            passes.go(rsync.all_but(captured))
+            passes.go()
             await passes.read(limit, spent=self.clock.monotonic() - began)
-        froze = self.clock.monotonic() - began
         passes.confirm()
         await passes.finish()
-        return froze, captured
 
-    def _unfinished(self, moment: str = "") -> CopyTransfer.Start:
-        """Starts a pass that does not complete the copy."""
-        return CopyTransfer.Start(volume=self.start.volume, generation=self.start.generation, moment=moment)
+    @asynccontextmanager
+    async def _frozen(self) -> AsyncIterator[None]:
+        async with self.still():
+            began = self.clock.monotonic()
+            yield
+        self.froze += self.clock.monotonic() - began
 
-    async def _changed_large_files(self) -> list[str]:
-        tests = "-type", "f", "-links", "1", "-size", f"+{LARGE - 1}c", "-newerct", f"@{self.settled_at:.6f}"
-        found = await run(["find", f"{self.source}/", *tests, "-printf", r"%P\0"], timeout=SYNC_TIMEOUT, check=False)
-        return list(filter(rsync.can_name, os.fsdecode(found.stdout).split("\0")[:-1]))
+    async def _list(self) -> None:
+        self.settled_at = await settle(self.source, self.clock)
+        await write_list(self.source, self.settled_at, self.passes.listing)
+
+    def _last(self, moment: str = "") -> CopyTransfer.Start:
+        """Starts a pass that completes the copy."""
+        last = _copy_of(self.start, moment=moment)
+        last.contents_at.CopyFrom(timestamp(self.at))
+        return last
+
+
+def _copy_of(start: CopyTransfer.Start, moment: str) -> CopyTransfer.Start:
+    copy = CopyTransfer.Start()
+    copy.CopyFrom(start)
+    copy.moment = moment
+    return copy
 
 
 class _Passes:
@@ -186,31 +187,37 @@ class _Passes:
         self.listing = tempfile.TemporaryFile()  # noqa: SIM115  `copy_round` closes it
         self.sent = 0
         self.problems: dict[str, SwarmError] = {}
+        self.done: set[str] = set()
+        self.are_modern = self.missed_files = False  # of the last passes; see `Steps`
         self._targets = targets
         self._running: dict[str, tuple[asyncio.Task[int], Steps]] = {}
 
-    async def send(self, start: CopyTransfer.Start, source: Path, rules: Sequence[str], *, changing: bool) -> None:
-        """A whole pass that no container waits for."""
-        self.begin(start, source, changing=changing)
-        self.go(rules)
+    def waiting(self) -> list[str]:
+        """The targets that get the next pass."""
+        return [id_ for id_ in self._targets if id_ not in self.problems and id_ not in self.done]
+
+    async def send(
+        self, start: CopyTransfer.Start, source: Path, *, changing: bool = False, partial: bool = False
+    ) -> None:
+        """A pass that no container waits for."""
+        self.begin(start, source, changing=changing, partial=partial)
+        self.go()
         self.confirm()
         await self.finish()
 
-    def begin(self, start: CopyTransfer.Start, source: Path, *, changing: bool) -> None:
-        for id_, target in self._targets.items():
-            if id_ not in self.problems:
-                steps = Steps(self.listing)
-                work = send(target, start, source, steps, changing=changing)
-                self._running[id_] = asyncio.create_task(work), steps
+    def begin(self, start: CopyTransfer.Start, source: Path, *, changing: bool, partial: bool = False) -> None:
+        for id_ in self.waiting():
+            steps = Steps(self.listing, partial)
+            work = send(self._targets[id_], start, source, steps, changing=changing)
+            self._running[id_] = asyncio.create_task(work), steps
 
     async def ready(self) -> None:
         """Waits until all targets are ready, or have failed."""
         for _, steps in self._running.values():
             await steps.ready.wait()
 
-    def go(self, rules: Sequence[str]) -> None:
+    def go(self) -> None:
         for _, steps in self._running.values():
-            steps.rules.extend(rules)
             steps.go.set()
 
     def confirm(self) -> None:
@@ -240,6 +247,9 @@ class _Passes:
                 self.sent += await task
             except SwarmError as error:
                 self.problems[id_] = error
+        succeeded = [steps for id_, (_, steps) in self._running.items() if id_ not in self.problems]
+        self.are_modern = all(steps.is_modern for steps in succeeded)
+        self.missed_files = any(steps.missed_files for steps in succeeded)
         self._running = {}
 
     async def cancel(self) -> None:

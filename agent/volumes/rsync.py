@@ -9,28 +9,31 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import signal
 import socket
 import tempfile
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Collection
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
 from swarm.errors import InternalError, ResourceExhausted
 from swarm.host.process import kill_group, missing_program, run
+from swarm.rpc.cancellation import cancelled
 
 from agent.volumes.archive import DISK_FULL
 
 PIECE_BYTES = 256 << 10
-CHANGED_MEANWHILE = (23, 24)  # exit codes if files changed or vanished while rsync read them
+FILES_FAILED = 23  # exit code if some files were not copied, for any reason
+FILES_VANISHED = 24
 # Databases change single pages. rsync's own blocks grow with the file, so it would send several times as much.
 _PAGE_BYTES = 8192
 _HUGE = "+32G"  # the checksums of all pages of such a file would take too much memory
-_MAX_NAME = 250  # characters of a path in a rule
-_MAX_COMPLAINT = 4096  # bytes
+_MAX_COMPLAINT = 65536  # bytes
 # With incremental recursion, both ends can wait for ever if a file with hard links vanishes during a pass.
-_SENDER = ("-aHAXS", "--no-inc-recursive", "--blocking-io", "--numeric-ids", "--delete", "--modify-window=-1")
-_RECEIVER = ("--server", "-lHogDtpAXrSe.LsfxCIvu", "--delete", "-@-1", "--numeric-ids")  # what rsync makes of _SENDER
+_SENDER = ("-aHAXS", "--no-inc-recursive", "--blocking-io", "--numeric-ids", "--modify-window=-1")
+_RECEIVER = ("--server", "-lHogDtpAXrSe.LsfxCIvu", "-@-1", "--numeric-ids")  # what rsync makes of _SENDER
 # rsync starts a program that connects it to the other host, usually ssh. Here the connection is descriptor 3.
 # Like ssh, the program ends when the other end has no more to say.
 _CONNECT = '--rsh=/bin/sh -c "exec 4<&0; cat <&4 >&3 & exec cat <&3"'
@@ -46,18 +49,22 @@ class End:
     _process: asyncio.subprocess.Process
     _errors: IO[bytes]  # a file, because rsync would block on a pipe that nobody reads
 
-    async def ended(self, accepted: Iterable[int] = ()) -> None:
-        """Waits until rsync ends. Raises ResourceExhausted (disk full), or InternalError for an exit code other than 0
-        that is not accepted."""
+    async def ended(self, accepted: Collection[int] = ()) -> int:
+        """Waits until rsync ends, and returns its exit code. Raises ResourceExhausted if a disk is full, or InternalError
+        for a code other than 0 that is not accepted."""
         code = await self._process.wait()
-        if code == 0 or code in accepted:
-            return
-        self._errors.seek(0)
-        lines = self._errors.read(_MAX_COMPLAINT).decode(errors="replace").strip().splitlines()
-        complaint = lines[0] if lines else f"rsync ended with exit code {code}"
-        if any(words in complaint for words in DISK_FULL):
-            raise ResourceExhausted(f"the disk is full: {complaint}")
-        raise InternalError(complaint)
+        if code == 0:
+            return code
+        size = os.fstat(self._errors.fileno()).st_size
+        printed = os.pread(self._errors.fileno(), _MAX_COMPLAINT, 0)
+        if size > _MAX_COMPLAINT:  # a fatal error comes last
+            printed += b"\n" + os.pread(self._errors.fileno(), _MAX_COMPLAINT, size - _MAX_COMPLAINT)
+        lines = [line for line in printed.decode(errors="replace").splitlines() if line and "has vanished" not in line]
+        if full := [line for line in lines if any(words in line for words in DISK_FULL)]:
+            raise ResourceExhausted(f"the disk is full: {full[0]}")
+        if code not in accepted:
+            raise InternalError(lines[0] if lines else f"rsync ended with exit code {code}")
+        return code
 
     async def read(self) -> bytes:
         """What rsync says to the other end. Empty when it has ended; `ended` says why."""
@@ -72,40 +79,34 @@ class End:
             self._writer.write(data)
             await self._writer.drain()
 
+    def kill(self) -> None:
+        if self._process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+
     def close(self) -> None:
         """Tells rsync that the other end has no more to say."""
         with contextlib.suppress(OSError):  # it has ended
             self._writer.write_eof()
 
 
-def sender(source: Path, rules: Iterable[str] = ()) -> contextlib.AbstractAsyncContextManager[End]:
-    """Sends the content of a directory. The other end is a `receiver`, which keeps the files that `rules` leave out."""
-    return _started(*_WITH_CONNECTION, *_SENDER, *rules, f"{source}/", "other:.")
+def sender(source: Path, *, partial: bool = False) -> contextlib.AbstractAsyncContextManager[End]:
+    """Sends the content of a directory to a `receiver`. If both are `partial`, that one keeps its other files."""
+    return _started(*_WITH_CONNECTION, *_SENDER, _deleting(partial), f"{source}/", "other:.")
 
 
-def can_name(name: str) -> bool:
-    """Whether rules can have this relative path. rsync would read some characters as a pattern."""
-    return name.isprintable() and len(name) <= _MAX_NAME and not set(name) & set("*?[\\")
-
-
-def all_but(names: Iterable[str]) -> list[str]:
-    return [f"--exclude=/{name}" for name in names]
-
-
-def nothing_but(names: Iterable[str]) -> list[str]:
-    """The rules for these files and the directories above them."""
-    paths = dict.fromkeys(path for name in names for path in (name, *map(str, Path(name).parents[:-1])))
-    return [*(f"--include=/{path}" for path in paths), "--exclude=*"]
+def _deleting(partial: bool) -> str:
+    return "--force" if partial else "--delete"  # with --force, a file can still replace a directory
 
 
 async def has_huge_file(directory: Path) -> bool:
     return bool((await run(["find", directory, "-size", _HUGE, "-print", "-quit"], timeout=600, check=False)).stdout)
 
 
-def receiver(target: Path, *, huge: bool = False) -> contextlib.AbstractAsyncContextManager[End]:
+def receiver(target: Path, *, huge: bool = False, partial: bool = False) -> contextlib.AbstractAsyncContextManager[End]:
     """Makes the directory `target` equal to the sender's. It replaces files and never writes into them."""
     blocks = () if huge else (f"--block-size={_PAGE_BYTES}",)
-    return _started("rsync", *_RECEIVER, *blocks, ".", ".", directory=target, answers=True)
+    return _started("rsync", *_RECEIVER, _deleting(partial), *blocks, ".", ".", directory=target, answers=True)
 
 
 @contextlib.asynccontextmanager
@@ -126,6 +127,7 @@ async def _started(*words: str, directory: Path | None = None, answers: bool = F
                 )
             except FileNotFoundError as error:
                 raise missing_program("rsync") from error
+        watching = asyncio.create_task(_end_with(process))
         try:
             reader, writer = await asyncio.open_connection(sock=ours, limit=PIECE_BYTES)
             try:
@@ -134,3 +136,11 @@ async def _started(*words: str, directory: Path | None = None, answers: bool = F
                 writer.close()
         finally:
             await kill_group(process)
+            await cancelled(watching)
+
+
+async def _end_with(process: asyncio.subprocess.Process) -> None:
+    """If rsync fails, kills its children. They would keep the connection open."""
+    if await process.wait() not in (0, FILES_FAILED, FILES_VANISHED):
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)

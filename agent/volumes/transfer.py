@@ -4,14 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
-from itertools import chain
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
 import grpc
-from swarm.errors import DeadlineExceeded, InternalError, Unavailable, from_rpc
+from swarm.errors import (
+    DeadlineExceeded,
+    InternalError,
+    InvalidArgument,
+    ResourceExhausted,
+    SwarmError,
+    Unavailable,
+    from_rpc,
+)
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
@@ -21,6 +30,8 @@ from agent.volumes.copies import CopyStore
 
 START_TIMEOUT = 60.0  # the peer may have to remove an older copy first
 STALLED = 900.0  # seconds without a byte in either direction, after which a pass fails
+ROOM_PERIOD = 0.05  # seconds between two looks at the free space, while rsync writes
+LAST_WORDS = 2.0  # seconds to wait for the peer's error after our rsync has failed
 _CALL_ENDED = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError)
 
 
@@ -33,12 +44,14 @@ class Target:
     pace: Callable[[int], Awaitable[None]] | None = None  # awaited with the size of each piece, unless containers wait
 
 
-@dataclass(frozen=True)
+@dataclass
 class Steps:
     """Synchronizes a pass with the containers that write the files. `ready` and `read` are also set if it fails."""
 
     listing: IO[bytes]  # the versions of the files; the caller writes them before `go`
-    rules: list[str] = field(default_factory=list)  # for rsync; the same
+    partial: bool = False  # the source has only what changed since the pass with the same `moment`
+    is_modern: bool = False  # a result: the other node takes partial passes and packed data
+    missed_files: bool = False  # a result, only of a pass that does not complete the copy
     ready: asyncio.Event = field(default_factory=asyncio.Event)  # the other node is ready
     go: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: now read the files
     read: asyncio.Event = field(default_factory=asyncio.Event)  # nobody reads the files any more
@@ -53,14 +66,18 @@ async def send(target: Target, start: CopyTransfer.Start, source: Path, steps: S
         async with target.connect() as channel:
             call: Any = NodeCopiesStub(channel).Receive()
             try:
-                await _begin(call, start, target.name)
+                steps.is_modern = await _begin(call, start, target.name)
                 steps.ready.set()
                 await steps.go.wait()
                 async with asyncio.timeout(STALLED) as deadline:
-                    return await _send(_Watched(call, deadline), source, target, steps, changing)
+                    return await _send(_Watched(call, deadline), start, source, target, steps, changing=changing)
             except TimeoutError as error:
                 raise DeadlineExceeded(
                     f"the copy to {target.name} made no progress for {STALLED:g} s; check the disks of both nodes"
+                ) from error
+            except ResourceExhausted as error:
+                raise ResourceExhausted(
+                    f"{target.name} has no room for the copy: {error}; free some space there"
                 ) from error
             finally:
                 call.cancel()
@@ -73,7 +90,7 @@ class _Watched:
     """A call whose messages put off a deadline."""
 
     def __init__(self, call: Any, deadline: asyncio.Timeout) -> None:
-        self.done, self.done_writing = call.done, call.done_writing
+        self.done_writing = call.done_writing
         self._call, self._deadline = call, deadline
 
     async def read(self) -> Any:
@@ -90,36 +107,35 @@ class _Watched:
             self._deadline.reschedule(asyncio.get_running_loop().time() + STALLED)
 
 
-async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> None:
+async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> bool:
+    """Returns whether the peer takes partial passes."""
     try:
         async with asyncio.timeout(START_TIMEOUT):
             await call.write(CopyTransfer(start=start))
-            await call.read()
+            answer = await call.read()
+            return answer is not grpc.aio.EOF and answer.partial
     except TimeoutError as error:
         raise Unavailable(f"{peer} did not begin to take a copy within {START_TIMEOUT:g} s") from error
     except grpc.aio.AioRpcError as error:
         raise from_rpc(error, peer) from error
 
 
-async def _send(call: _Watched, source: Path, target: Target, steps: Steps, changing: bool) -> int:
-    async with rsync.sender(source, steps.rules) as end:
+async def _send(
+    call: _Watched, start: CopyTransfer.Start, source: Path, target: Target, steps: Steps, *, changing: bool
+) -> int:
+    async with rsync.sender(source, partial=steps.partial) as end:
         answers = asyncio.create_task(_answers(call, end, target.name))
+        sending = asyncio.create_task(_pass_on(end, call, steps, target.pace if changing else None))
         try:
-            size = 0
-            with contextlib.suppress(*_CALL_ENDED):  # `answers` says why
-                for piece in chain(versions.packed(steps.listing), [b""]):
-                    await call.write(CopyTransfer(versions=piece))
-                    size += len(piece)
-                while data := await end.read():
-                    await call.write(CopyTransfer(data=data))
-                    size += len(data)
-                    if changing and target.pace is not None:
-                        await target.pace(len(data))
-            raise_if_cancelled()
+            await asyncio.wait([answers, sending], return_when=asyncio.FIRST_COMPLETED)
+            if answers.done() or (size := await sending) is None:
+                await answers
+                raise Unavailable(f"{target.name} ended the copy early")
             try:
-                await end.ended(rsync.CHANGED_MEANWHILE if changing else ())
+                steps.missed_files = await end.ended(_accepted(start) if changing else ()) == rsync.FILES_FAILED
             except InternalError:
-                if call.done():
+                steps.read.set()
+                if (await asyncio.wait([answers], timeout=LAST_WORDS))[0]:
                     await answers  # the peer's reason tells more
                 raise
             steps.read.set()
@@ -130,7 +146,50 @@ async def _send(call: _Watched, source: Path, target: Target, steps: Steps, chan
             await answers
             return size
         finally:
-            await cancelled(answers)
+            await cancelled(answers, sending)
+
+
+def _accepted(start: CopyTransfer.Start) -> tuple[int, ...]:
+    """rsync's exit codes that do not fail a pass over changing files. A complete copy has every file that still exists."""
+    return (rsync.FILES_VANISHED,) if start.HasField("contents_at") else (rsync.FILES_VANISHED, rsync.FILES_FAILED)
+
+
+async def _pass_on(
+    end: rsync.End, call: _Watched, steps: Steps, pace: Callable[[int], Awaitable[None]] | None
+) -> int | None:
+    """Sends the list and then rsync's bytes. Returns their number, or None if the call has ended."""
+    size = 0
+    with contextlib.suppress(*_CALL_ENDED):
+        for piece in versions.packed(steps.listing):
+            await call.write(CopyTransfer(versions=piece))
+            size += len(piece)
+        await call.write(CopyTransfer(versions=b"", partial=steps.partial))
+        while data := await end.read():
+            message = _packed(data) if steps.is_modern else CopyTransfer(data=data)
+            await call.write(message)
+            size += (length := message.ByteSize())
+            if pace is not None:
+                await pace(length)
+        return size
+    raise_if_cancelled()
+    return None
+
+
+def _packed(data: bytes) -> CopyTransfer:
+    """rsync sends holes as zeros. A sample of the bytes shows whether there are many."""
+    sample = data[::251]
+    if 2 * sample.count(0) < len(sample):
+        return CopyTransfer(data=data)
+    packer = zlib.compressobj(1, strategy=zlib.Z_RLE)
+    return CopyTransfer(packed=packer.compress(data) + packer.flush())
+
+
+def _unpacked(message: CopyTransfer) -> bytes:
+    """Raises InvalidArgument."""
+    try:
+        return message.data or zlib.decompressobj().decompress(message.packed, 2 * rsync.PIECE_BYTES)
+    except zlib.error as error:
+        raise InvalidArgument(f"a piece of the copy is damaged: {error}") from error
 
 
 async def _answers(call: _Watched, end: rsync.End, peer: str) -> None:
@@ -153,39 +212,79 @@ async def receive(
     """The other side of `send`. Yields the answers. If the last pass succeeds, this node's copy is replaced. Raises
     SwarmError."""
     async with copies.hold(start.volume):
-        target = await copies.begin(start)
-        huge = await rsync.has_huge_file(target)  # before the answer, upon which the sender may freeze containers
-        yield CopyTransfer(start=start)
-        await copies.compare(start.volume, _versions(requests))
-        async with rsync.receiver(target, huge=huge) as end:
-            feeding = asyncio.create_task(_feed(requests, end))
+        try:
+            target = await copies.begin(start)
+            huge = await rsync.has_huge_file(target)  # before the answer, upon which the sender may freeze containers
+            yield CopyTransfer(start=start, partial=True)
+            listing = _Listing(requests)
+            await copies.compare(start.volume, listing.pieces())
+            async with rsync.receiver(target, huge=huge, partial=listing.partial) as end:
+                feed = _Feed(end, partial(copies.make_room, start.volume))
+                feeding, watching = asyncio.create_task(feed.run(requests)), asyncio.create_task(feed.watch())
+                try:
+                    while data := await end.read():
+                        yield CopyTransfer(data=data)
+                    if feed.problem is not None:
+                        raise feed.problem
+                    # The sender knows what it accepts, and which files failed.
+                    code = await end.ended((rsync.FILES_VANISHED, rsync.FILES_FAILED))
+                    yield CopyTransfer(end=True)
+                    if not await feeding or code not in (0, *_accepted(start)):
+                        raise Unavailable(f"the sender stopped; the copy of the volume {start.volume} is as it was")
+                finally:
+                    await cancelled(feeding, watching)
+            await copies.finish(start, partial=listing.partial)
+        except ResourceExhausted:
+            await copies.drop_incoming(start.volume)
+            raise
+
+
+class _Listing:
+    """The sender's list of files."""
+
+    def __init__(self, requests: AsyncIterator[CopyTransfer]) -> None:
+        self.partial = False  # known after the last piece
+        self._requests = requests
+
+    async def pieces(self) -> AsyncIterator[bytes]:
+        async for request in self._requests:
+            if not request.versions:
+                self.partial = request.partial
+                return
+            yield request.versions
+        raise Unavailable("the sender stopped; the copy is as it was")
+
+
+class _Feed:
+    """Passes the sender's bytes on to rsync, and kills it before it uses the reserve of the disk."""
+
+    def __init__(self, end: rsync.End, make_room: Callable[[], Awaitable[None]]) -> None:
+        self.problem: SwarmError | None = None  # why rsync was killed
+        self._end, self._make_room = end, make_room
+        self._checking = asyncio.Lock()
+
+    async def run(self, requests: AsyncIterator[CopyTransfer]) -> bool:
+        """Returns whether the sender's rsync succeeded."""
+        try:
+            async for request in requests:
+                if request.end:
+                    return True
+                await self._check()
+                await self._end.write(_unpacked(request))
+            return False
+        finally:
+            self._end.close()
+
+    async def watch(self) -> None:
+        """rsync also writes without new bytes, when it builds a file from the old one."""
+        while self.problem is None:
+            await asyncio.sleep(ROOM_PERIOD)
+            await self._check()
+
+    async def _check(self) -> None:
+        async with self._checking:
             try:
-                while data := await end.read():
-                    yield CopyTransfer(data=data)
-                await end.ended(rsync.CHANGED_MEANWHILE)  # the sender knows what it accepts
-                yield CopyTransfer(end=True)
-                if not await feeding:
-                    raise Unavailable(f"the sender stopped; the copy of the volume {start.volume} is as it was")
-            finally:
-                await cancelled(feeding)
-        await copies.finish(start)
-
-
-async def _versions(requests: AsyncIterator[CopyTransfer]) -> AsyncIterator[bytes]:
-    async for request in requests:
-        if not request.versions:
-            return
-        yield request.versions
-    raise Unavailable("the sender stopped; the copy is as it was")
-
-
-async def _feed(requests: AsyncIterator[CopyTransfer], end: rsync.End) -> bool:
-    """Passes the sender's bytes on to rsync. Returns whether the sender's rsync succeeded."""
-    try:
-        async for request in requests:
-            if request.end:
-                return True
-            await end.write(request.data)
-        return False
-    finally:
-        end.close()
+                await self._make_room()
+            except ResourceExhausted as error:
+                self.problem = error
+                self._end.kill()

@@ -1,11 +1,10 @@
-"""Makes rsync notice files that changed while their size and time stayed the same.
+"""Works with the lists of a volume's files (`listing`), on both ends of a copy.
 
-That happens with mapped files, two writes within one tick of the clock, and programs that give all files one time (npm, Nix).
-So each pass begins with a list of the files' versions: inode and ctime, which no program can set. The receiver compares it
-with the last list. If a file has a new version but the same time, the receiver shifts the time of its own file by one
-nanosecond. Then rsync compares the contents.
+rsync misses files that changed while their size and time stayed the same. That happens with mapped files, two writes within
+one tick of the clock, and programs that give all files one time (npm, Nix). So each pass begins with a list, and the receiver
+compares it with the last one. If a file has a new version but the same time, the receiver shifts the time of its own file by
+one nanosecond. Then rsync compares the contents.
 
-A file that is not settled (`capture.settle`) can change even without a new ctime. It has a new version in each list.
 The lists are files, because a volume can have millions of entries.
 """
 
@@ -13,28 +12,76 @@ from __future__ import annotations
 
 import asyncio
 import os
-import secrets
 import stat
 import zlib
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO
 
-from swarm.errors import InvalidArgument
-from swarm.host.process import CommandFailed, run
+from swarm.errors import Conflict, InternalError, InvalidArgument
+from swarm.host.process import CommandFailed, kill_group, run
+from swarm.host.python import python
+
+from agent.host.disk import remove_tree
+from agent.volumes.listing import GONE, records
 
 TIMEOUT = 3600.0
+MAX_SHARES = 8
+SHARE_BYTES = 2 << 20  # of a list, about 30,000 files; less is not worth another process
 _PIECE_BYTES = 1 << 20
+_LISTING = python("-m", "agent.volumes.listing")
 _NEW_RECORDS = 'sort -z -S 64M -T . -o "$2" "$2" && touch "$1" && comm -z -13 "$1" "$2" > "$3"'
+_DIFFERENCES = r"""
+cut -z -d ' ' -f 2- "$1" > "$3.wanted" && find "$2" -type f -printf '%T@ %P\0' -o -printf '%y %P\0' > "$3.found" &&
+sort -z -S 64M -T . -o "$3.wanted" "$3.wanted" && sort -z -S 64M -T . -o "$3.found" "$3.found" &&
+comm -z -3 "$3.wanted" "$3.found" > "$3"
+"""
 
 
-async def write_list(source: Path, settled_at: float, listing: IO[bytes], *, changing: bool) -> None:
-    """Fills `listing` with records `VERSION MTIME PATH`. `changing`: files may vanish meanwhile. Raises SwarmError."""
-    to = "-fprintf", f"/proc/self/fd/{listing.fileno()}"
-    unsettled = "-newerct", f"@{settled_at:.6f}", *to, rf"{secrets.token_hex(16)} %T@ %P\0"
-    words = "find", f"{source}/", "-type", "f", "(", *unsettled, "-o", *to, r"%i:%C@ %T@ %P\0", ")"
-    await run(words, timeout=TIMEOUT, check=not changing, pass_fds=[listing.fileno()])
+async def write_list(source: Path, settled_at: float, listing: IO[bytes]) -> None:
+    """Replaces the content of `listing`. Raises SwarmError."""
+    words = *_LISTING, "list", source, str(listing.fileno()), repr(settled_at)
+    done = await run(words, timeout=TIMEOUT, check=False, pass_fds=[listing.fileno()])
+    if done.exit_code != 0:
+        raise InternalError(f"the files of {source} cannot be listed: {done.complaint}")
+
+
+@asynccontextmanager
+async def comparing(source: Path, listing: IO[bytes]) -> AsyncIterator[Callable[[], Awaitable[list[bytes]]]]:
+    """Provides a function that returns the paths of the list that have changed or are gone. Both raise OSError."""
+    cores, pipe = len(os.sched_getaffinity(0)), asyncio.subprocess.PIPE
+    shares = min(cores, MAX_SHARES, 1 + os.fstat(listing.fileno()).st_size // SHARE_BYTES)
+    async with AsyncExitStack() as stack:
+        processes = []
+        for index in range(shares):
+            words = *_LISTING, "compare", source, *map(str, (listing.fileno(), index, shares))
+            process = await asyncio.create_subprocess_exec(
+                *words, stdin=pipe, stdout=pipe, stderr=pipe, pass_fds=[listing.fileno()], start_new_session=True
+            )
+            stack.push_async_callback(_stop, process)
+            processes.append(process)
+        yield partial(_changed, processes)
+
+
+async def _stop(process: asyncio.subprocess.Process) -> None:
+    await asyncio.gather(kill_group(process), process.communicate(b""))  # `wait` needs the pipes to be read
+
+
+async def _changed(processes: Sequence[asyncio.subprocess.Process]) -> list[bytes]:
+    for process in processes:
+        assert process.stdin is not None
+        process.stdin.write(b"\n")
+    paths = []
+    for process in processes:
+        assert process.stdout is not None and process.stderr is not None
+        try:
+            paths += (await process.stdout.readexactly(int(await process.stdout.readuntil()))).split(b"\0")[:-1]
+        except asyncio.IncompleteReadError as error:
+            complaint = (await process.stderr.read()).decode(errors="replace").strip()
+            raise OSError(complaint or "the process that compares its files was killed") from error
+    return [b"" if path == b"." else path for path in paths]
 
 
 def packed(listing: IO[bytes]) -> Iterator[bytes]:
@@ -70,21 +117,54 @@ async def take_list(new: Path, last: Path, trees: Sequence[Path]) -> None:
 
 def _mark(changes: Path, trees: Sequence[Path]) -> None:
     for record in _records(changes):
-        time, _, name = os.fsdecode(record).partition(" ")[2].partition(" ")
+        time, _, name = record.partition(" ")[2].partition(" ")
         for tree in trees:
-            path = tree / name
-            with suppress(FileNotFoundError, NotADirectoryError):
-                if os.path.realpath(path) != str(path) or not path.is_relative_to(tree):
-                    continue  # it leads through a symbolic link, which rsync will replace
-                status = path.lstat()
-                seconds, nanoseconds = divmod(status.st_mtime_ns, 10**9)
-                if stat.S_ISREG(status.st_mode) and time.startswith(f"{seconds}.{nanoseconds:09}"):
-                    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns - 1))
+            path = f"{tree}/{name}"
+            try:
+                status = os.lstat(path)
+            except OSError as error:
+                if error.errno not in GONE:
+                    raise
+                continue
+            seconds, nanoseconds = divmod(status.st_mtime_ns, 10**9)
+            is_alike = stat.S_ISREG(status.st_mode) and time.startswith(f"{seconds}.{nanoseconds:09}")
+            if is_alike and os.path.realpath(path) == path:  # else rsync will replace a symbolic link on the way
+                os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns - 1))
 
 
-def _records(listing: Path) -> Iterator[bytes]:
-    rest = b""
+async def match_list(listing: Path, tree: Path) -> None:
+    """Removes from `tree` what the list lacks. Raises Conflict if the rest differs from the list, or another SwarmError."""
+    differences = listing.with_suffix(".differences")
+    try:
+        words = "/bin/sh", "-c", _DIFFERENCES, "sh", listing.name, tree.absolute(), differences.name
+        await run(words, timeout=TIMEOUT, env={"LC_ALL": "C"}, cwd=listing.parent)
+        for directory in await asyncio.to_thread(_remove_files, differences, tree):
+            with suppress(FileNotFoundError):  # it was in another one
+                status = directory.parent.lstat()
+                await remove_tree(directory)
+                os.utime(directory.parent, ns=(status.st_atime_ns, status.st_mtime_ns))
+    finally:
+        for path in listing.parent.glob(f"{differences.name}*"):
+            path.unlink()
+
+
+def _remove_files(differences: Path, tree: Path) -> list[Path]:
+    """Returns the directories that must go too. `comm` indents the records that only the tree has."""
+    for record in _records(differences):
+        if not record.startswith("\t"):
+            raise Conflict(f"the copy lacks the current {record.partition(' ')[2]!r}")
+    directories = []
+    for record in _records(differences):
+        kind, _, name = record[1:].partition(" ")
+        if kind == "d":
+            directories.append(tree / name)
+        else:
+            status = (tree / name).parent.lstat()
+            (tree / name).unlink()
+            os.utime((tree / name).parent, ns=(status.st_atime_ns, status.st_mtime_ns))
+    return directories
+
+
+def _records(listing: Path) -> Iterator[str]:
     with listing.open("rb") as stream:
-        while piece := stream.read(_PIECE_BYTES):
-            *records, rest = (rest + piece).split(b"\0")
-            yield from records
+        yield from map(os.fsdecode, records(stream.fileno()))

@@ -54,9 +54,10 @@ def main() -> None:
     )
     parser.add_argument("--volumes", type=Path, metavar="DIRECTORY", help="only copies of a volume on this disk")
     parser.add_argument("--gigabytes", type=int, default=10, help="with --volumes")
+    parser.add_argument("--files", type=int, default=300_000, help="with --volumes")
     options = parser.parse_args()
     if options.volumes:
-        volumes.main(options.volumes, options.gigabytes)
+        volumes.main(options.volumes, options.gigabytes, options.files)
         return
     if options.dashboard:
         dashboard.main(options.dashboard)

@@ -8,6 +8,7 @@ import os
 import random
 import shutil
 import stat
+import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
@@ -19,8 +20,8 @@ from swarm.host.process import run
 from swarm.rpc.cancellation import cancelled
 from swarm.v1.copies_pb2 import CopyTransfer
 
-from agent.volumes import capture, rounds
-from tests.unit.agent.test_volume_copies import Copying, copying
+from agent.volumes import capture, rounds, transfer, versions
+from tests.unit.agent.test_volume_copies import LONG_AGO, Copying, copying
 
 __all__ = ["copying"]
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")
@@ -31,7 +32,7 @@ TICK = 0.02  # seconds; longer than a tick of the kernel
 async def disk(
     request: pytest.FixtureRequest, tmp_path: Path, copying: Copying, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Path]:
-    """Puts the volume on its own file system, where each round makes a capture."""
+    """Puts the volume on its own file system."""
     kind, image, place = getattr(request, "param", "ext4"), tmp_path / "image", tmp_path / "disk"
     await run(["truncate", "--size", "300M" if kind == "xfs" else "16M", image])
     await run([f"mkfs.{kind}", "-q", image])
@@ -40,8 +41,6 @@ async def disk(
     if mounted.exit_code:
         pytest.skip(mounted.complaint)
     monkeypatch.setattr(capture, "CLOCK_TICK", TICK)
-    monkeypatch.setattr(rounds, "SLOW", float("inf") if kind == "xfs" else 0)
-    monkeypatch.setattr(rounds, "MAX_PASSES", 1)
     copying.source = place / "source"
     copying.source.mkdir()
     yield place
@@ -118,16 +117,10 @@ async def copy(copying: Copying, still: capture.Still) -> None:
 async def test_a_copy_shows_the_moment_of_the_freeze(copying: Copying, disk: Path, seed: int) -> None:
     writer = Writer(copying.source, seed)
 
-    @asynccontextmanager
-    async def still_and_the_receiver_loses_its_files() -> AsyncIterator[None]:
-        async with writer.still():
-            yield
-        await copying.copies.remove("data")
-
     writing = asyncio.create_task(writer.run())
     try:
-        for still in (still_and_the_receiver_loses_its_files, writer.still, writer.still):
-            await copy(copying, still)
+        for _ in range(3):
+            await copy(copying, writer.still)
             assert described(copying.copied) == writer.frozen
             assert not list((disk / "scratch").iterdir())
         assert not writing.done()
@@ -137,12 +130,10 @@ async def test_a_copy_shows_the_moment_of_the_freeze(copying: Copying, disk: Pat
 
 @pytest.fixture
 def large(disk: Path, monkeypatch: pytest.MonkeyPatch) -> int:
-    """Rounds capture only the files that keep changing and have this size."""
-    for module in (capture, rounds):
-        monkeypatch.setattr(module, "LARGE", 10_000)
+    """Files of this size are captured ahead although they keep changing."""
+    monkeypatch.setattr(capture, "LARGE", 10_000)
     monkeypatch.setattr(capture, "_COMPARED_BYTES", 4096)
     monkeypatch.setattr(capture, "CLOCK_TICK", 3600)  # so all files count as changing
-    monkeypatch.setattr(rounds, "SLOW", float("inf"))
     return 10_000
 
 
@@ -151,8 +142,7 @@ async def test_busy_files_that_are_sent_after_the_thaw_show_the_same_moment(
     copying: Copying, large: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(capture, "CLOCK_TICK", 0.3)
-    monkeypatch.setattr(rounds, "MAX_PASSES", 2)
-    monkeypatch.setattr(rounds, "SHORT", 0)
+    monkeypatch.setattr(capture, "SHORT", 0)
     writer = Writer(copying.source, seed)
     writing = asyncio.create_task(writer.run())
     try:
@@ -259,12 +249,103 @@ async def test_a_capture_that_takes_too_long_leaves_nothing(
 async def test_listing_the_files_counts_towards_the_longest_freeze(
     copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write_list = rounds.write_list
+    def still() -> nullcontext[None]:
+        monkeypatch.setattr(rounds, "write_list", lambda *_: asyncio.Event().wait())
+        return nullcontext()
 
-    async def hang_while_frozen(*arguments, changing):
-        await (write_list(*arguments, changing=True) if changing else asyncio.Event().wait())
-
-    monkeypatch.setattr(rounds, "write_list", hang_while_frozen)
     monkeypatch.setattr(rounds, "MAX_FROZEN", 0.1)
+    copying.scratch = None
     with pytest.raises(DeadlineExceeded, match=r"within 0\.1 s"):
-        await copy(copying, nullcontext)
+        await copy(copying, still)
+
+
+async def test_a_backup_shows_the_moment_of_the_freeze(copying: Copying, disk: Path) -> None:
+    writer = Writer(copying.source, 6)
+    writing = asyncio.create_task(writer.run())
+    try:
+        for _ in range(3):
+            async with copying.scratch() as directory:
+                await capture.capture(copying.source, directory / "content", writer.still, SystemClock())
+                assert described(directory / "content") == writer.frozen
+    finally:
+        await cancelled(writing)
+
+
+async def test_an_older_agent_gets_a_whole_capture(
+    copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receive = transfer.receive
+
+    async def receive_as_released(*arguments):
+        async for answer in receive(*arguments):
+            answer.partial = False
+            yield answer
+
+    monkeypatch.setattr(transfer, "receive", receive_as_released)
+    monkeypatch.setattr(versions, "match_list", None)
+    monkeypatch.setattr(rounds, "SHORT", 0)
+    writer = Writer(copying.source, 7)
+    await copy(copying, writer.still)
+    assert described(copying.copied) == writer.frozen
+
+
+async def test_unchanged_files_are_not_captured_and_moved_ones_are(copying: Copying, disk: Path) -> None:
+    copying.write("large", os.urandom(8_000_000))
+    for name in ("one/file", "two/file", "gone/file", "kept/gone", "kept/file", "linked/file", "becomes a file/file"):
+        copying.write(name, name[:3])
+    (copying.source / "kept/link").hardlink_to(copying.source / "linked/file")
+    await asyncio.sleep(2 * TICK)
+    frozen, root = [], copying.source
+
+    @asynccontextmanager
+    async def still() -> AsyncIterator[None]:
+        for old, new in (("one", "three"), ("two", "one"), ("linked", "moved")):
+            (root / old).rename(root / new)
+        (root / "two").symlink_to("one")
+        (root / "kept/gone").unlink()
+        for name in ("gone", "becomes a file"):
+            shutil.rmtree(root / name)
+        copying.write("becomes a file", "now")
+        assert not any(path.stat().st_size > 10_000 for path in disk.glob("scratch/*/pool/*"))
+        assert list(disk.glob("scratch/*/pool"))
+        yield
+        frozen.append((described(root), times(root)))
+
+    await copy(copying, still)
+    assert frozen == [(described(copying.copied), times(copying.copied))]
+
+
+def times(root: Path) -> dict[Path, int]:
+    return {path.relative_to(root): path.lstat().st_mtime_ns for path in (root, *root.rglob("*"))}
+
+
+@pytest.mark.parametrize("mishap", ["missing", "other"])
+async def test_a_partial_pass_never_completes_a_wrong_copy(copying: Copying, disk: Path, mishap: str) -> None:
+    """rsync can miss a file that has not changed, if its directory is moved away and back."""
+    copying.write("file", "right")
+    await asyncio.sleep(2 * TICK)
+    arrived, freezes = copying.copied.parent.with_name("incoming") / "content/file", []
+
+    def still() -> nullcontext[None]:
+        if not freezes:
+            arrived.unlink() if mishap == "missing" else arrived.write_text("wrong")
+        freezes.append(True)
+        return nullcontext()
+
+    await copy(copying, still)
+    assert ((copying.copied / "file").read_text(), (copying.copied / "file").stat().st_mtime) == ("right", LONG_AGO)
+
+
+async def test_several_processes_share_the_comparison(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(versions, "SHARE_BYTES", 1000)
+    names = [os.fsdecode(b"%d/\xff %d\n" % (number % 2, number)) for number in range(3000)]
+    for name in names:
+        copying.write(name, "")
+    with tempfile.TemporaryFile() as listing:
+        await versions.write_list(copying.source, float("inf"), listing)
+        async with versions.comparing(copying.source, listing) as changed:
+            assert await changed() == []
+            await asyncio.sleep(TICK)
+            for name in names[::7]:
+                copying.write(name, "")
+            assert sorted(await changed()) == sorted(map(os.fsencode, names[::7]))

@@ -68,7 +68,7 @@ class Copying:
         if complete:
             start.contents_at.CopyFrom(timestamp(at))
         with tempfile.TemporaryFile() as listing:
-            await write_list(self.source, time.time() + (60 if settled else -60), listing, changing=True)
+            await write_list(self.source, time.time() + (60 if settled else -60), listing)
             steps = Steps(listing)
             steps.go.set()
             steps.valid.set()

@@ -1,0 +1,172 @@
+"""Lists the versions of a volume's files, and finds those that have changed since.
+
+A list has one record `VERSION TIME PATH` for each name, ended by a zero byte. Parents come first, and the root has an empty
+path. VERSION is the inode and its ctime, which no program can set. TIME is the mtime of a regular file, or else the letter of
+the file's type, as `find` prints them.
+
+A file that is not settled (`capture.settle`) can change even without a new ctime. It has a new random VERSION in each list.
+
+The work on each file runs in processes of their own (`main`), so that several cores can share it. This module therefore imports
+little.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import sys
+from collections.abc import Iterator
+
+_PIECE_BYTES = 1 << 20
+GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+
+
+class Tree:
+    """Opens the directories of a volume. A container cannot lead it outside by exchanging one for a symbolic link.
+
+    It keeps the last directory and its parents open, so it does not notice if they move."""
+
+    def __init__(self, root: str) -> None:
+        self._names: list[bytes] = []
+        self._handles = [os.open(root, os.O_RDONLY | os.O_DIRECTORY)]
+
+    def __enter__(self) -> Tree:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for handle in self._handles:
+            os.close(handle)
+
+    def directory(self, path: bytes) -> int | None:
+        """A descriptor that is valid until the next call. None if there is no such directory. Raises OSError."""
+        names = path.split(b"/") if path else []
+        while self._names != names[: len(self._names)]:
+            self._names.pop()
+            os.close(self._handles.pop())
+        for name in names[len(self._names) :]:
+            try:
+                self._handles.append(
+                    os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=self._handles[-1])
+                )
+            except OSError as error:
+                if error.errno not in GONE:
+                    raise
+                return None
+            self._names.append(name)
+        return self._handles[-1]
+
+    def names(self, path: bytes) -> list[bytes]:
+        """The entries of a directory. Raises OSError."""
+        handle = self.directory(path)
+        return [] if handle is None else os.listdir(b"/proc/self/fd/%d" % handle)  # noqa: PTH208
+
+
+def split(path: bytes) -> tuple[bytes, bytes]:
+    """The parent and the last name."""
+    parent, _, name = path.rpartition(b"/")
+    return parent, name or b"."
+
+
+def join(parent: bytes, name: bytes) -> bytes:
+    return parent + b"/" + name if parent else name
+
+
+def version(status: os.stat_result) -> bytes:
+    return b"%d:%d.%09d0" % (status.st_ino, *divmod(status.st_ctime_ns, 10**9))
+
+
+def record(path: bytes, status: os.stat_result, settled_at: float) -> bytes:
+    """With its zero byte."""
+    if stat.S_ISREG(status.st_mode):
+        time = b"%d.%09d0" % divmod(status.st_mtime_ns, 10**9)
+    else:
+        time = stat.filemode(status.st_mode)[0].encode()
+    return b"%b %b %b\0" % (
+        version(status) if status.st_ctime < settled_at else os.urandom(16).hex().encode(),
+        time,
+        path,
+    )
+
+
+def records(descriptor: int) -> Iterator[bytes]:
+    """The records of a file, without their zero bytes."""
+    rest, offset = b"", 0
+    while piece := os.pread(descriptor, _PIECE_BYTES, offset):
+        offset += len(piece)
+        *found, rest = (rest + piece).split(b"\0")
+        yield from found
+
+
+def _list(root: str, settled_at: float) -> Iterator[bytes]:
+    """What vanishes meanwhile is left out. Its directory then has a new version."""
+    with Tree(root) as tree:
+        yield record(b"", os.stat(root), settled_at)  # noqa: PTH116
+        waiting = [b""]
+        while waiting:
+            parent = waiting.pop()
+            handle = tree.directory(parent)
+            for name in tree.names(parent) if handle is not None else ():
+                try:
+                    status = os.lstat(name, dir_fd=handle)
+                except FileNotFoundError:
+                    continue
+                yield record(path := join(parent, name), status, settled_at)
+                if stat.S_ISDIR(status.st_mode):
+                    waiting.append(path)
+
+
+_Known = dict[bytes, list[tuple[bytes, int, int]]]  # directory → name, inode and ctime of its entries
+
+
+def _share(descriptor: int, index: int, shares: int) -> _Known:
+    """One of several equal parts of a list."""
+    known: _Known = {}
+    for number, each in enumerate(records(descriptor)):
+        if number // 1000 % shares == index:
+            listed, _, path = each.split(b" ", 2)
+            parent, name = split(path)
+            inode, _, ctime = listed.partition(b":")
+            numbers = (int(inode), int(ctime[:-1].replace(b".", b""))) if ctime else (-1, -1)
+            known.setdefault(parent, []).append((name, *numbers))
+    for entries in known.values():
+        entries.sort(key=lambda entry: entry[1])  # the order of the inodes on the disk
+    return known
+
+
+def _changed(root: str, known: _Known) -> Iterator[bytes]:
+    """Containers are frozen while this runs, so it does only one system call for each file."""
+    with Tree(root) as tree:
+        for parent, entries in known.items():
+            handle = tree.directory(parent)
+            for name, inode, ctime in entries:
+                try:
+                    if handle is not None:
+                        status = os.lstat(name, dir_fd=handle)
+                        if status.st_ctime_ns == ctime and status.st_ino == inode:
+                            continue
+                except FileNotFoundError:
+                    pass
+                yield join(parent, name) + b"\0"
+
+
+def main(command: str, root: str, descriptor: str, *arguments: str) -> None:
+    """* `list ROOT DESCRIPTOR SETTLED_AT` writes a list to the descriptor.
+    * `compare ROOT DESCRIPTOR INDEX SHARES` reads a share of a list. For each line of its input, it prints a line with a number
+      and then so many bytes: the paths that have changed or are gone. The root is `.` there."""
+    if command == "list":
+        with open(f"/proc/self/fd/{descriptor}", "wb") as listing:  # noqa: PTH123
+            listing.writelines(_list(root, float(arguments[0])))
+        return
+    known = _share(int(descriptor), *map(int, arguments))
+    for _ in sys.stdin:
+        paths = b"".join(_changed(root, known))
+        sys.stdout.buffer.write(b"%d\n%b" % (len(paths), paths))
+        sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    try:
+        main(*sys.argv[1:])
+    except OSError as failure:
+        sys.exit(str(failure))
