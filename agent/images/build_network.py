@@ -23,6 +23,7 @@ from swarm import names
 from swarm.errors import InternalError, ResourceExhausted
 
 from agent.network import host_kernel, namespaces, rtnetlink, task_kernel
+from agent.network.forwarding import IPV4, Forwarding
 from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, DEFAULT_MTU
 from agent.network.netlink import NetlinkSocket
 from agent.network.nft import NftContexts
@@ -86,7 +87,7 @@ def host_table(number: int) -> Table:
                 "type filter hook forward priority -10; policy accept;",
             ),
             "source": Chain(
-                (f"ip saddr {address} oifname != {bridge} masquerade",),
+                (f"iifname {bridge} ip saddr {address} oifname != {bridge} masquerade",),
                 "type nat hook postrouting priority 100; policy accept;",
             ),
         },
@@ -114,7 +115,7 @@ class BuildNetworks:
             path = self._directory / str(number)
             self._open.add(number)
             try:
-                await threads.run(_make, tools, path, number)
+                await threads.run(_make, tools, Forwarding(self._directory.parent, tools.contexts), path, number)
                 with self._resolving(path, scratch):
                     yield path
             finally:
@@ -173,8 +174,9 @@ def _interfaces() -> set[str]:
     return {name for _, name in socket.if_nameindex()}
 
 
-def _make(tools: Tools, path: Path, number: int) -> None:
-    host_kernel.prepare()
+def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int) -> None:
+    forwarding.enable(IPV4)
+    host_kernel.unfilter_our_bridges()
     wired = wiring(number)
     interface = wired.interfaces[0]
     bridge = bridge_name(number)

@@ -99,6 +99,8 @@ class Containers:
             "inode": attached.inode,
             "networks": [interface.network_id for interface in wiring.interfaces if not interface.ingress],
             "nameservers": list(wiring.nameservers),
+            "search": list(wiring.search),
+            "ipv6": any(interface.cidr6 for interface in wiring.interfaces),
             "outside": wiring.reaches_outside,
             "stack": wiring.stack,
             "links": wiring.linked(),

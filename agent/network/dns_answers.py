@@ -6,6 +6,7 @@ process must stay small.
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import random
 import re
@@ -13,12 +14,13 @@ import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from dnslib import AAAA, EDNS0, PTR, QTYPE, RCODE, RR, A, DNSError, DNSRecord
+from dnslib import AAAA, CNAME, EDNS0, PTR, QTYPE, RCODE, RR, A, DNSError, DNSLabel, DNSLabelError, DNSRecord
 
 TIME_TO_LIVE = 1  # seconds; short, because the addresses of tasks change with every update
 PLAIN_UDP_BYTES = 512  # RFC 1035: the limit for clients that announce no size
 MAX_QUERY_BYTES = 4096
 HEADER_BYTES = 12
+MAX_SEARCH_DOMAINS = 32
 MAX_UDP_BYTES = 1232  # fits any network path without fragments (DNS flag day 2020)
 ADDRESS_BYTES = 16  # size of one address in an answer
 # More addresses do not fit into a DNS message (64 KiB). The UDP limit is one more than fits, so that the reply is
@@ -26,6 +28,8 @@ ADDRESS_BYTES = 16  # size of one address in an answer
 MAX_ADDRESSES = 4000
 MAX_UDP_ADDRESSES = MAX_UDP_BYTES // ADDRESS_BYTES + 1
 REVERSE_SUFFIX = ".in-addr.arpa"
+# These types lead clients to a host, so an alias hides them. 64 and 65 are SVCB and HTTPS, which carry addresses.
+_LEADING_TYPES = (QTYPE.A, QTYPE.AAAA, QTYPE.ANY, QTYPE.CNAME, QTYPE.MX, 64, 65)
 _TASK_SUFFIX = re.compile(r"\.(\d+|[0-9a-z]{20,})$")  # a slot or the id of a node (`swarm.names.task_name`)
 
 
@@ -106,11 +110,13 @@ def answer(
     stream: bool,
     stack: str = "",
     links: Mapping[str, Sequence[str]] | None = None,
+    may_forward: bool = True,
 ) -> bytes | None:
     """Returns the reply; None if an upstream server must answer; b"" if the query is invalid.
 
     `stream`: whether the query came over TCP. `stack`: that of the container that asks. `links`: its own aliases
-    for other names.
+    for other names. `may_forward`: whether the other records of an alias that is a real domain, such as TXT, come from
+    an upstream server.
     """
     request = _parsed(query)
     if request is None:
@@ -132,6 +138,8 @@ def answer(
         addresses = linked or lookup(name, networks, stack)
         if addresses is None:
             return None
+        if may_forward and request.q.qtype not in _LEADING_TYPES and _may_be_a_domain(name, networks):
+            return None
         if kind in ("A", "AAAA", "ANY"):
             type_, data = (QTYPE.AAAA, AAAA) if kind == "AAAA" else (QTYPE.A, A)
             fitting = [one for one in addresses if (":" in one) == (kind == "AAAA")]
@@ -139,6 +147,13 @@ def answer(
             for one in rng.sample(fitting, min(len(fitting), limit)):
                 reply.add_answer(RR(request.q.qname, type_, ttl=TIME_TO_LIVE, rdata=data(one)))
     return _pack(request, reply, stream=stream)
+
+
+def _may_be_a_domain(name: str, networks: Sequence[NetworkNames]) -> bool:
+    """Whether a name that the networks know may also exist outside. `web`, `tasks.web` and `web.NETWORK` do not."""
+    name = name.rstrip(".").lower()
+    is_own = any(name in network.names for network in networks) or lookup(name, networks) is None  # or a link
+    return "." in name and not name.startswith("tasks.") and is_own
 
 
 def large_services(query: bytes, networks: Sequence[NetworkNames], stack: str = "") -> set[str]:
@@ -169,6 +184,43 @@ def failure(query: bytes) -> bytes:
     reply = request.reply(ra=1)
     reply.header.rcode = RCODE.SERVFAIL
     return bytes(reply.pack())
+
+
+def searches(query: bytes, domains: Sequence[str]) -> list[bytes]:
+    """The query once for each search domain, if it asks for the address of a name without dots."""
+    request = _parsed(query) if domains else None
+    if request is None or request.q.qtype not in (QTYPE.A, QTYPE.AAAA) or len(request.q.qname.label) != 1:
+        return []
+    short, found = request.q.qname.label, []
+    for domain in domains[:MAX_SEARCH_DOMAINS]:
+        with contextlib.suppress(DNSError, DNSLabelError):  # the name is too long
+            request.q.qname = DNSLabel([*short, *(label for label in domain.encode().split(b".") if label)])
+            found.append(bytes(request.pack()))
+    return found
+
+
+def exists(reply: bytes) -> bool:
+    """Whether the reply says that the name exists. It need not have records of the type."""
+    return len(reply) >= HEADER_BYTES and reply[3] & 0x0F == RCODE.NOERROR
+
+
+def has_records(reply: bytes) -> bool:
+    """Whether the reply has records, or more of them than fit."""
+    return exists(reply) and (reply[6:8] != b"\0\0" or bool(reply[2] & 0x02))
+
+
+def as_alias(query: bytes, found: bytes, *, stream: bool) -> bytes:
+    """The reply to a query for a short name, made from the reply to one of its `searches`. The short name is a CNAME."""
+    request = DNSRecord.parse(query)
+    try:
+        whole = DNSRecord.parse(found[:MAX_QUERY_BYTES])  # see `is_plain_question`
+        reply = request.reply(ra=1, aa=0)
+        reply.header.tc = whole.header.tc
+        if whole.rr:
+            reply.add_answer(RR(request.q.qname, QTYPE.CNAME, ttl=TIME_TO_LIVE, rdata=CNAME(whole.q.qname)), *whole.rr)
+        return _pack(request, reply, stream=stream)
+    except (DNSError, DNSLabelError):
+        return failure(query)
 
 
 def _pack(request: DNSRecord, reply: DNSRecord, *, stream: bool) -> bytes:

@@ -61,15 +61,29 @@ def _large_services(overlay: OverlayView) -> Record:
 
 def resolv_conf(dns: types.DnsConfig | None, host: str) -> str:
     """The container's /etc/resolv.conf. `host`: the host's file; its search domains apply if the service has none."""
-    search = list(dns.search) if dns is not None and dns.search else _search_domains(host)
+    search = _search_list(dns, host)
     options = list(dns.options) if dns is not None else []
-    if not any(option.startswith("ndots:") for option in options):
-        options.append("ndots:0")
+    if not _sets_ndots(dns):
+        options.append("ndots:0")  # a service's name wins over the same name in a search domain
     lines = [f"nameserver {RESOLVER_ADDRESS}"]
-    if search and search != ["."]:
+    if search:
         lines.append(f"search {' '.join(search)}")
     lines.append(f"options {' '.join(options)}")
     return "\n".join(lines) + "\n"
+
+
+def searched_by_resolver(dns: types.DnsConfig | None, host: str) -> list[str]:
+    """The search domains that the resolver applies for the container. With `ndots:0`, musl ignores them."""
+    return [] if _sets_ndots(dns) else _search_list(dns, host)
+
+
+def _sets_ndots(dns: types.DnsConfig | None) -> bool:
+    return dns is not None and any(option.startswith("ndots:") for option in dns.options)
+
+
+def _search_list(dns: types.DnsConfig | None, host: str) -> list[str]:
+    search = list(dns.search) if dns is not None and dns.search else _search_domains(host)
+    return [] if search == ["."] else search
 
 
 def _search_domains(text: str) -> list[str]:

@@ -11,6 +11,7 @@ import errno
 import socket
 from collections.abc import Iterable
 from dataclasses import dataclass
+from pathlib import Path
 
 from agent.network import rtnetlink
 from agent.network.layout import ALIAS, REMOVAL_GROUP, bridge_name, ours, overlay_alias, tunnel_name, vni_of
@@ -21,7 +22,7 @@ from agent.network.rtnetlink import NTF_SELF, NUD_NOARP, NUD_PERMANENT, Link
 
 LEARNED_SECONDS = 20 * 86_400  # idle connections need learned entries; more would overflow 32 bits of kernel ticks
 LOOPBACK_INDEX = 1
-SYSCTLS = {"net.ipv4.ip_forward": "1", "net.bridge.bridge-nf-call-iptables": "0"}
+BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
 
 
 @dataclass(frozen=True)
@@ -50,14 +51,28 @@ def our_links() -> list[Link]:
         return [link for link in rtnetlink.list_links(netlink) if ours(link.alias)]
 
 
-def prepare() -> None:
-    """Sets the sysctls that overlays need: IP forwarding on, IP filtering of bridged frames off.
+def filters_all_bridges() -> bool:
+    """Whether the host's IPv4 firewall filters the frames of all bridges. Docker turns this on."""
+    setting = Path("/proc/sys", *BRIDGE_FILTER.split("."))
+    return setting.exists() and int(setting.read_text()) != 0
 
-    Docker turns that filtering on. A firewall that drops forwarded packets would then cut every overlay, and a
-    container could not reach itself through a published port of its host.
+
+def unfilter_our_bridges() -> None:
+    """Moves the filtering of bridged frames from the whole host to each bridge of another program.
+
+    On our bridges, a firewall that drops forwarded packets would cut every overlay, and a container could not reach itself
+    through a published port of its host. Docker needs the filter on its own bridges, to isolate containers.
     """
-    for name, value in SYSCTLS.items():
-        set_where_present(name, value)
+    if filters_all_bridges():
+        _filter_other_bridges()
+        write_sysctl(BRIDGE_FILTER, "0")
+        _filter_other_bridges()  # those that were created meanwhile
+
+
+def _filter_other_bridges() -> None:
+    with NetlinkSocket() as netlink:
+        others = [link for link in rtnetlink.list_links(netlink) if link.kind == "bridge" and not ours(link.alias)]
+        netlink.execute([rtnetlink.filter_bridge(link.index, link.name) for link in others])
 
 
 def read(expected: Iterable[Overlay]) -> HostState:

@@ -231,5 +231,5 @@ def _postrouting(overlays: list[Overlay]) -> Chain:
     rules = [f"oifname @bridges ct status dnat ip saddr {{ {', '.join(returning)} }} masquerade"]
     outside = sorted({overlay.subnet for overlay in overlays if overlay.gateway and not overlay.ingress})
     if outside:
-        rules.append(f"oifname != @bridges ip saddr {{ {', '.join(outside)} }} masquerade")
+        rules.append(f"iifname @bridges oifname != @bridges ip saddr {{ {', '.join(outside)} }} masquerade")
     return Chain(tuple(rules), "type nat hook postrouting priority 100; policy accept;")

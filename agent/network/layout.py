@@ -19,6 +19,7 @@ LOCAL_BRIDGE_PREFIX = "swl"
 BUILD_BRIDGE_PREFIX = "swbuild"
 TABLE = "swarm"  # nftables, in the host's and in the containers' namespaces
 LOCAL_TABLE = "swarm_local"  # in the host's namespace
+FORWARDING_TABLE = "swarm_forwarding"  # the same
 
 VXLAN_OVERHEAD = 50  # bytes: IPv4 20, UDP 8, VXLAN 8, inner Ethernet 14 (the outer one does not count)
 MINIMUM_MTU = 576

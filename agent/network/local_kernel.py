@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterable
-from contextlib import suppress
-from pathlib import Path
 
 from swarm import names
 
 from agent.network import rtnetlink
+from agent.network.forwarding import IPV6, Forwarding
 from agent.network.host_kernel import enable_ipv6, remove_links, set_where_present
 from agent.network.layout import local_bridge_name, local_network_alias
 from agent.network.listeners import can_listen, find_programs
@@ -21,7 +20,7 @@ from agent.network.netlink import NetlinkSocket
 from agent.network.wiring import OpenPort
 
 
-def provide(network: LocalBridge) -> None:
+def provide(network: LocalBridge, forwarding: Forwarding) -> None:
     """Creates the bridge. Does nothing if it is there. Raises OSError."""
     bridge = network.bridge
     with NetlinkSocket() as netlink:
@@ -40,7 +39,7 @@ def provide(network: LocalBridge) -> None:
             enable_ipv6(bridge)
             netlink.execute([rtnetlink.add_address(index, network.host6, bridge)])
             if not network.internal:
-                _forward_ipv6()
+                forwarding.enable(IPV6)
         else:
             set_where_present(f"net.ipv6.conf.{bridge}.disable_ipv6", "1")
         if network.gateway:
@@ -52,16 +51,6 @@ def provide(network: LocalBridge) -> None:
                 rtnetlink.set_link(index, f"start the bridge {bridge}", up=True),
             ]
         )
-
-
-def _forward_ipv6() -> None:
-    """A host that forwards ignores its routers and loses its default route, unless `accept_ra` is 2."""
-    settings = Path("/proc/sys/net/ipv6/conf")
-    for _, name in socket.if_nameindex():
-        with suppress(FileNotFoundError):  # the interface has just gone
-            if [int((settings / name / key).read_text()) for key in ("accept_ra", "forwarding")] == [1, 0]:
-                (settings / name / "accept_ra").write_text("2")
-    (settings / "all" / "forwarding").write_text("1")
 
 
 def remove(network_id: str) -> None:

@@ -13,6 +13,7 @@ from swarm.specs.ports import PortKey
 
 from agent.network import connections, local_kernel, task_kernel
 from agent.network.containers import Containers, as_swarm_error, verify_table
+from agent.network.forwarding import Forwarding
 from agent.network.layout import LOCAL_TABLE
 from agent.network.local_bridge import LocalBridge
 from agent.network.local_rules import local_records, local_table, local_table6
@@ -25,11 +26,12 @@ from agent.network.wiring import OpenPort
 class LocalPlane:
     """`networks` has the local networks of this host by id."""
 
-    def __init__(self, tools: Tools, containers: Containers, resolver: ResolverClient) -> None:
+    def __init__(self, tools: Tools, containers: Containers, resolver: ResolverClient, forwarding: Forwarding) -> None:
         self.networks: dict[str, LocalBridge] = {}
         self._tools = tools
         self._containers = containers
         self._resolver = resolver
+        self._forwarding = forwarding
         self._table: Table | None = None  # None: unknown, write all of it
         self._table6: Table | None = None  # None: there is none; its content is known only if `_table` is
         self._published: dict[OpenPort, str] = {}  # published ports, and the addresses that they lead to
@@ -40,7 +42,7 @@ class LocalPlane:
         for network_id in network_ids & self.networks.keys():
             network = self.networks[network_id]
             with as_swarm_error(f"network {network.name} cannot be set up"):
-                await self._tools.threads.run(local_kernel.provide, network)
+                await self._tools.threads.run(local_kernel.provide, network, self._forwarding)
 
     async def remove(self, network_id: str) -> None:
         network = self.networks.pop(network_id, None)
@@ -54,6 +56,7 @@ class LocalPlane:
         """Programs the host's table, then the names."""
         async with self._refreshing:
             wirings = self._containers.local_wirings().values()
+            rewritten = self._table is None
             table = local_table(self.networks.values(), wirings)
             commands = difference(self._table, table)
             table6 = local_table6(self.networks.values())
@@ -66,14 +69,15 @@ class LocalPlane:
                 with as_swarm_error("the local networks of this host cannot be programmed"):
                     await self._tools.threads.run(task_kernel.program_host, self._tools, commands)
                 self._table, self._table6 = table, table6
-            await self._forget_flows({port: wiring.host_port_address for wiring in wirings for port in wiring.ports})
+            published = {port: wiring.host_port_address for wiring in wirings for port in wiring.ports}
+            await self._forget_flows(published, rewritten=rewritten)
             await self._resolver.set_local_networks(local_records(self.networks.values(), wirings))
 
-    async def _forget_flows(self, published: dict[OpenPort, str]) -> None:
+    async def _forget_flows(self, published: dict[OpenPort, str], *, rewritten: bool) -> None:
         """UDP clients that go on sending reach the port's next container, not whoever has the address of the last one."""
         before, self._published = self._published, published
         gone = set(before.values()) - set(published.values())
-        opened = {port.number for port in published.keys() - before.keys() if port.protocol == "udp"}
+        opened = {port.number for port in published if port.protocol == "udp" and (rewritten or port not in before)}
         if gone or opened:
             with as_swarm_error("the last connections of a container cannot be forgotten"):
                 await self._tools.threads.run(connections.forget, gone, opened)

@@ -59,7 +59,7 @@ def local_table(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> T
 def local_table6(networks: Iterable[LocalBridge]) -> Table | None:
     """The same for IPv6, but without published ports. None if no network has IPv6."""
     bridges = sorted((one for one in networks if one.subnet6), key=lambda network: network.bridge)
-    outside = tuple(f'oifname != "{one.bridge}" ip6 saddr {one.subnet6} masquerade' for one in bridges if one.gateway)
+    outside = tuple(_masquerade(one, f"ip6 saddr {one.subnet6}") for one in bridges if one.gateway)
     chains = {"forwarding": _forwarding("icmpv6"), "source_nat": Chain(outside, _POSTROUTING)}
     return Table("ip6", LOCAL_TABLE, sets=_bridge_sets(bridges), chains=chains) if bridges else None
 
@@ -92,10 +92,13 @@ def _bridges(networks: Iterable[LocalBridge]) -> ElementSet:
 def _source_nat(networks: Iterable[LocalBridge]) -> Chain:
     subnets = [network.subnet for network in networks]
     rules = [f"oifname @bridges ct status dnat ip saddr {{ {', '.join(['127.0.0.0/8', *subnets])} }} masquerade"]
-    rules += [
-        f'oifname != "{network.bridge}" ip saddr {network.subnet} masquerade' for network in networks if network.gateway
-    ]
+    rules += [_masquerade(network, f"ip saddr {network.subnet}") for network in networks if network.gateway]
     return Chain(tuple(rules), _POSTROUTING)
+
+
+def _masquerade(network: LocalBridge, source: str) -> str:
+    """Only for packets from the bridge: a neighbour of the host may send with an address of the same subnet."""
+    return f'iifname "{network.bridge}" oifname != "{network.bridge}" {source} masquerade'
 
 
 def local_records(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> dict[str, dict[str, Any]]:

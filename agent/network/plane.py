@@ -31,7 +31,8 @@ from agent.host.layout import is_local
 from agent.network import connections, host_kernel, local_kernel, task_kernel, usage, verification
 from agent.network.attachments import SwarmAttachments
 from agent.network.containers import Containers, as_swarm_error
-from agent.network.dns_records import hosts_file, network_records, resolv_conf
+from agent.network.dns_records import hosts_file, network_records, resolv_conf, searched_by_resolver
+from agent.network.forwarding import IPV4, Forwarding
 from agent.network.host_rules import publishers
 from agent.network.interface import ContainerNetwork, NetworkView
 from agent.network.layout import DEFAULT_MTU, TABLE, is_of_swarm, subject
@@ -64,7 +65,8 @@ class LinuxDataPlane:
         self._resolver = ResolverClient(run_dir, state_dir / "logs" / "resolver.log", resolv_conf_path)
         self._containers = Containers(run_dir, self._tools)
         self.attachments = SwarmAttachments(self._containers.local_wirings)
-        self.local = LocalPlane(self._tools, self._containers, self._resolver)
+        self._forwarding = Forwarding(run_dir, self._tools.contexts)
+        self.local = LocalPlane(self._tools, self._containers, self._resolver, self._forwarding)
         self._applying = asyncio.Lock()
         self._shaping = asyncio.Lock()  # held while bridges change: no container may choose one then
         self._starting = asyncio.Lock()
@@ -88,12 +90,16 @@ class LinuxDataPlane:
                 return
             with as_swarm_error("the network of this host cannot be prepared"):
                 self._containers.tasks.namespaces.mkdir(parents=True, exist_ok=True)
-                await self._threads.run(host_kernel.prepare)
+                await self._threads.run(self._prepare)
                 await self._threads.run(self._containers.adopt)
             await self._resolver.start(
                 {id_: self._containers.described(one) for id_, one in self._containers.attached.items()}
             )
             self._watch = asyncio.create_task(self._watch_resolver())
+
+    def _prepare(self) -> None:
+        self._forwarding.enable(IPV4)
+        host_kernel.unfilter_our_bridges()
 
     async def clear(self) -> None:
         """See `DataPlane`."""
@@ -109,6 +115,8 @@ class LinuxDataPlane:
                     await self._leave_overlays()
                 finally:
                     await self._threads.run(self._remove_swarm)
+                if self._watch is None:
+                    await self._threads.run(self._forwarding.release)
 
     async def _leave_overlays(self) -> None:
         """Only the containers of people stay, and only in local networks."""
@@ -232,7 +240,7 @@ class LinuxDataPlane:
         with as_swarm_error("the networks of this host cannot be verified"):
             found = await self._differences()
             if found and repair:
-                await self._threads.run(host_kernel.prepare)
+                await self._threads.run(self._prepare)
                 async with self._applying:
                     self._in_force = None
                     self._swarm.forget_kernel()
@@ -245,7 +253,7 @@ class LinuxDataPlane:
 
     async def _differences(self) -> list[str]:
         async with self._applying:
-            found = await self._threads.run(lambda: list(verification.wrong_sysctls()))
+            found = await self._threads.run(lambda: [*self._forwarding.differences(), *verification.wrong_sysctls()])
             found += await self._swarm.differences()
             found += await self.local.differences()
         interfaces = self._containers.interfaces()
@@ -272,6 +280,7 @@ class LinuxDataPlane:
         endpoints: Iterable[LocalEndpoint] = (),
     ) -> ContainerNetwork:
         """See `DataPlane`. Returns the existing network if the container is already attached."""
+        host_resolv_conf = self._host_resolv_conf()
         if task_id not in self._containers.attached:
             if task_id in self._containers.building:
                 raise FailedPrecondition(f"{subject(task_id)} is being attached already")
@@ -285,6 +294,7 @@ class LinuxDataPlane:
                     hostname=hostname,
                     stack=stack,
                     nameservers=nameservers,
+                    search=searched_by_resolver(dns, host_resolv_conf),
                     ports=ports,
                 ).completed(endpoints)
                 self._containers.building[task_id] = wiring
@@ -299,7 +309,7 @@ class LinuxDataPlane:
         addresses = tuple(interface.address for interface in wiring.interfaces if not interface.ingress)
         return ContainerNetwork(
             namespace=self._containers.namespace(task_id),
-            resolv_conf=resolv_conf(dns, self._host_resolv_conf()),
+            resolv_conf=resolv_conf(dns, host_resolv_conf),
             hosts=hosts_file(hostname, addresses, extra_hosts),
             addresses=addresses,
         )

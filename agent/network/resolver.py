@@ -1,7 +1,8 @@
 """The DNS resolver for containers: `python -m agent.network.resolver`.
 
 Each host runs one resolver as a separate process, so that names resolve while the agent restarts. A thread enters each
-container's namespace to open the resolver's sockets there. Questions to upstream servers leave from the host.
+container's namespace to open the resolver's sockets there. The host's name servers are asked from the host. Those that
+the user names are asked from the container's namespace, because their addresses have their meaning there.
 
 The agent sends the list of containers and the names of their networks over a Unix socket (resolver_wire). The resolver
 saves them to disk and loads them when it restarts. Keep the imports few: this process runs on every host all the time.
@@ -32,16 +33,26 @@ import signal
 import socket
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from swarm.host import logs
 
-from agent.network.dns_answers import NetworkNames, answer, failure, large_services
+from agent.network.dns_answers import (
+    NetworkNames,
+    answer,
+    as_alias,
+    exists,
+    failure,
+    has_records,
+    large_services,
+    searches,
+)
 from agent.network.namespaces import NamespaceThreads
 from agent.network.resolver_demand import Demand
 from agent.network.resolver_loop import Connection, Loop, serve_connections, serve_datagrams
-from agent.network.resolver_upstream import HostResolvers, forward, read_dns, write_dns
+from agent.network.resolver_upstream import HostResolvers, OpenSocket, forward, is_asked_from_host, read_dns, write_dns
 from agent.network.resolver_wire import (
     PID,
     RESOLVER_ADDRESS,
@@ -143,6 +154,13 @@ def _listen(threads: NamespaceThreads, namespace: Path) -> tuple[socket.socket, 
         return datagrams, stream
 
 
+def _open_inside(
+    threads: NamespaceThreads, namespace: Path, family: socket.AddressFamily, kind: socket.SocketKind
+) -> socket.socket:
+    with threads.inside(namespace):
+        return socket.socket(family, kind)
+
+
 class Resolver:
     """The known networks and containers, and the connection with the agent. It answers while its `loop` runs."""
 
@@ -180,10 +198,35 @@ class Resolver:
         reply = self.answer(container, query, stream=stream, may_wait=False)
         if reply is not None:
             return reply
-        servers = tuple(container.get("nameservers") or ())
-        if not servers and container.get("outside", True):  # else DNS would be a way out of internal networks
-            servers = self._host.servers()
-        return await forward(query, servers, stream=stream) or failure(query)
+        reply = await self._forward(container, query, stream=stream)
+        if reply is not None and has_records(reply):
+            return reply
+        for search in searches(query, container.get("search", ())) if reply is not None else ():
+            found = await self._forward(container, search, stream=stream)
+            if found is None:
+                break
+            if exists(found):
+                return as_alias(query, found, stream=stream)
+        if reply is not None and exists(reply):
+            return reply
+        # An alias exists, whatever the upstream server says. Clients would remember an NXDOMAIN for its addresses too.
+        networks, stack = self._scope(container)
+        links = container.get("links")
+        own = answer(query, networks, self._rng, stream=stream, stack=stack, links=links, may_forward=False)
+        return own or reply or failure(query)
+
+    async def _forward(self, container: Message, query: bytes, *, stream: bool) -> bytes | None:
+        def opener(server: str) -> OpenSocket:
+            if is_asked_from_host(server, container):
+                return socket.socket
+            inside = partial(_open_inside, self._threads, Path(container["namespace"]))
+            return lambda family, kind: self._threads.call(inside, family, kind)
+
+        named = tuple(server for server in container.get("nameservers", ()) if server != RESOLVER_ADDRESS)
+        if named:
+            return await forward(query, named, stream=stream, opener=opener)
+        # Without this check, DNS would be a way out of internal networks.
+        return await forward(query, self._host.servers() if container.get("outside", True) else (), stream=stream)
 
     # ----------------------------------------------------------------------------------------------------- updates
 

@@ -68,8 +68,8 @@ class ResolverClient:
     async def set_container(self, container_id: str, container: Message | None) -> None:
         """Sets or, with None, removes a container.
 
-        `container`: {"namespace", "inode", "networks", "nameservers", "outside", "stack"}. Raises Unavailable, also if the
-        resolver cannot serve the container, because nothing would retry that before the next change.
+        `container`: see `Containers.described`. Raises Unavailable, also if the resolver cannot serve the container,
+        because nothing would retry that before the next change.
         """
         if container is None:
             self._wanted_containers.pop(container_id, None)

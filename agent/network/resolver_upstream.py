@@ -6,10 +6,13 @@ over TCP, or over UDP if TCP fails.
 
 from __future__ import annotations
 
+import contextlib
 import ipaddress
 import socket
 import time
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import Any
 
 from agent.network.resolver_loop import Connection
 from agent.network.resolver_wire import RESOLVER_ADDRESS
@@ -17,6 +20,8 @@ from agent.network.resolver_wire import RESOLVER_ADDRESS
 TIMEOUT_SECONDS = 2.0  # for each server
 MAX_SERVERS = 3
 _FAILED = {2, 4, 5}  # SERVFAIL, NOTIMP, REFUSED: this server cannot answer, but the next one may
+
+OpenSocket = Callable[[socket.AddressFamily, socket.SocketKind], socket.socket]
 
 
 class HostResolvers:
@@ -53,13 +58,36 @@ def parse_servers(text: str) -> tuple[str, ...]:
     return tuple(found[:MAX_SERVERS])
 
 
-async def forward(query: bytes, servers: tuple[str, ...], *, stream: bool, port: int = 53) -> bytes | None:
-    """Returns the first useful answer. If all servers fail, returns the first failure; None if none answers."""
+def is_asked_from_host(server: str, container: Mapping[str, Any]) -> bool:
+    """Whether the host asks a server that the user named. It does so only for containers that reach the outside.
+
+    These servers are the host itself, whose firewall may keep containers out, and IPv6 servers if the container lacks IPv6."""
+    if not container.get("outside", True) or server.startswith("127.") or server == "::1":
+        return False
+    if ":" in server:
+        return not container.get("ipv6")
+    with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+        probe.connect((server.encode(), 53))  # sends nothing, but chooses the source address
+        return bool(probe.getsockname()[0] == server)
+    return False
+
+
+async def forward(
+    query: bytes,
+    servers: tuple[str, ...],
+    *,
+    stream: bool,
+    port: int = 53,
+    opener: Callable[[str], OpenSocket] = lambda _: socket.socket,
+) -> bytes | None:
+    """Returns the first useful answer. If all servers fail, returns the first failure; None if none answers.
+
+    `opener` says how to open the socket for a server, and so in which namespace."""
     failure = None
     for server in servers[:MAX_SERVERS]:
         for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM) if stream else (socket.SOCK_DGRAM,):
             try:
-                reply = await _ask(query, server, port, kind)
+                reply = await _ask(query, server, port, kind, opener(server))
             except (OSError, EOFError):  # TimeoutError is an OSError
                 continue
             if reply[:2] != query[:2]:
@@ -71,11 +99,11 @@ async def forward(query: bytes, servers: tuple[str, ...], *, stream: bool, port:
     return failure
 
 
-async def _ask(query: bytes, server: str, port: int, kind: socket.SocketKind) -> bytes:
+async def _ask(query: bytes, server: str, port: int, kind: socket.SocketKind, open_socket: OpenSocket) -> bytes:
     # With a string in place of bytes, Python would load its tables for international names.
     family, _, _, _, address = socket.getaddrinfo(server.encode(), port, type=kind, flags=socket.AI_NUMERICHOST)[0]
     # Use a new socket for each question, so that an attacker must guess the source port too.
-    with socket.socket(family, kind) as asking:
+    with open_socket(family, kind) as asking:
         connection = Connection(asking, time.monotonic() + TIMEOUT_SECONDS)
         await connection.connect(address)
         if kind == socket.SOCK_STREAM:

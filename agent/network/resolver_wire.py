@@ -23,7 +23,7 @@ RESOLVER_PORT = 9953
 SOCKET = "resolver.sock"
 STATE = "resolver.json"
 PID = "resolver.pid"
-VERSION = 5  # the agent replaces a resolver of another version
+VERSION = 6  # the agent replaces a resolver of another version
 MAX_MESSAGE_BYTES = 64 << 20
 
 Message = dict[str, Any]

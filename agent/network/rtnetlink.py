@@ -37,6 +37,7 @@ IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_MASTER, IFLA_PROTINFO = 1, 3, 4, 10, 1
 IFLA_LINKINFO, IFLA_IFALIAS, IFLA_GROUP, IFLA_NET_NS_FD = 18, 20, 27, 28
 IFLA_INFO_KIND, IFLA_INFO_DATA = 1, 2
 IFLA_BRPORT_LEARNING = 8
+IFLA_BR_NF_CALL_IPTABLES = 36
 VETH_INFO_PEER = 1
 IFLA_VXLAN_ID, IFLA_VXLAN_LOCAL, IFLA_VXLAN_LEARNING, IFLA_VXLAN_AGEING = 1, 4, 7, 8
 IFLA_VXLAN_PROXY, IFLA_VXLAN_PORT, IFLA_VXLAN_UDP_CSUM = 11, 15, 18
@@ -102,6 +103,13 @@ def add_bridge(name: str, mac: str, mtu: int) -> Request:
     info = nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "bridge"))
     payload = _link() + text(IFLA_IFNAME, name) + attribute(IFLA_ADDRESS, mac_bytes(mac)) + u32(IFLA_MTU, mtu) + info
     return Request(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, payload, f"create the bridge {name}", EXISTS)
+
+
+def filter_bridge(index: int, name: str) -> Request:
+    """Makes the IPv4 firewall filter the frames of one bridge, whatever `bridge-nf-call-iptables` says."""
+    data = nested(IFLA_INFO_DATA, u8(IFLA_BR_NF_CALL_IPTABLES, 1))
+    payload = _link(index) + nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "bridge"), data)
+    return Request(RTM_NEWLINK, 0, payload, f"keep the firewall of the bridge {name}", GONE)
 
 
 def add_vxlan(name: str, *, vni: int, local: str, port: int, mtu: int, master: int) -> Request:

@@ -6,9 +6,11 @@ rewrites the whole table. It has no locks: `plane` calls one step at a time. The
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from agent.network import connections, host_kernel, task_kernel, usage, verification
 from agent.network.containers import Containers, verify_table
-from agent.network.host_rules import host_table, published_ports
+from agent.network.host_rules import PublishedPort, host_table, published_ports
 from agent.network.interface import NetworkView
 from agent.network.layout import TABLE
 from agent.network.local_plane import LocalPlane
@@ -35,7 +37,7 @@ class SwarmPlane:
         self._tunnels = Tunnels()
         self._port_backends: set[tuple[str, str]] = set()  # published ports, each with one of its backends
         self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be forgotten
-        self._withdrawn_ports: set[str] = set()  # the same for published ports
+        self._open_udp: set[str] = set()  # published UDP ports that have a backend and no untranslated flows
         self._host: HostState | None = None  # None: unknown, read the kernel
         self._host_table: Table | None = None
         self._usage_table: Table | None = None
@@ -87,22 +89,30 @@ class SwarmPlane:
         ports = await self._threads.run(self.claims.claim, ports)
         table = host_table(ports, self.overlays.values(), self._tunnels.ends.values(), view.node_id)
         commands = difference(self._host_table, table)
+        if self._host_table is None:  # the kernel may have had no rules for a while
+            self._open_udp = set()
         if commands:
             self._host_table = None
             await self._threads.run(task_kernel.program_host, self._tools, commands)
             self._host_table = table
+        await self._forget_port_flows(ports)
+
+    async def _forget_port_flows(self, ports: Collection[PublishedPort]) -> None:
+        """Conntrack keeps a flow where its first packet went: to a backend that is withdrawn, or to no backend at all."""
         backends = {(port.key, address) for port in ports for address in port.backends}
-        self._withdrawn_ports |= {address for _, address in self._port_backends - backends}
-        self._port_backends = backends
+        open_udp = {port.key: port.number for port in ports if port.protocol == "udp" and port.backends}
+        gone = {address for _, address in self._port_backends - backends}
+        opened = {number for key, number in open_udp.items() if key not in self._open_udp}
+        self._port_backends |= backends  # in case the next step fails
+        if gone or opened:
+            await self._threads.run(connections.forget, gone, opened)
+        self._port_backends, self._open_udp = backends, set(open_udp)
 
     async def forget_flows(self) -> None:
-        """Makes conntrack forget flows to backends that were withdrawn since the last call."""
+        """Makes conntrack forget the containers' flows to backends that were withdrawn since the last call."""
         if self._withdrawn:
             await self._containers.forget_flows(self._withdrawn)
             self._withdrawn = {}
-        if self._withdrawn_ports:
-            await self._threads.run(connections.forget, self._withdrawn_ports)
-            self._withdrawn_ports = set()
 
     async def called_services(self, view: NetworkView) -> set[str]:
         """The large services that got packets from this host since the last call."""

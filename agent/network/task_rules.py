@@ -3,7 +3,8 @@
 Pure: turns a view and a wiring into `Table`s.
 
 Virtual IPs: the output hook sends each new connection to one of the service's serving tasks in turn, and conntrack
-keeps it there. A packet that is still addressed to a virtual IP after that has no backend and is rejected at once.
+keeps it there. A packet that is still addressed to a virtual IP after that has no backend and is rejected at once. The
+prerouting and forward hooks do the same for packets that the container routes, as a VPN gateway does.
 
 Published ports: a packet arrives with the client's own address, from the bridge of the node that the client connected
 to. The packet's source MAC identifies that node and sets the connection's mark. Replies carry the mark, which routes
@@ -134,6 +135,8 @@ def task_tables(wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mappi
         "type nat hook output priority -100; policy accept;",
     )
     refusals = ["ip daddr @addresses meta l4proto tcp reject with tcp reset", "ip daddr @addresses reject"]
+    chains["forward_nat"] = Chain(("ip daddr vmap @vips",), "type nat hook prerouting priority -100; policy accept;")
+    chains["forward_filter"] = Chain(tuple(refusals), "type filter hook forward priority 0; policy accept;")
     ingress = wiring.ingress
     if ingress is not None:
         refusals.append(f'oifname "{ingress.name}" ct direction original ct state new reject')

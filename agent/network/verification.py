@@ -12,12 +12,11 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from pathlib import Path
 
 from swarm.errors import InternalError
 
 from agent.network import rtnetlink
-from agent.network.host_kernel import SYSCTLS
+from agent.network.host_kernel import BRIDGE_FILTER, filters_all_bridges
 from agent.network.layout import ours
 from agent.network.netlink import NetlinkSocket
 from agent.network.nft import Nft
@@ -79,10 +78,8 @@ def describe_changes(changes: HostChanges, overlays: Iterable[Overlay]) -> Itera
 
 
 def wrong_sysctls() -> Iterator[str]:
-    for name, wanted in SYSCTLS.items():
-        path = Path("/proc/sys", *name.split("."))
-        if path.exists() and (found := path.read_text().strip()) != wanted:
-            yield f"the sysctl {name} is {found} instead of {wanted}; another program changed it"
+    if filters_all_bridges():
+        yield f"the sysctl {BRIDGE_FILTER} is 1 instead of 0; another program changed it"
 
 
 def loose_ports(interfaces: Iterable[Interface]) -> Iterator[str]:

@@ -72,6 +72,7 @@ class Wiring:
     nameservers: tuple[str, ...] = ()
     stack: str = ""
     ports: tuple[OpenPort, ...] = ()
+    search: tuple[str, ...] = ()  # the domains in which the resolver looks for short names
 
     @property
     def ingress(self) -> Interface | None:
@@ -150,7 +151,7 @@ class Wiring:
         """Leaves out what only containers of people have: earlier releases read the wirings of tasks."""
         fields = asdict(self)
         for optional in (fields, *fields["interfaces"]):
-            for name in ("ports", "cidr6", "gateway6", *_LISTS):
+            for name in ("ports", "search", "cidr6", "gateway6", *_LISTS):
                 if not optional.get(name, True):
                     del optional[name]
         return json.dumps(fields)
@@ -170,6 +171,7 @@ class Wiring:
             tuple(fields["nameservers"]),
             fields.get("stack", ""),
             tuple(OpenPort(**port) for port in fields.get("ports", ())),
+            tuple(fields.get("search", ())),
         )
 
 
@@ -186,6 +188,7 @@ def wire(
     *,
     hostname: str,
     nameservers: Iterable[str] = (),
+    search: Iterable[str] = (),
     stack: str = "",
     ports: Iterable[OpenPort] = (),
 ) -> Wiring:
@@ -195,7 +198,7 @@ def wire(
     """
     ordered = sorted(attachments, key=lambda one: _is_ingress(one, networks))
     interfaces = tuple(connect(task_id, number, attachment, networks) for number, attachment in enumerate(ordered))
-    return Wiring(task_id, hostname, interfaces, tuple(nameservers), stack, tuple(ports))
+    return Wiring(task_id, hostname, interfaces, tuple(nameservers), stack, tuple(ports), tuple(search))
 
 
 def connect(task_id: str, number: int, attachment: types.NetworkAttachment, networks: Networks) -> Interface:

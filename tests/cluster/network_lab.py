@@ -179,6 +179,7 @@ class Lab:
             (self.outside.name, "192.0.2.200"),
         ]:
             run("ip", "netns", "add", namespace)
+            run("sysctl", "-qw", "net.ipv4.ip_forward=0", namespace=namespace)  # it is inherited from the machine
             port = f"p{address.rpartition('.')[2]}"
             words = ("ip", "link", "add", port, "type", "veth", "peer", "name", "uplink", "netns", namespace)
             run(*words, namespace=switch)

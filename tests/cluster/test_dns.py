@@ -12,7 +12,7 @@ from dnslib import QTYPE, RCODE, RR, A, DNSRecord
 from swarm.v1 import types_pb2 as types
 
 from agent.network.resolver_client import running_resolver
-from tests.cluster.network_lab import BACKEND, INGRESS, OTHER, Lab, eventually, laboratory, port
+from tests.cluster.network_lab import BACKEND, CLOSED, INGRESS, OTHER, Lab, eventually, laboratory, port
 
 pytestmark = pytest.mark.cluster
 
@@ -133,6 +133,26 @@ async def test_other_names_go_to_the_hosts_servers_or_to_the_services_own() -> N
             lab.inside(first), lab.address(server), 53, data=DNSRecord.question("example.com").pack()
         )
         assert str(DNSRecord.parse(reply).rr[0].rdata) == "203.0.113.3"
+
+
+async def test_servers_that_the_user_names_are_asked_from_the_container() -> None:
+    """The lab's outside host is the end of every route, so no question leaves it."""
+    async with laboratory(1) as lab:
+        (host,) = lab.hosts
+        lab.service("names", "10.0.48.2", CLOSED)
+        server = lab.task(host, "names", 1, networks=(CLOSED,))
+        own, by_vip, by_task, leaking = (lab.task(host, "ask", slot, networks=(CLOSED,)) for slot in range(1, 5))
+        await lab.apply()
+        await lab.attach(server)
+        named = {own: "127.0.0.1", by_vip: "10.0.48.2", by_task: lab.address(server, CLOSED), leaking: "192.0.2.200"}
+        for task, address in named.items():
+            await lab.attach(task, dns=types.DnsConfig(nameservers=[RESOLVER, address]))
+        for number, path in enumerate((lab.inside(own), lab.inside(server), host.path, lab.outside), 1):
+            await _upstream(lab, path, f"203.0.113.{number}")
+        assert await _resolve(lab, lab.inside(own), "files.corp.test") == {"203.0.113.1"}
+        for task in (by_vip, by_task):
+            assert await _resolve(lab, lab.inside(task), "files.corp.test") == {"203.0.113.2"}
+        assert await _code(lab, lab.inside(leaking), "files.corp.test") == "SERVFAIL"
 
 
 async def test_a_long_answer_is_cut_and_comes_whole_over_tcp() -> None:

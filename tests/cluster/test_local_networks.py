@@ -280,7 +280,11 @@ from agent.network.plane import LinuxDataPlane
 async def main(state, run):
     plane = LinuxDataPlane(state, run)
     await plane.start()
-    await plane.stop(remove=True)
+    if hasattr(plane, "clear"):
+        await plane.clear()
+        await plane.stop()
+    else:
+        await plane.stop(remove=True)
 
 asyncio.run(main(*map(Path, sys.argv[1:])))
 """

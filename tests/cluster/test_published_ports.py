@@ -115,6 +115,40 @@ async def test_udp_clients_leave_a_withdrawn_task() -> None:
         assert (await lab.ask_udp(lab.outside, address, 5353, source=source)).decode().split()[0] == other
 
 
+async def test_udp_clients_that_began_before_the_port_reach_it() -> None:
+    async with laboratory(1) as lab:
+        (host,) = lab.hosts
+        source = (CLIENT, 46000)
+
+        async def all_are_refused() -> None:
+            for number in (5353, 5354):
+                with refused():
+                    await lab.ask_udp(lab.outside, host.address, number, source=source)
+
+        async def all_arrive() -> None:
+            for number in (5353, 5354):
+                assert (await lab.ask_udp(lab.outside, host.address, number, source=source)).startswith(b"web")
+
+        # Another program's NAT chain makes conntrack settle each flow at its first packet.
+        other = "table ip other { chain in { type nat hook prerouting priority 0; udp dport 9 redirect; }; }"
+        run("nft", other, namespace=host.namespace)
+        run("sysctl", "-qw", "net.ipv4.icmp_ratemask=0", namespace=host.namespace)
+        await all_are_refused()
+        lab.service("web", "10.0.16.2", ports=(port(5353, 53, udp=True),))
+        task = lab.task(host, "web", 1, networks=(BACKEND, INGRESS))
+        lab.host_ports.append(HostPort(task, port(5354, 54, udp=True, host=True)))
+        await lab.deploy()
+        for number in (53, 54):
+            await lab.serve_udp(lab.inside(task), "web", number)
+        await all_arrive()
+        # The same while another program has removed the rules.
+        run("nft", "delete", "table", "ip", "swarm", namespace=host.namespace)
+        source = (CLIENT, 46001)
+        await all_are_refused()
+        await host.call("verify", repair=True)
+        await all_arrive()
+
+
 async def test_a_port_that_is_published_no_longer_is_the_hosts_again() -> None:
     async with laboratory(1) as lab:
         await _web(lab, 1)

@@ -8,7 +8,7 @@ import socket
 
 import pytest
 
-from tests.cluster.network_lab import BACKEND, Lab, eventually, laboratory, refused, run
+from tests.cluster.network_lab import BACKEND, OTHER, Lab, eventually, laboratory, refused, run
 
 pytestmark = pytest.mark.cluster
 
@@ -39,6 +39,26 @@ async def test_connections_go_to_all_tasks_in_turn_and_show_the_client() -> None
         assert {task: answers.count(task) for task in tasks} == dict.fromkeys(tasks, 3)
         assert (await lab.ask(lab.inside(client), VIP))[1] == lab.address(client)
         assert (await lab.ask_udp(lab.inside(client), VIP)).decode().split()[0] in tasks
+
+
+async def test_packets_that_a_container_routes_reach_virtual_ips() -> None:
+    async with laboratory(1) as lab:
+        gateway = lab.task(lab.hosts[0], "gateway", 1, networks=(BACKEND, OTHER))
+        laptop = lab.task(lab.hosts[0], "laptop", 1, networks=(OTHER,))
+        (task,), _ = await _web(lab, 1)
+        with lab.threads.inside(lab.inside(gateway)):
+            run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+            run(
+                "nft",
+                "table ip vpn { chain out { type nat hook postrouting priority 100; iifname eth1 masquerade; }; }",
+            )
+        with lab.threads.inside(lab.inside(laptop)):
+            run("ip", "route", "add", BACKEND.subnet, "via", lab.address(gateway, OTHER))
+        assert await _answers(lab, laptop, 1) == [task]
+        lab.withdraw(task)
+        await lab.apply()
+        with refused():
+            await _answers(lab, laptop, 1)
 
 
 async def test_a_task_reaches_its_own_service_and_itself() -> None:

@@ -18,13 +18,14 @@ from agent.network.dns_answers import (
     MAX_UDP_ADDRESSES,
     NetworkNames,
     answer,
+    as_alias,
     failure,
     is_plain_question,
     lookup,
     lookup_address,
 )
 from agent.network.dns_records import hosts_file, network_records, resolv_conf
-from agent.network.resolver_upstream import parse_servers
+from agent.network.resolver_upstream import is_asked_from_host, parse_servers
 from tests.unit.network.cluster import BACKEND, CLOSED, INGRESS, endpoint, overlay, service, view
 
 
@@ -214,3 +215,20 @@ def test_files_of_a_container() -> None:
         "192.0.2.7\tdb db.local",
         "10.0.0.5\th",
     ]
+
+
+def test_ipv6_servers_that_a_container_cannot_reach_are_asked_from_the_host() -> None:
+    assert is_asked_from_host("2001:db8::53", {"outside": True, "ipv6": False})
+    assert not is_asked_from_host("2001:db8::53", {"outside": True, "ipv6": True})
+    assert not is_asked_from_host("2001:db8::53", {"outside": False, "ipv6": False})
+    assert not any(is_asked_from_host(server, {"outside": True}) for server in ("::1", "127.0.0.1"))
+
+
+def test_any_reply_of_a_server_gives_a_reply_for_the_short_name() -> None:
+    rng, query = random.Random(1), bytes(DNSRecord.question("files").pack())
+    good = bytes(DNSRecord.question("files.corp.test").replyZone("files.corp.test 5 A 192.0.2.7").pack())
+    for _ in range(2000):
+        damaged = bytearray(good[: rng.randint(len(good) - 3, len(good))])
+        damaged[rng.randrange(len(damaged))] = rng.choice((0, 1, 5, 0xC0, rng.randrange(256)))
+        reply = as_alias(query, bytes(damaged), stream=False)
+        assert (reply[:2], reply[12 : len(query)]) == (query[:2], query[12:])

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dnslib import RCODE, DNSRecord
+from dnslib import QTYPE, RCODE, RR, DNSRecord
 
 from agent.network import resolver as module
 from agent.network import resolver_demand, resolver_loop, resolver_upstream
@@ -21,7 +21,8 @@ from agent.network.resolver_loop import Connection, serve_connections
 from agent.network.resolver_wire import encoded
 from tests.unit.network.running_resolver import PATIENCE, LocalContainer, completed, running
 
-NETWORK = {"name": "backend", "subnet": "10.0.16.0/20", "names": {"web": ["10.0.16.2"]}, "reverse": {}}
+NAMES = {name: ["10.0.16.2"] for name in ("web", "tasks.web", "corp.test")}
+NETWORK = {"name": "backend", "subnet": "10.0.16.0/20", "names": NAMES, "reverse": {}}
 LARGE = {**NETWORK, "large": {"web": ["n/s"]}, "sampled": ["n/s"]}
 TCP = socket.SOCK_STREAM
 
@@ -34,8 +35,9 @@ def resolver(tmp_path: Path) -> Iterator[Resolver]:
 
 
 @pytest.fixture
-def upstream(monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
-    """The UDP socket of the name server 127.0.0.1. The resolver waits for it as long as the test takes."""
+def upstream(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[socket.socket]:
+    """The UDP socket of the host's name server. The resolver waits for it as long as the test takes."""
+    (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
         server.settimeout(PATIENCE)
@@ -44,8 +46,8 @@ def upstream(monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
         yield server
 
 
-def question(name: str) -> bytes:
-    return bytes(DNSRecord.question(name).pack())
+def question(name: str, kind: str = "A") -> bytes:
+    return bytes(DNSRecord.question(name, kind).pack())
 
 
 def framed(message: bytes) -> bytes:
@@ -67,6 +69,56 @@ def answer_one(server: socket.socket) -> None:
     query, sender = server.recvfrom(4096)
     server.sendto(bytes([query[0] ^ 1]) + query[1:], sender)  # the answer to another question
     server.sendto(DNSRecord.parse(query).reply().pack(), sender)
+
+
+def answer_with(server: socket.socket, name: str, zone: str = "", code: int = RCODE.NOERROR) -> None:
+    """Expects a question for `name`, and answers with the records of `zone`."""
+    query, sender = server.recvfrom(4096)
+    reply = DNSRecord.parse(query).reply()
+    assert reply.q.qname == name
+    reply.header.rcode = code
+    reply.add_answer(*RR.fromZone(zone))
+    server.sendto(reply.pack(), sender)
+
+
+def test_an_alias_hides_only_the_records_that_lead_to_a_host(resolver: Resolver, upstream: socket.socket) -> None:
+    container = LocalContainer(resolver, outside=True)
+    with running(resolver.loop), container.client() as client:
+        own = [("corp.test", kind) for kind in ("AAAA", "MX", "CNAME", "HTTPS")]
+        for name, kind in (*own, ("web", "TXT"), ("tasks.web", "SRV"), ("web.backend", "SOA")):
+            client.send(question(name, kind))
+            reply = received(client)
+            assert (reply.header.rcode, reply.rr) == (RCODE.NOERROR, [])
+        client.send(question("corp.test", "TXT"))
+        answer_with(upstream, "corp.test", 'corp.test 5 TXT "v=spf1"')
+        assert addresses(client) == {'"v=spf1"'}
+        client.send(question("corp.test", "SOA"))
+        answer_with(upstream, "corp.test", code=RCODE.NXDOMAIN)
+        assert received(client).header.rcode == RCODE.NOERROR, "the name exists here"
+
+
+def test_short_names_are_searched_for_clients_that_do_not(resolver: Resolver, upstream: socket.socket) -> None:
+    container = LocalContainer(resolver, outside=True, search=["x" * 64, "a.test", "b.test."])
+    with running(resolver.loop), container.client() as client:
+        client.send(question("web"))
+        assert addresses(client) == {"10.0.16.2"}, "services come first, and no server hears of them"
+        client.send(question("files"))
+        answer_with(upstream, "files", code=RCODE.SERVFAIL)
+        answer_with(upstream, "files.a.test", code=RCODE.NXDOMAIN)
+        answer_with(upstream, "files.b.test", "files.b.test 5 A 192.0.2.7")
+        reply = received(client)
+        assert reply.q.qname == "files"
+        assert [(QTYPE[one.rtype], str(one.rdata)) for one in reply.rr] == [
+            ("CNAME", "files.b.test."),
+            ("A", "192.0.2.7"),
+        ]
+        client.send(question("web.a.test"))
+        answer_with(upstream, "web.a.test", code=RCODE.NXDOMAIN)
+        assert received(client).header.rcode == RCODE.NXDOMAIN, "a whole name is neither searched nor hidden"
+        client.send(question("nobody", "AAAA"))
+        for name in ("nobody", "nobody.a.test", "nobody.b.test"):
+            answer_with(upstream, name, code=RCODE.NXDOMAIN)
+        assert received(client).header.rcode == RCODE.NXDOMAIN
 
 
 def test_questions_over_tcp_may_come_in_pieces_and_together(resolver: Resolver) -> None:
@@ -106,7 +158,7 @@ def test_questions_beyond_the_limit_fail_and_own_names_still_resolve(
     limit: str, resolver: Resolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, limit, 1)
-    container = LocalContainer(resolver, nameservers=["127.0.0.1"])
+    container = LocalContainer(resolver, outside=True)
     with running(resolver.loop), container.client() as client:
         for _ in range(2):  # an answer makes room again
             for name in ("first.example", "second.example", "web"):
@@ -122,7 +174,7 @@ def test_a_silent_server_gives_a_failure(
     resolver: Resolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", 0.01)
-    container = LocalContainer(resolver, nameservers=["127.0.0.1"])
+    container = LocalContainer(resolver, outside=True)
     with running(resolver.loop), container.client() as client:
         client.send(question("example.org"))
         assert received(client).header.rcode == RCODE.SERVFAIL
@@ -131,7 +183,7 @@ def test_a_silent_server_gives_a_failure(
 def test_an_answer_for_a_container_that_is_gone_is_dropped(
     resolver: Resolver, upstream: socket.socket, caplog: pytest.LogCaptureFixture
 ) -> None:
-    gone, other = (LocalContainer(resolver, nameservers=["127.0.0.1"]) for _ in range(2))
+    gone, other = (LocalContainer(resolver, outside=True) for _ in range(2))
 
     async def close_on_request(connection: Connection) -> None:
         await connection.read()

@@ -176,7 +176,7 @@ async def test_questions_are_no_way_out_of_internal_networks(tmp_path: Path, mon
     resolvers passed them on."""
     asked: list[tuple[str, ...]] = []
 
-    async def forward(query: bytes, servers: tuple[str, ...], *, stream: bool) -> None:
+    async def forward(query: bytes, servers: tuple[str, ...], **_: object) -> None:
         asked.append(servers)
 
     monkeypatch.setattr("agent.network.resolver.forward", forward)
