@@ -6,6 +6,7 @@ import asyncio
 import json
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.v1 import containers_pb2 as containers
@@ -19,6 +20,20 @@ from agent.engine.refusals import check_startable
 from agent.engine.settings import Places
 from agent.network.local import wanted_endpoints
 from agent.network.local_store import NONE
+
+# The types in an image's configuration: a description, the type of the value, and that of its parts.
+_WORDS, _TEXT, _NUMBER = ("a list of strings", list, str), ("a string", str, None), ("a whole number", int, None)
+_CONFIG_TYPES: dict[str, tuple[str, type, type | None]] = {
+    **dict.fromkeys(("Cmd", "Entrypoint", "Env", "OnBuild", "Shell"), _WORDS),
+    **dict.fromkeys(("StopSignal", "User", "WorkingDir"), _TEXT),
+    **dict.fromkeys(("ExposedPorts", "Healthcheck", "Volumes"), ("an object", dict, None)),
+    "Labels": ("an object of strings", dict, str),
+    "StopTimeout": _NUMBER,
+}
+_HEALTH_TYPES: dict[str, tuple[str, type, type | None]] = {
+    **dict.fromkeys(("Interval", "Retries", "StartInterval", "StartPeriod", "Timeout"), _NUMBER),
+    "Test": _WORDS,
+}
 
 
 async def update(life: Life, spec: containers.LocalContainerSpec, parts: Parts) -> tuple[str, ...]:
@@ -65,6 +80,7 @@ async def commit(life: Life, request: containers.CommitRequest, parts: Parts) ->
         own |= {"Entrypoint": list(box.command), "Cmd": list(box.args)}
     elif box.args:
         own["Cmd"] = list(box.args)
+    given = _config(request.config)
     pauses = request.pause and record.state == RUNNING
     with suppress(FailedPrecondition):  # it has just ended
         if pauses:
@@ -73,7 +89,7 @@ async def commit(life: Life, request: containers.CommitRequest, parts: Parts) ->
         made = await parts.images.commit(
             record.id,
             request.image,
-            configs=[own, _config(request.config)],
+            configs=[own, given],
             changes=request.changes,
             author=request.author,
             message=request.message,
@@ -90,11 +106,27 @@ def _config(text: str) -> dict[str, object]:
     """Raises InvalidArgument."""
     try:
         config = json.loads(text or "{}") or {}
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise InvalidArgument(f"the image's configuration is no JSON: {error}") from error
     if not isinstance(config, dict):
         raise InvalidArgument("the image's configuration is no JSON object")
+    for key in ("Cmd", "Entrypoint"):  # Docker also takes a single word
+        if config.get(key) and isinstance(config[key], str):
+            config[key] = [config[key]]
+    _check_types(config, _CONFIG_TYPES)
+    _check_types(config.get("Healthcheck") or {}, _HEALTH_TYPES)
     return {key: value for key, value in config.items() if value}
+
+
+def _check_types(config: dict[str, Any], wanted: dict[str, tuple[str, type, type | None]]) -> None:
+    """Raises InvalidArgument. No container could start from an image with a value of another type."""
+    for key, (description, outer, inner) in wanted.items():
+        value = config.get(key)
+        parts = value.values() if isinstance(value, dict) else value
+        if value and not (
+            type(value) is outer and (inner is None or all(isinstance(part, inner) for part in parts or ()))
+        ):
+            raise InvalidArgument(f"{key} in the image's configuration must be {description}")
 
 
 async def connect(life: Life, endpoint: containers.LocalEndpointSpec, parts: Parts) -> None:

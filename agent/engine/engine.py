@@ -27,7 +27,7 @@ from agent.engine.life import CREATED, Life
 from agent.engine.mounted import mount_points
 from agent.engine.parts import Parts
 from agent.engine.processors import check_processors
-from agent.engine.refusals import check_startable
+from agent.engine.refusals import check_size, check_startable
 from agent.host.layout import LOCAL_ID_LENGTH
 from agent.images.interface import HOST_NETWORK, ImageConfig
 from agent.network.local import LocalNetworks
@@ -164,7 +164,7 @@ class Engine:
         parts = self.parts
         if request.name:
             names.check_name(request.name)
-        name = request.name or names.new_name(parts.rng, {one.name: one for one in self.records.values()})
+        name = request.name or names.new_name(parts.rng, {one.name for one in self.records.values()} | self._taken)
         names.check_free(name, self.records)
         if name in self._taken:
             raise FailedPrecondition(f'Conflict. The container name "/{name}" is being created')
@@ -233,6 +233,7 @@ class Engine:
         record.command.extend(made.arguments)
         record.environment.extend(made.environment)
         record.directory, record.user, record.hostname = made.directory, made.user, made.hostname
+        check_size(record)
         record.log_path = str(parts.directories.log(record.id))
         etc = parts.directories.etc(record.id)
         record.hosts_path, record.hostname_path, record.resolv_conf_path = (

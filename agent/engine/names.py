@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from swarm.errors import AlreadyExists, InvalidArgument, NoSuchContainer
 from swarm.v1.containers_pb2 import LocalContainer
@@ -32,7 +32,7 @@ def check_name(name: str) -> None:
         raise InvalidArgument(f"Invalid container name ({name[:80]}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed")
 
 
-def new_name(rng: random.Random, taken: Mapping[str, object]) -> str:
+def new_name(rng: random.Random, taken: Container[str]) -> str:
     while True:
         name = f"{rng.choice(_KINDS.split())}_{rng.choice(_ANIMALS.split())}"
         if name in taken:

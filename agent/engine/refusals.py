@@ -13,14 +13,15 @@ from pathlib import Path
 
 from swarm.errors import InvalidArgument
 from swarm.names import ALL_CAPABILITIES, HOST_NETWORK
-from swarm.v1.containers_pb2 import LocalContainerSpec
+from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 
-from agent.network.local_choice import check_ports
+from agent.network.local_choice import check_mac, check_ports
 from agent.runtime.access import Neighbour, neighbours_of, with_access
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec import HostFacts, specification
 from agent.runtime.users import Identity
 
+MAX_RECORD_BYTES = 2 << 20  # half of a gRPC message
 SYSCTLS = Path("/proc/sys")
 _FIXED_GROUPS = ("net.core", "net.ipv4", "fs.mqueue", "kernel")  # no interface or module of a container adds to them
 _NUMBERS = re.compile(r"[0-9\s-]+")
@@ -45,6 +46,18 @@ def check_startable(spec: LocalContainerSpec, settings: ContainerSettings) -> No
     check_known_sysctls(settings.sysctls)
     if not on_host:
         list(check_ports(spec.ports))
+    for endpoint in spec.endpoints:
+        check_mac(endpoint.mac)
+    if spec.host.shm_bytes < 0:
+        raise InvalidArgument("the size of /dev/shm cannot be less than 0")
+
+
+def check_size(record: LocalContainer) -> None:
+    """Raises InvalidArgument if no answer could hold the container. The list of all containers would fail too."""
+    if (size := record.ByteSize()) > MAX_RECORD_BYTES:
+        raise InvalidArgument(
+            f"the container's settings take {size} bytes, and at most {MAX_RECORD_BYTES} are allowed; put large values in files"
+        )
 
 
 def check_known_sysctls(wanted: Mapping[str, str], kernel: Path = SYSCTLS) -> None:

@@ -168,9 +168,11 @@ class Layers:
         except (OSError, ValueError) as error:
             raise _unreadable(path, error) from error
 
-    def stored(self) -> list[StoredImage]:
+    def stored(self, records: list[Record] | None = None) -> list[StoredImage]:
+        """Returns the images of `records`, or all. buildah may change the store between two calls of `self.records`."""
+        records = self.records() if records is None else records
         sizes = self.sizes()
-        return [self._stored(record, sizes) for record in self.records()]
+        return [self._stored(record, sizes) for record in records]
 
     def _stored(self, record: Record, sizes: dict[str, tuple[str, int]]) -> StoredImage:
         size = self._size(record.layer, sizes)

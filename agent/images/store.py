@@ -235,10 +235,10 @@ class BuildahImages:
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         """See `ImageStore`."""
         layers, _ = await self.storage.open()
-        found = {image.id: image for image in layers.stored()}
+        records = layers.records()
+        found = {image.id: image for image in layers.stored(records)}
         if not nameless:
             return [image for image in found.values() if image.names]  # the others are build steps or were removed
-        records = layers.records()
         wanted = [*(record for record in records if record.visible_names), *pruning.nameless(records, layers.parents())]
         return [replace(found[f"sha256:{record.id}"], labels=layers.labels(record)) for record in wanted]
 

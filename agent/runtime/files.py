@@ -13,6 +13,7 @@ from typing import Any
 from swarm.errors import InternalError, kind_named
 from swarm.host.process import kill_group
 from swarm.v1 import containers_pb2 as containers
+from swarm.visible import as_text
 
 from agent.runtime.interface import BindMount, TmpfsMount, own_program
 
@@ -67,7 +68,10 @@ async def read(
         assert process.stdout is not None
         found = await _answer(process.stdout)
         status = containers.FileStatus(
-            name=found["name"], size=found["size"], mode=found["mode"], link_target=found["link_target"]
+            name=as_text(found["name"]),
+            size=found["size"],
+            mode=found["mode"],
+            link_target=as_text(found["link_target"]),
         )
         status.modified_at.FromNanoseconds(found["modified_ns"])
         yield containers.FileChunk(status=status)

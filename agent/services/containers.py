@@ -16,6 +16,7 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import ContainerRequest, LocalContainer, LocalNetwork
 from swarm.v1.containers_pb2_grpc import NodeContainersServicer
+from swarm.visible import as_text
 
 from agent.engine import changes, copies
 from agent.engine.engine import Engine
@@ -138,7 +139,7 @@ class NodeContainersService(NodeContainersServicer):
     async def Changes(self, request: ContainerRequest, context: Any) -> containers.ChangesResponse:
         found = await self._engine.parts.images.changes(self._engine.find(request.reference).id)
         return containers.ChangesResponse(
-            changes=[containers.ChangesResponse.Change(path=one.path, kind=int(one.kind)) for one in found]
+            changes=[containers.ChangesResponse.Change(path=as_text(one.path), kind=int(one.kind)) for one in found]
         )
 
     async def Commit(self, request: containers.CommitRequest, context: Any) -> containers.CommitResponse:

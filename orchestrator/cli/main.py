@@ -18,7 +18,7 @@ from typing import Annotated, Any
 
 import typer
 
-from orchestrator.cli import completion, shells
+from orchestrator.cli import completion, shells, streams
 from orchestrator.cli.lazy import CONTEXT_SETTINGS, REST_IS_COMMAND, Entry, Group, LazyGroup, lazy_group, plain_group
 from orchestrator.cli.target import Target
 from orchestrator.cli.words import visible
@@ -408,6 +408,7 @@ def _complain(sentence: str, exit_code: int) -> int:
 
 def main() -> None:
     """Entry point of the program."""
+    streams.set_up()
     code = run(sys.argv[1:])
     try:
         sys.stdout.flush()

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
+from swarm.docker.filters import has_name, matches
 from swarm.docker.parts import Json
 from swarm.docker.wording import NEVER, human_duration, when
-from swarm.errors import InvalidArgument
 from swarm.names import task_name
 from swarm.specs.wording import enum_word
 from swarm.v1 import inside_pb2 as inside
@@ -70,18 +69,12 @@ class Container(NamedTuple):
 
 def is_wanted(each: Container, filters: Mapping[str, Iterable[str]], networks: Networks) -> bool:
     """Whether one value of every filter fits; of labels, all must."""
-
-    def has_label(wanted: str) -> bool:
-        key, equals, value = wanted.partition("=")
-        return key in each.labels and (not equals or each.labels[key] == value)
-
     image = each.spec.task.container.image
     attached = {one.network_id for one in each.task.attachments} | {one.network for one in each.spec.task.networks}
     attached |= {networks[id_].spec.name for id_ in attached if id_ in networks}
     volumes = {place for mount in each.spec.task.container.mounts for place in (mount.source, mount.target)}
     fits = {
         "id": each.task.id.startswith,
-        "name": lambda pattern: any(re.search(pattern, name) for name in (each.name, f"/{each.name}")),
         "status": lambda state: state == each.state,
         "exited": lambda code: not each.is_running and code == str(each.task.status.container.exit_code),
         "ancestor": lambda name: name in (image, image.partition(":")[0]),
@@ -91,18 +84,7 @@ def is_wanted(each: Container, filters: Mapping[str, Iterable[str]], networks: N
         "node": lambda name: name in (each.node, each.task.node_id),
         "is-task": lambda answer: answer == "true",
     }
-    return all(map(has_label, filters.get("label", ()))) and all(
-        any(map(fits[key], values)) for key, values in filters.items() if key != "label"
-    )
-
-
-def check_names(filters: Mapping[str, Iterable[str]]) -> None:
-    """Raises InvalidArgument."""
-    for pattern in filters.get("name", ()):
-        try:
-            re.compile(pattern)
-        except re.error as error:
-            raise InvalidArgument(f"the filter name={pattern} is not a regular expression: {error}") from error
+    return has_name(filters, each.name, f"/{each.name}") and matches(filters, fits, each.labels)
 
 
 def listed(each: Container, networks: Networks, now: float) -> Json:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from collections.abc import Collection
@@ -11,13 +12,16 @@ from typing import TYPE_CHECKING
 from swarm.docker.loose import Loose, read_body
 from swarm.docker.parts import understood
 from swarm.errors import InvalidArgument
-from swarm.host.http_messages import Pairs, Request
+from swarm.host.http_messages import HttpError, Pairs, Request
+from swarm.rpc.channels import MAX_MESSAGE_BYTES
 
 if TYPE_CHECKING:
     from orchestrator.docker_api.remote import Managers, Node
 
 NEWEST, OLDEST = (1, 45), (1, 24)  # versions of the API
-MAX_BODY_BYTES = 16 << 20  # much more than managers take, so that they can say what is too large
+MAX_BODY_BYTES = MAX_MESSAGE_BYTES  # of a request that is not an upload; no daemon would take more
+BODY_TIMEOUT = 60.0  # seconds for such a body to arrive
+MAX_FILTER_VALUES = 10_000
 _FALSE = ("", "0", "no", "false", "none")
 
 Filters = dict[str, list[str]]
@@ -64,11 +68,21 @@ class Call:
         with understood("filters"):
             given = json.loads(self.query.get("filters") or "{}") or {}
             found = {key: [str(value) for value in values] for key, values in given.items()}
+        if sum(map(len, found.values())) > MAX_FILTER_VALUES:
+            raise InvalidArgument(f"filters: there are more than {MAX_FILTER_VALUES} values; send fewer")
         for key in found:
             if known is not None and key not in known:
                 raise InvalidArgument(f"invalid filter '{key}'; there is {', '.join(known)}")
         return found
 
+    async def content(self) -> bytes:
+        """The whole body. Raises HttpError if it is too long or too slow."""
+        try:
+            async with asyncio.timeout(BODY_TIMEOUT):
+                return await self.request.content(MAX_BODY_BYTES)
+        except TimeoutError as error:
+            raise HttpError("408 Request Timeout", f"the body did not arrive within {BODY_TIMEOUT:g} s") from error
+
     async def json(self) -> Loose:
         """The body, whose keys match in any case. Raises InvalidArgument."""
-        return read_body(await self.request.content(MAX_BODY_BYTES))
+        return read_body(await self.content())

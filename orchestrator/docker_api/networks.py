@@ -25,7 +25,7 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1.control_pb2 import RemoveRequest
 
 from orchestrator.docker_api import overlays, reading
-from orchestrator.docker_api.call import MAX_BODY_BYTES, Call
+from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes
 
 routes = Routes()
@@ -86,7 +86,7 @@ async def _of_swarm(call: Call) -> Json:
 
 @routes.add("POST", "/networks/create", status=201)
 async def create(call: Call) -> Json:
-    body = await call.request.content(MAX_BODY_BYTES)
+    body = await call.content()
     document = read_body(body)
     if document.get("Driver") == "overlay" or document.get("Scope") == "swarm":
         answer: Json = await overlays.create(replace(call, request=replace(call.request, body=sent(body))))

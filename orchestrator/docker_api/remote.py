@@ -21,6 +21,7 @@ from google.protobuf.message import Message
 from swarm.errors import (
     KIND_METADATA_KEY,
     DeadlineExceeded,
+    InvalidArgument,
     ManagerLocked,
     NotManager,
     OutcomeUnknown,
@@ -34,7 +35,7 @@ from swarm.identity.redaction import redacted
 from swarm.ids import id_source
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.cancellation import raise_if_cancelled
-from swarm.rpc.channels import open_channel, open_local
+from swarm.rpc.channels import MAX_MESSAGE_BYTES, open_channel, open_local
 from swarm.rpc.retry import Backoff
 from swarm.since import FIRST, check_managers, needed_level
 
@@ -144,6 +145,10 @@ class Service:
         self._authorize(name, request)
         if isinstance(request, Message) and "request_id" in request.DESCRIPTOR.fields_by_name:
             cast(Any, request).request_id = cast(Any, request).request_id or _new_id()
+        if isinstance(request, Message) and (size := request.ByteSize()) > MAX_MESSAGE_BYTES:
+            raise InvalidArgument(
+                f"the request takes {size} bytes, and at most {MAX_MESSAGE_BYTES} are allowed; send less"
+            )
         if self._check is not None:
             await self._check(request)
         several = len(self._places.endpoints()) > 1

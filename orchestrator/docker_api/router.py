@@ -8,6 +8,7 @@ import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing
 from dataclasses import replace
+from http import HTTPStatus
 from typing import Any, NamedTuple
 
 from swarm.errors import (
@@ -52,11 +53,6 @@ _STATUS: dict[type[SwarmError], int] = {
     Unavailable: 503,
     DeadlineExceeded: 504,
 }
-_REASONS = {
-    200: "OK", 201: "Created", 204: "No Content", 304: "Not Modified", 400: "Bad Request", 401: "Unauthorized",
-    403: "Forbidden", 404: "Not Found", 409: "Conflict", 500: "Internal Server Error", 501: "Not Implemented",
-    503: "Service Unavailable", 504: "Gateway Timeout",
-}  # fmt: skip
 
 Handler = Callable[[Call], Awaitable[Any]]
 
@@ -143,7 +139,7 @@ def _split(path: str) -> tuple[tuple[int, int], str]:
 def document_of(answer: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Document:
     """JSON; without a body for None."""
     content = b"" if answer is None else json.dumps(answer).encode() + b"\n"
-    return Document(content, JSON if content else "", f"{status} {_REASONS[status]}", headers or {})
+    return Document(content, JSON if content else "", f"{status} {HTTPStatus(status).phrase}", headers or {})
 
 
 def refusal_of(error: SwarmError) -> Document:

@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 
 from swarm.clock import seconds_of, timestamp
+from swarm.docker.filters import has_name
 from swarm.docker.parts import Json
 from swarm.docker.wording import when
 from swarm.errors import FailedPrecondition, NoSuchContainer, NotFound
@@ -41,7 +42,7 @@ _OF_ONE_HOST = {
 @routes.add("GET", "/containers/json")
 async def containers(call: Call) -> list[Json]:
     filters = call.filters(as_containers.FILTERS)
-    as_containers.check_names(filters)
+    has_name(filters)  # refuses a bad pattern even if there are no containers
     every = call.says("all") or call.says("limit") or filters.keys() & {"status", "exited"}
     managers = call.managers
     nodes = {

@@ -56,6 +56,9 @@ class Notifier:
 
     # -------------------------------------------------------------------------------------------------- settings
 
+    async def _send(self, url: str, message: bytes) -> None:
+        await self._post(url, messages.for_receiver(url, message))
+
     async def test(self, url: str) -> str:
         """Sends a test message to `url`, or to the present receiver, and returns the receiver's name.
 
@@ -70,7 +73,7 @@ class Notifier:
             raise FailedPrecondition("there is no receiver of notifications; `swarmctl swarm notify URL` sets one")
         text = "this is a test. Problems are reported here, and when they are over."
         try:
-            await self._post(chosen, messages.plain(cluster.spec.name, [text]))
+            await self._send(chosen, messages.plain(cluster.spec.name, [text]))
         except Unavailable as error:  # the manager itself is available, so clients need not ask another one
             raise FailedPrecondition(str(error)) from error
         if url:
@@ -111,7 +114,7 @@ class Notifier:
             news = settling.news(found, known, self._clock.monotonic())
             if news.appeared or news.over:
                 try:
-                    await self._post(url, messages.about(cluster.spec.name, news))
+                    await self._send(url, messages.about(cluster.spec.name, news))
                 except SwarmError as error:
                     raise_if_cancelled()
                     log.warning("a notification is tried again: %s", error)
@@ -171,7 +174,7 @@ class Notifier:
                 continue
             text = "🟢 over: the managers have a leader again" if told else _leaderless(status)
             try:
-                await self._post(cluster.notifications.url, messages.plain(cluster.spec.name, [text]))
+                await self._send(cluster.notifications.url, messages.plain(cluster.spec.name, [text]))
                 told = not told
             except SwarmError as error:
                 raise_if_cancelled()

@@ -207,7 +207,8 @@ def to_status(error: SwarmError) -> tuple[grpc.StatusCode, str, tuple[tuple[str,
     """The status, details and trailing metadata that carry `error` to the caller."""
     import grpc
 
-    return grpc.StatusCode[error.status], _cut(str(error)), ((KIND_METADATA_KEY, error.kind),)
+    message = str(error).encode(errors="backslashreplace").decode()  # it may name a file whose name is not UTF-8
+    return grpc.StatusCode[error.status], _cut(message), ((KIND_METADATA_KEY, error.kind),)
 
 
 def _cut(message: str) -> str:

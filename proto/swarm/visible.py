@@ -30,6 +30,11 @@ def visible(text: str) -> str:
     return _STEERING.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
 
 
+def as_text(name: str) -> str:
+    """A file name as valid Unicode, which protobuf requires. Bytes that are not UTF-8 become escapes, as in `caf\\xe9`."""
+    return name.encode(errors="surrogateescape").decode(errors="backslashreplace")
+
+
 def visible_in_json(document: str) -> str:
     """As `visible`, for a JSON document: with JSON's own escapes, so that its values stay the same."""
     return _STEERING.sub(lambda found: f"\\u{ord(found[0]):04x}", document)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -15,6 +14,7 @@ from orchestrator.cli import output
 from orchestrator.cli.commands.swarm import ClusterFlags, change_cluster
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.text_files import read_text
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -74,8 +74,8 @@ def ca(context: typer.Context, *, options: AuthorityFlags) -> None:
 
 def _rotate(managers: Caller[ControlStub], options: AuthorityFlags) -> None:
     request = control.RotateAuthorityRequest(
-        certificate_pem=Path(options.ca_cert).read_bytes() if options.ca_cert else b"",
-        private_key_pem=Path(options.ca_key).read_bytes() if options.ca_key else b"",
+        certificate_pem=read_text(str(options.ca_cert)).encode() if options.ca_cert else b"",
+        private_key_pem=read_text(str(options.ca_key)).encode() if options.ca_key else b"",
     )
     if options.cert_expiry is not None:
         change_cluster(managers, ClusterFlags(cert_expiry=options.cert_expiry))

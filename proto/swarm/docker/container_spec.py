@@ -159,7 +159,7 @@ def _read_networks(spec: containers.LocalContainerSpec, host: Loose, rest: Loose
             spec.endpoints.append(made)
     if links := host.pop("Links") or ():
         own = next((one for one in spec.endpoints if one.network == mode), None) or spec.endpoints.add(network=mode)
-        own.links.extend(link for link in links if link not in own.links)
+        own.links[:] = dict.fromkeys([*own.links, *links])
     if address and not any(one.mac for one in spec.endpoints):
         own = next((one for one in spec.endpoints if one.network == mode), None) or spec.endpoints.add(network=mode)
         own.mac = address
@@ -263,8 +263,9 @@ def changed_container(spec: containers.LocalContainerSpec, changes: Loose) -> co
     """After `docker update`, whose body has limits and the restart policy, as `HostConfig` has them."""
     document = sent_document(spec)
     host = document.get("HostConfig") or Loose()
+    spelled = {key.lower(): key for key in host}
     for key, value in changes.items():
         if says_something(value) and value != 0 and not (key.lower() == "restartpolicy" and not value.get("Name")):
-            host[host.key(key)] = value
+            host[key if key in host else spelled.get(key.lower(), key)] = value
     document[document.key("HostConfig")] = host
     return read_container(document)

@@ -15,7 +15,7 @@ from swarm.clock import seconds_of
 from swarm.docker import mount_words
 from swarm.docker.container_parts import exposed_ports, ports_of
 from swarm.docker.container_spec import BRIDGE, asked_addresses, sent_document
-from swarm.docker.filters import Filters, is_true, matches, named
+from swarm.docker.filters import Filters, has_name, is_true, matches
 from swarm.docker.loose import Loose, taken
 from swarm.docker.parts import Json, understood
 from swarm.docker.wording import human_duration, moment, when
@@ -175,7 +175,6 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
 
     fits = {
         "id": container_id(each.id).startswith,
-        "name": named(each.name, f"/{each.name}"),
         "status": lambda state: state == state_of(each),
         "exited": lambda code: not is_up(each) and each.HasField("finished_at") and code == str(each.exit_code),
         "ancestor": lambda name: (
@@ -194,7 +193,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         "publish": lambda port: has_port([(one.container_port, one.protocol or "tcp") for one in each.ports], port),
         "until": lambda text: created < moment(text, now) * 1e9,
     }  # fmt: skip
-    return matches(filters, fits, labels)
+    return has_name(filters, each.name, f"/{each.name}") and matches(filters, fits, labels)
 
 
 # ------------------------------------------------------------------------------------------------------------ inspect

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 
 from swarm.clock import seconds_of
-from swarm.docker.filters import Filters, is_true, matches
+from swarm.docker.filters import Filters, has_reference, is_true, matches
 from swarm.docker.loose import Loose
 from swarm.docker.parts import Json, understood
 from swarm.docker.wording import NEVER, moment, when
@@ -127,6 +127,7 @@ def chosen(
 ) -> list[node.ImageInfo]:
     """Raises InvalidArgument."""
     newest = sorted(found, key=lambda image: image.created_at.ToNanoseconds(), reverse=True)
+    patterns = {"reference": [as_typed(pattern) for pattern in filters.get("reference", ())]}
 
     def created(reference: str) -> float:
         wanted = as_typed(reference)
@@ -139,12 +140,11 @@ def chosen(
         at, references = seconds_of(image.created_at), _references(image, default_registry)
         fits = {
             "dangling": lambda word: is_true(word) == (not names_of(image, default_registry)[0]),
-            "reference": lambda pattern: any(fits_pattern(name, as_typed(pattern)) for name in references),
             "before": lambda reference: at < created(reference),
             "since": lambda reference: at > created(reference),
             "until": lambda text: at < moment(text, now),
         }
-        return matches(filters, fits, image.labels)
+        return has_reference(patterns, references) and matches(filters, fits, image.labels)
 
     with understood("filters"):
         return [image for image in newest if is_wanted(image)]
@@ -153,12 +153,6 @@ def chosen(
 def _references(image: node.ImageInfo, default_registry: str) -> set[str]:
     tags, digests = names_of(image, default_registry)
     return {*tags, *digests, *(tag.rpartition(":")[0] for tag in tags)}
-
-
-def fits_pattern(name: str, pattern: str) -> bool:
-    """`*` and `?` stand for any characters but slashes."""
-    parts = {"*": "[^/]*", "?": "[^/]"}
-    return re.fullmatch("".join(parts.get(letter) or re.escape(letter) for letter in pattern), name) is not None
 
 
 # ----------------------------------------------------------------------------------------------------------- progress

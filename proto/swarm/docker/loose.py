@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 from swarm.errors import InvalidArgument
+
+# Each parsed value takes up to 200 bytes of memory, and `{},` only three in a request. A published port has six values.
+MAX_VALUES = 200_000
+_STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
 
 class Loose(dict[str, Any]):
@@ -51,6 +56,8 @@ def parse(text: bytes) -> Any:
 
 def read_body(content: bytes) -> Loose:
     """The body of a request. Raises InvalidArgument."""
+    if _count_values(content) > MAX_VALUES and _count_values(_STRING.sub(b"", content)) > MAX_VALUES:
+        raise InvalidArgument(f"the body has more than {MAX_VALUES} values; send fewer")
     try:
         found = parse(content or b"{}")
     except (ValueError, RecursionError) as error:
@@ -58,6 +65,11 @@ def read_body(content: bytes) -> Loose:
     if not isinstance(found, Loose):
         raise InvalidArgument("the body must be a JSON object")
     return found
+
+
+def _count_values(text: bytes) -> int:
+    """Too many if strings contain these signs."""
+    return sum(map(text.count, (b",", b"[", b"{")))
 
 
 def _refused(constant: str) -> Any:

@@ -6,7 +6,7 @@ import copy
 import json
 from collections.abc import Collection, Mapping
 
-from swarm.docker.filters import Filters, is_true, matches, named
+from swarm.docker.filters import Filters, has_name, is_true, matches
 from swarm.docker.loose import Loose, taken
 from swarm.docker.parts import Json, refuse_unknown, understood
 from swarm.docker.wording import moment, when
@@ -118,7 +118,6 @@ def is_wanted(each: containers.LocalNetwork, filters: Filters, now: float = 0.0)
     """Raises InvalidArgument."""
     builtin = each.spec.name in BUILTIN
     fits = {
-        "name": named(each.spec.name),
         "id": each.id.startswith,
         "driver": lambda driver: driver == shown_network(each)["Driver"],
         "scope": lambda scope: scope == shown_network(each)["Scope"],
@@ -126,4 +125,4 @@ def is_wanted(each: containers.LocalNetwork, filters: Filters, now: float = 0.0)
         "until": lambda text: each.created_at.ToNanoseconds() < moment(text, now) * 1e9,
         "dangling": lambda word: is_true(word) == (not each.containers and not builtin),
     }
-    return matches(filters, fits, each.spec.labels)
+    return has_name(filters, each.spec.name) and matches(filters, fits, each.spec.labels)

@@ -10,6 +10,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 
 from swarm.errors import InvalidArgument
+from swarm.names import some_of
 from swarm.specs.networks import attachment_to, target_of
 from swarm.specs.values import Choice
 from swarm.v1 import types_pb2 as types
@@ -260,7 +261,7 @@ def says_something(value: Any) -> bool:
 
 def _leaves(document: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any]]:
     for key, value in document.items():
-        here = f"{path}.{key}" if path else key
+        here = f"{path[:200]}.{key}" if path else key  # each value below a huge key would get a copy of it
         if isinstance(value, dict):
             yield from _leaves(value, here)
         elif says_something(value) and value != 0:
@@ -273,7 +274,7 @@ def refuse_unknown(document: Json, known: Collection[str] = ()) -> None:
         path for path, value in _leaves(document) if path.lower() not in known and not _is_meaningless(path, value)
     ]
     if unknown:
-        raise InvalidArgument(f"the swarm does not know {', '.join(sorted(unknown))}; leave it out")
+        raise InvalidArgument(f"the swarm does not know {some_of(sorted(unknown))[:1000]}; leave it out")
 
 
 def _is_meaningless(path: str, value: Any) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.docker.filters import Filters, is_true, matches, named
+from swarm.docker.filters import Filters, has_name, is_true, matches
 from swarm.docker.loose import Loose
 from swarm.docker.parts import Json, refuse_unknown, understood
 from swarm.docker.wording import when
@@ -44,8 +44,7 @@ def shown_volume(each: control.VolumeOnNode) -> Json:
 def is_wanted(each: control.VolumeOnNode, filters: Filters) -> bool:
     """Raises InvalidArgument."""
     fits = {
-        "name": named(each.spec.name),
         "driver": lambda driver: driver == (each.spec.driver or "local"),
         "dangling": lambda word: is_true(word) == (not each.tasks),
     }
-    return matches(filters, fits, each.spec.labels)
+    return has_name(filters, each.spec.name) and matches(filters, fits, each.spec.labels)

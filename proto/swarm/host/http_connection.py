@@ -28,6 +28,7 @@ log = logging.getLogger(__name__)
 
 SHORT = 64 << 10  # bytes of a body that is read before the request is answered
 MAX_SKIPPED = 1 << 20  # bytes of a body that nobody wanted; for longer ones, the connection is closed
+MAX_PARAMETERS = 10_000  # of a query
 HEAD_PATIENCE = 1.0  # seconds for a client to read the head of an answer whose end it could not find otherwise
 HANG_UP_PERIOD = 1.0  # seconds between two looks whether a client is gone
 
@@ -87,6 +88,8 @@ class Connection:
                 self.is_kept = False
                 if not isinstance(head, h11.Request):
                     return  # the client closed the connection
+                if head.target.count(b"&") > MAX_PARAMETERS:
+                    raise h11.RemoteProtocolError(f"the URL has more than {MAX_PARAMETERS} parameters", 414)
             except h11.RemoteProtocolError as error:
                 status = HTTPStatus(error.error_status_hint)
                 await self.refuse(HttpError(f"{status.value} {status.phrase}", str(error)))

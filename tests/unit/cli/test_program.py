@@ -364,3 +364,18 @@ def test_a_caller_may_have_closed_the_streams(closed: str) -> None:
     done = subprocess.run(["sh", "-c", program], capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, "")
     assert bool(done.stdout) == ("1>&-" not in closed)
+
+
+@pytest.mark.parametrize("words", ["login -u ann --password-stdin", "swarm unlock", "system prune"])
+def test_too_much_input_is_refused(script: Script, serve: Callable[..., Served], words: str) -> None:
+    served = serve(script)
+    done = spawn("--host", f"unix://{served.control_socket}", *words.split(), input="x" * (2 << 20))
+    assert done.returncode == 2 and "standard input is longer than 1 MiB" in done.stderr
+
+
+def test_output_is_utf_8_in_every_locale(tmp_path: Path) -> None:
+    file = tmp_path / "compose.yaml"
+    file.write_text("services: {web: {image: web, environment: {NAME: Zoë}}}", encoding="utf-8")
+    plain = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    done = spawn("stack", "config", "-c", str(file), env=plain, encoding="utf-8")
+    assert done.returncode == 0 and "Zoë" in done.stdout

@@ -183,3 +183,10 @@ def test_a_stop_timeout_that_is_no_number_is_refused_before_it_is_multiplied(val
     """Python would repeat the text a billion times."""
     with pytest.raises(InvalidArgument, match="StopTimeout: a value has the wrong type"):
         read({"Image": "a", "StopTimeout": value})
+
+
+def test_many_unknown_values_below_a_huge_key_get_a_short_refusal() -> None:
+    body = {"Image": "web", "k" * 100_000: {f"v{number}": 1 for number in range(1000)}}
+    with pytest.raises(InvalidArgument, match=r"does not know k{200}\.v0, ") as refused:
+        read_container(Loose(body))
+    assert len(str(refused.value)) < 2000

@@ -11,7 +11,6 @@ from swarm.docker.images import (
     build_failure,
     build_step,
     chosen,
-    fits_pattern,
     history,
     inspected,
     listed,
@@ -63,7 +62,6 @@ def test_filters() -> None:
     assert ids(dangling=["true"]) == ["b"]
     assert ids(reference=["w*"]) == ids(reference=["web:1"]) == ids(label=["tier=web"]) == ids(until=["7"]) == ["a"]
     assert ids(since=["web"]) == ["b"]
-    assert not fits_pattern("me/web", "*")
 
 
 def test_an_inspected_image_and_its_history() -> None:

@@ -7,8 +7,9 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
-from swarm.errors import NotFound, NotManager, Unavailable
+from swarm.errors import InvalidArgument, NotFound, NotManager, Unavailable
 from swarm.v1 import control_pb2 as control
+from swarm.v1.containers_pb2 import CreateContainerRequest
 
 from orchestrator.docker_api.remote import Endpoint, Managers, ManagersHere, Node, resumed
 from tests.unit.api.support import ServedApi, web
@@ -56,3 +57,10 @@ async def test_a_broken_stream_goes_on_where_it_was() -> None:
         async for number in resumed(count, request):
             request.append(number)
     assert request == [0, 1, 2]
+
+
+async def test_a_request_that_no_daemon_would_take_is_the_clients_mistake(tmp_path: Path) -> None:
+    node = Node(Endpoint("swarmd", str(tmp_path / "none")))
+    with pytest.raises(InvalidArgument, match="at most 4194304 are allowed"):
+        await node.containers.Create(CreateContainerRequest(name="x" * (5 << 20)))
+    await node.places.close()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncGenerator
 from typing import Any
 
@@ -127,3 +128,13 @@ async def test_a_connection_is_handed_over(
     answer = await document(api_with(own), "POST", path, headers=headers)
     assert (answer.status, answer.content_type) == (status, f"application/vnd.docker.{kind}-stream")
     assert ("Upgrade" in answer.headers) == bool(headers)
+
+
+async def test_large_requests_are_refused_with_a_sentence(api: DockerApi) -> None:
+    long = await ask(api, "POST", "/containers/create", {"Image": "x" * (17 << 20)})
+    assert long.status == 413 and "body is longer than" in long.json["message"]
+    many = await ask(api, "POST", "/containers/create", {"Image": "web", "Cmd": [{}] * 300_000})
+    assert many.status == 400 and "more than 200000 values" in many.json["message"]
+    assert await ask(api, "POST", "/containers/create", {"Image": "web", "Env": ['{",' * 300_000]}) == (201, "web")
+    filtered = await ask(api, "GET", "/containers/web/json", filters=json.dumps({"label": ["a"] * 20_000}))
+    assert filtered.status == 400 and "more than 10000 values" in filtered.json["message"]

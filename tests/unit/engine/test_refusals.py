@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
+import random
 from pathlib import Path
 from typing import Any
 
 import pytest
 from swarm.errors import InvalidArgument
+from swarm.v1.containers_pb2 import CommitRequest
 
 from agent.engine import changes
 from agent.engine.refusals import check_known_sysctls
@@ -41,6 +45,9 @@ def box(**settings: Any) -> dict[str, Any]:
         (box(ulimits=[{"name": "nofile", "soft": 2, "hard": 1}]), "above the hard limit"),
         ({"task": {"limits": {"memory_bytes": 5 << 20}}}, "at least 6 MiB"),
         ({"ports": [{"container_port": 80, "host_ip": "here"}]}, "here"),
+        ({"endpoints": [{"network": "bridge", "mac": "zz"}]}, "not a valid mac address"),
+        ({"host": {"shm_bytes": -1}}, "cannot be less than 0"),
+        (box(env=[f"V{number}={'x' * 100_000}" for number in range(20)]), "put large values in files"),
     ],
 )
 async def test_bad_settings_are_refused_at_the_creation(host: Host, spec: dict[str, Any], sentence: str) -> None:
@@ -71,3 +78,35 @@ async def test_a_stopped_container_gets_no_limit_with_which_it_cannot_start(host
 def test_sysctls_take_more_than_plain_numbers(tmp_path: Path, present: str, value: str) -> None:
     (tmp_path / "setting").write_text(f"{present}\n")
     check_known_sysctls({"setting": value}, tmp_path)
+
+
+@pytest.mark.parametrize(
+    "config",
+    [
+        {"Cmd": 5},
+        {"Cmd": [1]},
+        {"Entrypoint": {"a": "b"}},
+        {"Env": "A=1"},
+        {"Labels": {"a": 1}},
+        {"User": 33},
+        {"StopTimeout": "1"},
+        {"Healthcheck": ["CMD"]},
+        {"Healthcheck": {"Test": "true"}},
+    ],
+)
+async def test_a_commit_with_a_value_of_the_wrong_type_is_refused(host: Host, config: dict[str, Any]) -> None:
+    engine = await host.engine()
+    await engine.create(request("web"))
+    with pytest.raises(InvalidArgument, match="in the image's configuration must be"):
+        await changes.commit(engine.find("web"), CommitRequest(config=json.dumps(config)), engine.parts)
+
+
+async def test_a_generated_name_is_not_that_of_a_container_that_is_being_created(host: Host) -> None:
+    class SameWords(random.Random):
+        def choice(self, words: Any) -> Any:
+            return words[0]
+
+    host.rng = SameWords(7)
+    engine = await host.engine()
+    await asyncio.gather(*(engine.create(request()) for _ in range(5)))
+    assert len({record.name for record in engine.records.values()}) == 5

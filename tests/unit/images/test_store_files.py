@@ -156,6 +156,21 @@ async def test_the_name_that_keeps_a_removed_image_is_not_seen(tmp_path: Path, m
         await images.inspect(IMAGE)
 
 
+async def test_images_are_listed_while_one_is_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    images, _ = images_of(tmp_path, monkeypatch)
+    layers, _ = await images.storage.open()
+    read = layers.records
+
+    def read_then_load() -> object:
+        found = read()
+        fill(tmp_path, ["reg/web:1"])
+        return found
+
+    monkeypatch.setattr(layers, "records", read_then_load)
+    assert await images.images(nameless=True) == []
+    assert [image.names for image in await images.images(nameless=True)] == [("reg/web:1",)]
+
+
 async def test_a_digest_that_is_no_name_removes_no_image_under_a_container(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -139,3 +139,10 @@ async def test_a_swarm_without_a_leader_says_so_once(api: Api) -> None:
     assert await run_for(api, LEADERLESS / 2, watch) == []
     (message,) = await run_for(api, 500, watch)
     assert "the managers have no leader" in message["text"]
+
+
+async def test_messages_have_the_form_of_their_receiver(api: Api) -> None:
+    await api.overview.Notify(NotifyRequest(url="https://discord.com/api/webhooks/1/a"), CONTEXT)  # `api` sends nothing
+    await set_state(api, types.NODE_STATE_DOWN)
+    await run_for(api, 500)
+    assert [list(json.loads(body)) for _, body in api.sent] == [["content"], ["content"]]

@@ -104,3 +104,27 @@ def test_text_of_containers_stays_text(hostile: str) -> None:
 def test_very_many_problems_are_one_short_message() -> None:
     text = text_of(*(f"fails {number}" for number in range(100)))
     assert text.startswith("Swarm shop:\n🔴 service web fails 0\n") and text.endswith("… and 80 more: swarmctl status")
+
+
+@pytest.mark.parametrize(
+    "markup",
+    ["[l](http://bad.example)", "![](//bad.example/p.png)", "[l][1]", "@ann", "https://bad.example", "www.bad.example"],
+)
+def test_text_of_containers_makes_no_link_picture_or_mention(markup: str) -> None:
+    text = text_of(f"keeps failing: {markup}")
+    assert not any(sign in text for sign in ("](", "][", "@ann", "://", "www."))
+    assert text.replace("\u200b", "").endswith(markup), "it reads the same"
+
+
+@pytest.mark.parametrize(
+    ("url", "key", "length"),
+    [
+        ("https://chat.googleapis.com/v1/spaces/a/messages?key=b", "text", 4096),
+        ("https://discord.com/api/webhooks/1/a", "content", 2000),
+        ("https://ptb.discordapp.com/api/webhooks/1/a/slack", "text", 2000),
+    ],
+)
+def test_strict_receivers_get_only_the_text_that_fits(url: str, key: str, length: int) -> None:
+    assert json.loads(messages.for_receiver(url, messages.plain("shop", ["hello"]))) == {key: "Swarm shop: hello"}
+    text = json.loads(messages.for_receiver(url, messages.plain("shop", ["🔴" * 5000])))[key]
+    assert text.endswith("🔴…") and len(text.encode("utf-16-le")) <= 2 * length

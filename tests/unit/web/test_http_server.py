@@ -241,3 +241,9 @@ async def raw_client(path: Path, answer: Callable[[Request], Awaitable[Document]
 def test_the_first_of_repeated_names_counts() -> None:
     names = Pairs([("names", "a"), ("names", "b"), ("x", "c")])
     assert (names["names"], names.every("names"), names.every("y")) == ("a", ["a", "b"], [])
+
+
+async def test_a_url_with_very_many_parameters_is_refused() -> None:
+    async with serving(echo, Limits(head_bytes=1 << 20)) as port:
+        answer = await ask(port, b"GET /?" + b"a=1&" * 20_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert answer.startswith(b"HTTP/1.1 414 ")
