@@ -112,13 +112,12 @@ def _share_memory(
     document: dict[str, Any], access: HostAccess, neighbours: Neighbours, shared_memory: Path | None
 ) -> None:
     """Fits /dev/shm to the IPC namespace. A mount that the user wants there stays."""
+    if access.shm_bytes < 0:
+        raise InvalidArgument(f"the size of /dev/shm (ShmSize) is {access.shm_bytes}; give 0 for the default, or more")
     mode, mounts = access.ipc_mode, document["mounts"]
     source = shared_memory if mode == "shareable" else None
     if mode == "host":
-        source = Path("/dev/shm")
-        for mount in mounts:
-            if mount["type"] == "mqueue":
-                mount.update(type="bind", source="/dev/mqueue", options=["rbind", "nosuid", "noexec", "nodev"])
+        source = Path("/dev/shm")  # /dev/mqueue needs no bind mount: it shows the queues of the IPC namespace
     elif mode.startswith(_CONTAINER):
         other = mode.removeprefix(_CONTAINER)
         source = neighbours[other].shared_memory

@@ -16,6 +16,9 @@ from swarm.host.process import run
 from agent.runtime.host import program
 
 PROFILE_NAME = "swarm-default"
+# With no-new-privileges, crun stacks this profile on its own one, which AppArmor 4 ships.
+_LABELS = (PROFILE_NAME, f"crun//&{PROFILE_NAME}", f"{PROFILE_NAME}//&crun")
+_OWN_KIND = "\n".join(f'  signal (send) peer="{label}",\n  ptrace (read, trace) peer="{label}",' for label in _LABELS)
 # "deny" rules override the others. This is the oldest ABI, which all supported hosts have. Newer ABIs need explicit
 # rules for things that this one allows by default.
 PROFILE = f"""
@@ -30,9 +33,8 @@ profile {PROFILE_NAME} flags=(attach_disconnected, mediate_deleted) {{
 
   # The host may signal and inspect a container; a container only its own kind.
   signal (receive),
-  signal (send) peer={PROFILE_NAME},
   ptrace (readby, tracedby),
-  ptrace (read, trace) peer={PROFILE_NAME},
+{_OWN_KIND}
 
   deny mount,
 

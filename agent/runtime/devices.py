@@ -42,7 +42,8 @@ def find_devices(wanted: Iterable[types.Device], advice: str = "check its path")
 def _nodes(device: types.Device) -> Iterator[DeviceNode]:
     host = Path(device.host)
     if host.is_dir():  # for example /dev/snd: all devices in it
-        places = {path: f"{device.container.rstrip('/')}/{path.relative_to(host)}" for path in sorted(host.rglob("*"))}
+        paths = [path for path in sorted(host.rglob("*")) if not _is_own_stream(path)]
+        places = {path: f"{device.container.rstrip('/')}/{path.relative_to(host)}" for path in paths}
     else:
         places = {host: device.container}
     for path, target in places.items():
@@ -55,6 +56,14 @@ def _nodes(device: types.Device) -> Iterator[DeviceNode]:
             major, minor = os.major(status.st_rdev), os.minor(status.st_rdev)
             mode = stat.S_IMODE(status.st_mode)
             yield DeviceNode(target, kind, major, minor, mode, status.st_uid, status.st_gid, device.access)
+
+
+def _is_own_stream(path: Path) -> bool:
+    """/dev/stdin and the like are links that mean something else in each process."""
+    try:
+        return str(path.readlink()).startswith(("/proc/", "fd/"))
+    except OSError:  # it is no link
+        return False
 
 
 def all_devices() -> tuple[DeviceNode, ...]:

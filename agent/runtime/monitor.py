@@ -39,6 +39,13 @@ _FRAMED = re.compile(r'^time="[^"]*" level=\w+ msg="((?:[^"\\]|\\.)*)', re.MULTI
 # Docker's clients look for runc's words.
 _WORDS_OF_CRUN = (
     (re.compile(r"executable file `(.*)` not found in \$PATH: .*"), r'exec: "\1": executable file not found in $PATH'),
+    (re.compile(r"executable file `(.*)` not found: .*"), r'exec: "\1": no such file or directory'),
+    (re.compile(r"cannot find `` in \$PATH.*"), 'exec: "": executable file not found in $PATH'),
+    (
+        re.compile(r"the path `(.*)` (?:exists but it is not executable|is not a regular file).*"),
+        r'exec: "\1": permission denied',
+    ),
+    (re.compile(r"cannot open `(.*)`: Permission denied"), r'exec: "\1": permission denied'),
     (re.compile(r"open executable: .*"), "exec: permission denied"),
 )
 

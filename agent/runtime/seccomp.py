@@ -1,7 +1,8 @@
 """Builds the system call filter of a container: an allow list that grows with the container's capabilities.
 
-The lists are in seccomp.json and follow Docker's default profile. All other calls fail with EPERM. Three calls have
-special rules:
+The lists are in seccomp.json and follow Docker's default profile. Calls that they refuse fail with EPERM. Calls that they
+or the host's libseccomp do not know fail with ENOSYS, so that libraries fall back to older ones.
+Three calls have special rules:
 
 * `clone` cannot create namespaces.
 * `clone3` passes its flags in memory, which a filter cannot read. It fails with ENOSYS, so that libraries fall back to
@@ -18,7 +19,7 @@ import errno
 import functools
 import json
 import os
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +34,8 @@ _ACTIONS = frozenset(
     f"SCMP_ACT_{name}"
     for name in ("KILL", "KILL_PROCESS", "KILL_THREAD", "TRAP", "ERRNO", "TRACE", "ALLOW", "LOG", "NOTIFY")
 )
+_ALLOW = {"action": "SCMP_ACT_ALLOW"}
+_REFUSE = {"action": "SCMP_ACT_ERRNO", "errnoRet": errno.EPERM}
 _INT = 0xFFFFFFFF  # the kernel ignores the upper half of a register that holds an int
 
 
@@ -55,29 +58,32 @@ def _profile(capabilities: frozenset[str], machine: str) -> dict[str, Any]:
     tables = _tables()
     architecture = tables["architectures"].get(machine, {"names": [], "allow": []})
     allowed = set(tables["allow"]) | set(architecture["allow"])
+    refused = set(tables["refused"])
     for capability, names in tables["capabilities"].items():
-        if capability in capabilities:
-            allowed.update(names)
+        (allowed if capability in capabilities else refused).update(names)
     rules: list[dict[str, Any]] = [{"names": sorted(allowed), "action": "SCMP_ACT_ALLOW"}]
+    rules.append({"names": sorted(refused - allowed - {"clone", "clone3"}), **_REFUSE})
     for rule in tables["conditional"]:
         condition = {"index": rule["index"], "value": rule["value"], "op": rule["op"]}
         rules.append({"names": rule["names"], "action": "SCMP_ACT_ALLOW", "args": [condition]})
     for first, size in _blocks_without(tables["refused_socket_families"].values(), 0, _SOCKET_FAMILIES):
-        rules.append(_allow_masked("socket", 0, _INT & ~(size - 1), first))
+        rules.append(_masked("socket", 0, _INT & ~(size - 1), first, _ALLOW))
+    rules += [_masked("socket", 0, _INT, family, _REFUSE) for family in tables["refused_socket_families"].values()]
     if _ADMINISTRATOR not in capabilities:
-        # s390 swaps the first two arguments of clone
-        rules.append(_allow_masked("clone", 1 if machine == "s390x" else 0, _NAMESPACE_FLAGS, 0))
-        rules.append({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": errno.ENOSYS})
-    result: dict[str, Any] = {"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": errno.EPERM, "syscalls": rules}
+        index = 1 if machine == "s390x" else 0  # s390 swaps the first two arguments of clone
+        rules.append(_masked("clone", index, _NAMESPACE_FLAGS, 0, _ALLOW))
+        flags = [1 << bit for bit in range(32) if _NAMESPACE_FLAGS >> bit & 1]
+        rules += [_masked("clone", index, flag, flag, _REFUSE) for flag in flags]
+    result: dict[str, Any] = {"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": errno.ENOSYS, "syscalls": rules}
     if architecture["names"]:
         result["architectures"] = architecture["names"]
     return result
 
 
-def _allow_masked(name: str, index: int, mask: int, wanted: int) -> dict[str, Any]:
-    """Allows the call if the argument's bits under `mask` equal `wanted`."""
+def _masked(name: str, index: int, mask: int, wanted: int, action: Mapping[str, Any]) -> dict[str, Any]:
+    """A rule that applies if the argument's bits under `mask` equal `wanted`."""
     condition = {"index": index, "value": mask, "valueTwo": wanted, "op": "SCMP_CMP_MASKED_EQ"}
-    return {"names": [name], "action": "SCMP_ACT_ALLOW", "args": [condition]}
+    return {"names": [name], **action, "args": [condition]}
 
 
 def _blocks_without(refused: Collection[int], first: int, size: int) -> Iterator[tuple[int, int]]:

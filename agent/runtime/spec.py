@@ -159,7 +159,14 @@ def further_process(first: dict[str, Any], settings: ExecSettings, who: Identity
         variables.setdefault("TERM", "xterm")
     if who is not None:
         variables["HOME"] = who.home
-    variables.update(_variable(pair) for pair in settings.environment)
+    for pair in settings.environment:
+        name, equals, value = pair.partition("=")
+        if not name:
+            raise InvalidArgument(f'the variable "{pair}" is not NAME=VALUE')
+        if equals:
+            variables[name] = value
+        else:  # the client has no such variable; as in Docker, the command has none either
+            variables.pop(name, None)
     user = {"uid": who.uid, "gid": who.gid, "additionalGids": list(who.groups)} if who is not None else first["user"]
     process = {
         **first,
@@ -171,13 +178,6 @@ def further_process(first: dict[str, Any], settings: ExecSettings, who: Identity
     }
     process.pop("consoleSize", None)  # the session's holder sets the size
     return process
-
-
-def _variable(pair: str) -> tuple[str, str]:
-    name, equals, value = pair.partition("=")
-    if not name or not equals:
-        raise InvalidArgument(f'the variable "{pair}" is not NAME=VALUE')
-    return name, value
 
 
 def _add_plain_settings(document: dict[str, Any], settings: ContainerSettings) -> None:

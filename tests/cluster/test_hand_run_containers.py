@@ -4,6 +4,7 @@ changed limits, and parts of the host."""
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import os
 import shutil
 import signal
@@ -274,3 +275,13 @@ async def test_two_runtimes_of_a_host_do_not_touch_each_other(bench: Bench) -> N
     await by_hand.clear()
     await bench.runtime.clear()
     assert not list(Path("/sys/fs/cgroup").glob(f"**/{bench.name}"))
+
+
+async def test_the_hosts_message_queues_need_no_mount_on_the_host(bench: Bench) -> None:
+    libc, name = ctypes.CDLL(None), f"/{bench.name}".encode()
+    os.close(libc.mq_open(name, os.O_CREAT | os.O_RDWR, 0o600, None))
+    try:
+        settings = replace(bench.settings("c", "ls", "/dev/mqueue"), access=HostAccess(ipc_mode="host"))
+        assert bench.name in (await bench.output(settings))[1]
+    finally:
+        libc.mq_unlink(name)

@@ -51,7 +51,7 @@ def test_namespaces_of_the_host_and_of_others() -> None:
     assert {"type": "pid", "path": "/proc/7/ns/pid"} in spaces and {"type": "cgroup"} in spaces
     assert not {"ipc", "uts"} & {space["type"] for space in spaces}
     assert "hostname" not in found, "it would be the host's"
-    assert (at(found, "/dev/shm")["source"], at(found, "/dev/mqueue")["source"]) == ("/dev/shm", "/dev/mqueue")
+    assert (at(found, "/dev/shm")["source"], at(found, "/dev/mqueue")["source"]) == ("/dev/shm", "mqueue")
 
 
 @pytest.mark.parametrize(

@@ -54,3 +54,7 @@ def test_the_parser_understands_the_profile() -> None:
     words = ["/usr/sbin/apparmor_parser", "--skip-kernel-load", "--skip-cache", "--names"]
     done = subprocess.run(words, input=PROFILE, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout.split()) == (0, [PROFILE_NAME]), done.stderr
+
+
+def test_processes_may_signal_each_other_if_crun_has_stacked_the_profile() -> None:
+    assert f'signal (send) peer="crun//&{PROFILE_NAME}",' in PROFILE

@@ -40,6 +40,19 @@ from agent.runtime import monitor
             InternalError,
             "the container cannot be created: mkdir /etc/passwd: not a directory",
         ),
+        (
+            "executable file `/x` not found: No such file or directory",
+            NotFound,
+            'the command is not in the image: exec: "/x": no such file or directory',
+        ),
+        *(
+            (
+                f"{message}: Operation not permitted",
+                FailedPrecondition,
+                'the command cannot be executed: exec: "/x": permission denied',
+            )
+            for message in ("the path `/x` exists but it is not executable", "the path `/x` is not a regular file")
+        ),
         ("open /x: no space left on device", ResourceExhausted, "the disk is full: open /x: no space left on device"),
         (
             'unable to start container process: exec: "/data": permission denied',

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from typing import Any
 
@@ -77,6 +78,13 @@ def test_capabilities_widen_the_filter() -> None:
 
 def test_refusals_say_what_libraries_expect() -> None:
     profile = seccomp.profile((), "x86_64")
-    (clone3,) = [rule for rule in profile["syscalls"] if "clone3" in rule["names"]]
-    assert (profile["defaultErrnoRet"], clone3["errnoRet"]) == (1, 38)
+
+    def error(name: str, *arguments: int) -> int:
+        rules = [rule for rule in profile["syscalls"] if name in rule["names"]]
+        fitting = [rule for rule in rules if all(_holds(condition, arguments) for condition in rule.get("args", ()))]
+        return int(fitting[0]["errnoRet"] if fitting else profile["defaultErrnoRet"])
+
+    assert [name for name in REFUSED.split() if error(name) != errno.EPERM] == ["clone3"]
+    assert error("clone", NEW_USER_NAMESPACE) == error("socket", socket.AF_VSOCK) == errno.EPERM
+    assert error("clone3") == error("call_of_a_future_kernel") == errno.ENOSYS
     assert "architectures" not in seccomp.profile((), "unheard-of")

@@ -10,8 +10,8 @@ import pytest
 from swarm.errors import InvalidArgument
 from swarm.names import ALL_CAPABILITIES
 
-from agent.runtime.interface import BindMount, ContainerSettings, TmpfsMount
-from agent.runtime.spec import DEFAULT_CAPABILITIES, HostFacts, specification
+from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
+from agent.runtime.spec import DEFAULT_CAPABILITIES, HostFacts, further_process, specification
 from agent.runtime.users import Identity
 
 SETTINGS = ContainerSettings(
@@ -154,3 +154,8 @@ def test_an_init_is_the_first_process() -> None:
 def test_what_makes_no_sense_is_refused(changes: dict[str, Any], sentence: str) -> None:
     with pytest.raises(InvalidArgument, match=sentence):
         document(**changes)
+
+
+def test_a_variable_without_a_value_is_unset_for_a_further_process() -> None:
+    first = {"env": ["A=1", "B=2"], "user": {}, "cwd": "/"}
+    assert further_process(first, ExecSettings(("env",), ("A", "OPTIONAL", "C=")), None)["env"] == ["B=2", "C="]
