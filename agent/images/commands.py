@@ -33,7 +33,7 @@ from agent.images import short_names
 from agent.images.complaints import explain, progress_of, separated
 from agent.images.interface import ErrorLine
 from agent.images.reference import PUBLIC_REGISTRY, Reference
-from agent.images.sources import HOST_CONFIGURATION, configuration_files
+from agent.images.sources import HOST_CONFIGURATION, certificates_of, configuration_files
 
 RETRY_OPTIONS = ("--retry", "2", "--retry-delay", "500ms")  # few and quick, because callers retry as well
 PULL_TIMEOUT = 1800.0  # seconds for one image
@@ -77,12 +77,18 @@ class Buildah:
     def _certificates(self) -> Path:
         """Returns a directory with the node's certificate under the file names that buildah expects.
 
-        The files are links, so that a renewed certificate takes effect at once.
+        The files are links, so that a renewed certificate takes effect at once. buildah ignores certs.d if it gets a
+        directory, so this one also links the host's certificates for the default registry.
         """
         directory = self._configuration / "certificates"
         wanted = {"client.cert": self._tls.certificate, "client.key": self._tls.key, "ca.crt": self._tls.ca}
         with _as_swarm_error(directory):
+            if (of_host := certificates_of(self.default_registry)) is not None:
+                wanted |= {f"host-{path.name}": path for path in of_host.iterdir()}
             directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+            for link in directory.iterdir():
+                if link.name not in wanted:
+                    link.unlink(missing_ok=True)
             for name, target in wanted.items():
                 link = directory / name
                 if not link.is_symlink() or link.readlink() != target:

@@ -17,6 +17,7 @@ import base64
 import contextlib
 import hashlib
 import json
+import os
 import re
 import threading
 import urllib.parse
@@ -36,6 +37,7 @@ from swarm.v1.types_pb2 import LoginSpec, Platform
 from agent.images.challenges import Challenge, parse_challenges
 from agent.images.complaints import untrusted
 from agent.images.manifests import MANIFESTS, platforms_of
+from agent.images.proxies import goes_directly
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.sources import Source, certificates_of
 
@@ -152,7 +154,8 @@ class _Client:
         self._scheme = ""  # unknown before the first answer
         self._authorization = ""  # what the registry accepted
         self._contexts: dict[bool, ssl.SSLContext] = {}  # key: whether the server's certificate is accepted unchecked
-        self._only_cluster = tls is not None  # trust only the cluster's CA until the registry shows another certificate
+        # Trust only the cluster's CA until the registry shows another certificate, unless the host has some for it.
+        self._only_cluster = tls is not None and certificates_of(self._reference.registry) is None
         # A registry on this host may work without TLS.
         self._insecure = source.insecure or (tls is None and self._reference.is_loopback)
 
@@ -252,7 +255,9 @@ class _Client:
         try:
             tls = urllib.request.HTTPSHandler(context=self._ssl_context(trusting=self._trusts(url)))
             request = urllib.request.Request(url, body, headers, method=method)
-            with urllib.request.build_opener(tls, NoRedirects).open(request, timeout=TIMEOUT) as answer:
+            directly = goes_directly(urllib.parse.urlsplit(url).hostname or "", os.environ)
+            proxies = urllib.request.ProxyHandler({} if directly else None)
+            with urllib.request.build_opener(tls, proxies, NoRedirects).open(request, timeout=TIMEOUT) as answer:
                 content = answer.read(MAX_BODY + 1)
                 if len(content) > MAX_BODY:
                     raise Unavailable(f"{self._subject}: the registry's answer has more than {MAX_BODY >> 20} MiB")
@@ -295,12 +300,11 @@ class _Client:
         """
         import ssl
 
+        from swarm.host.tls import client_context
+
         context = self._contexts.get(trusting)
         if context is None:
-            if trusting or self._only_cluster:
-                context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            else:
-                context = ssl.create_default_context()
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if trusting or self._only_cluster else client_context()
             if trusting:
                 context.check_hostname = False
                 context.verify_mode = ssl.CERT_NONE
@@ -310,7 +314,7 @@ class _Client:
                     context.load_cert_chain(self._tls.certificate, self._tls.key)
                 except (OSError, ssl.SSLError) as error:
                     raise InternalError(f"the node's certificate cannot be used for the registry: {error}") from error
-            elif (directory := certificates_of(self._reference.registry)) is not None:
+            if not self._only_cluster and (directory := certificates_of(self._reference.registry)) is not None:
                 _load_certificates(context, directory)
             self._contexts[trusting] = context
         return context

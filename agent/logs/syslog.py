@@ -86,9 +86,11 @@ def tls(options: Mapping[str, str]) -> ssl.SSLContext:
     """The TLS settings from the driver's options. Raises OSError if a file cannot be read."""
     import ssl
 
+    from swarm.host.tls import client_context
+
     footprint.load_tls()
     authority, certificate = options.get("syslog-tls-ca-cert"), options.get("syslog-tls-cert")
-    context = ssl.create_default_context(cafile=authority)
+    context = client_context(authority)
     if truth(options.get("syslog-tls-skip-verify", "false"), "syslog-tls-skip-verify"):
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     if certificate:

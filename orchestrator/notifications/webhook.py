@@ -73,10 +73,10 @@ async def _exchange(parts: SplitResult, body: bytes) -> str:
     assert parts.hostname is not None
     context = None
     if parts.scheme == "https":
-        import ssl  # only managers that send need it
+        from swarm.host.tls import client_context  # only managers that send need it
 
         footprint.load_tls()
-        context = await asyncio.to_thread(ssl.create_default_context)
+        context = await asyncio.to_thread(client_context)
     port = parts.port or (443 if context is not None else 80)
     reader, writer = await asyncio.open_connection(parts.hostname, port, ssl=context, limit=MAX_LINE)
     try:

@@ -39,9 +39,9 @@ def free_port() -> int:
 class Authority:
     """A CA for nodes and the registry."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = "test authority") -> None:
         self.key = ec.generate_private_key(ec.SECP256R1())
-        self.name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test authority")])
+        self.name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         self.certificate = self._build(self.name, self.key.public_key(), authority=True)
 
     def _build(self, subject: x509.Name, key: ec.EllipticCurvePublicKey, *, authority: bool) -> x509.Certificate:

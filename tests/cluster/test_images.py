@@ -724,3 +724,19 @@ async def test_an_onbuild_step_with_a_bind_mount_sees_changed_sources(base: Path
         (directory / "main").write_text(version)
         await build(images, directory, "localhost/x")
     assert (await images.mount("c", await images.ensure("localhost/x")) / "main").read_text() == "new"
+
+
+async def test_the_default_registry_may_have_a_ca_in_certs_d(
+    base: Path, authority: Authority, registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    builder = store(base, "a", authority, registry)
+    await build(builder, context(base, "FROM scratch\nCOPY Dockerfile /\n"), "web:1")
+    digest = (await lines(builder.push("web:1")))[-1]
+    certificates, tls = base / "home/.config/containers/certs.d" / registry.address, authority.issue(base / "client")
+    certificates.mkdir(parents=True)
+    for name, file in (("ca.crt", tls.ca), ("us.cert", tls.certificate), ("us.key", tls.key)):
+        shutil.copy(file, certificates / name)
+    monkeypatch.setenv("HOME", str(base / "home"))
+    node = store(base, "b", Authority("the swarm's CA"), registry)
+    assert (await node.resolve("web:1")).digest == digest
+    assert (await node.ensure("web:1", digest)).digest == digest

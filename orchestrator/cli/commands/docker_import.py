@@ -121,9 +121,9 @@ def _connection(host: str) -> http.client.HTTPConnection:
     certificates = os.environ.get("DOCKER_CERT_PATH")
     if not certificates:
         return http.client.HTTPConnection(address.hostname, address.port or 2375, timeout=TIMEOUT)
-    import ssl
+    from swarm.host.tls import client_context
 
-    trust = ssl.create_default_context(cafile=f"{certificates}/ca.pem")
+    trust = client_context(f"{certificates}/ca.pem")
     trust.load_cert_chain(f"{certificates}/cert.pem", f"{certificates}/key.pem")
     return http.client.HTTPSConnection(address.hostname, address.port or 2376, timeout=TIMEOUT, context=trust)
 

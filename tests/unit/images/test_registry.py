@@ -266,3 +266,12 @@ def test_a_registry_that_never_ends_its_answer_does_not_keep_the_process_from_en
         finally:
             over.set()
     assert "did not answer within 1 s" in ended.stdout
+
+
+async def test_a_subnet_in_no_proxy_is_asked_directly(registry: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        for name in ("http_proxy", "https_proxy"):
+            monkeypatch.setenv(name, f"http://127.0.0.1:{closed.getsockname()[1]}")
+        monkeypatch.setenv("no_proxy", "127.0.0.0/8")
+        assert await ask(f"{registry}/free:1") == DIGEST
