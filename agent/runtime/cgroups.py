@@ -193,6 +193,8 @@ def _freezer(host: Hierarchies, parent: str, name: str) -> tuple[Path, tuple[str
 def is_frozen(host: Hierarchies, parent: str, name: str) -> bool:
     """Whether all processes of the container are frozen."""
     freezer = _freezer(host, parent, name)
+    if freezer is not None and host.version_2_only:  # cgroup.freeze only repeats the request
+        return _table(freezer[0].with_name("cgroup.events")).get("frozen") == 1
     try:
         return freezer is not None and freezer[0].read_text().strip() == freezer[1][True]
     except OSError:
@@ -200,13 +202,15 @@ def is_frozen(host: Hierarchies, parent: str, name: str) -> bool:
 
 
 async def freeze(host: Hierarchies, parent: str, name: str, *, frozen: bool) -> bool:
-    """Freezes or thaws all processes of the container. Returns whether that succeeded, which takes some milliseconds."""
+    """Freezes or thaws all processes of the container. Returns whether that succeeded within a few seconds.
+
+    A process freezes only after its current system call."""
     freezer = _freezer(host, parent, name)
     if freezer is None:
         return False
     for attempt in range(_FREEZING_ATTEMPTS):
         # Version 1 may hang half frozen if a process forks at the wrong moment. Then it helps to begin again.
-        again = attempt % _FREEZING_ROUND == _FREEZING_ROUND - 1
+        again = not host.version_2_only and attempt % _FREEZING_ROUND == _FREEZING_ROUND - 1
         try:
             freezer[0].write_text(freezer[1][frozen and not again])
         except OSError:  # no such group

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, ResourceExhausted, SwarmError
 from swarm.host.process import kill_group, missing_program
+from swarm.rpc.cancellation import carried_through
 
 from agent.host import processes
 from agent.runtime.interface import ExecResult, Program
@@ -28,6 +29,8 @@ log = logging.getLogger(__name__)
 
 MAX_OUTPUT = 64 * 1024  # bytes; only the end of the output is kept
 _DRAIN = 1.0  # seconds to read the remaining output; a background process may hold the pipe open
+_REAPING_STEPS = 30
+_REAPING_WAIT = 0.02  # seconds in which a parent reaps its killed children
 _RUNTIME_FAILURE = 255  # exit code of the OCI runtime if it could not execute the command
 _RUNTIME_COMPLAINTS = (b"exec failed", b"executable file ", b"cannot exec", b"open executable: ")
 
@@ -80,18 +83,7 @@ async def execute(
         raise DeadlineExceeded(f"`{arguments[0]}` did not end within {timeout:g} s and was killed") from None
     finally:
         reading.cancel()
-        try:
-            if process.returncode is None:
-                _kill_inside(process.pid, belongs)
-            cut_short = process.returncode is None or process.returncode < 0
-            if cut_short and pid_file and (command := processes.read_pid(pid_file)) and belongs(command):
-                _kill_inside(command, belongs)
-        except SwarmError as error:
-            log.warning("what was executed in container %s may go on there: %s", program.container_id, error)
-        if pid_file:
-            with contextlib.suppress(OSError):
-                pid_file.unlink()
-        await asyncio.shield(kill_group(process))
+        await carried_through(_clean_up(process, program.container_id, belongs, pid_file))
     output = bytes(kept)
     if code == _RUNTIME_FAILURE and any(complaint in output for complaint in _RUNTIME_COMPLAINTS):
         text = unframed(output.decode(errors="replace")).strip()
@@ -101,7 +93,42 @@ async def execute(
     return ExecResult(code if code >= 0 else 128 - code, output)
 
 
-def _kill_inside(parent: int, belongs: Callable[[int], bool]) -> None:
+async def _clean_up(
+    runtime: asyncio.subprocess.Process, container_id: str, belongs: Callable[[int], bool], pid_file: Path | None
+) -> None:
+    try:
+        roots = {runtime.pid} if runtime.returncode is None else set()
+        cut_short = runtime.returncode is None or runtime.returncode < 0
+        if cut_short and pid_file and (command := processes.read_pid(pid_file)) and belongs(command):
+            roots.add(command)
+        left = await _kill_from_the_leaves(roots, belongs)
+        for pid in left | ({runtime.pid} if runtime.returncode is None else set()):
+            _kill_at_once(pid, belongs)
+    except SwarmError as error:
+        log.warning("what was executed in container %s may go on there: %s", container_id, error)
+    if pid_file:
+        with contextlib.suppress(OSError):
+            pid_file.unlink()
+    await kill_group(runtime)
+
+
+async def _kill_from_the_leaves(roots: set[int], belongs: Callable[[int], bool]) -> set[int]:
+    """Kills children before their parents, so that those reap them. Returns the processes that are left after a while.
+
+    Otherwise the container's first process would inherit them, and most programs leave such zombies for ever."""
+    for _ in range(_REAPING_STEPS):
+        roots = set(filter(belongs, roots.union(*map(processes.descendants, roots))))
+        roots = {pid for pid in roots if not processes.is_zombie(pid)}
+        if not roots:
+            break
+        for pid in [pid for pid in roots if not processes.descendants(pid)]:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        await asyncio.sleep(_REAPING_WAIT)
+    return set(filter(belongs, roots))
+
+
+def _kill_at_once(parent: int, belongs: Callable[[int], bool]) -> None:
     """Kills the process and its descendants, but only those that are in the container."""
     with contextlib.suppress(ProcessLookupError):
         os.kill(parent, signal.SIGSTOP)  # else it might start a child just now

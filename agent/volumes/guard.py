@@ -4,6 +4,9 @@
 when each container may run. From then on it kills every process of the container, again and again, until `swarmd` removes
 the entry. It ends when the file has no entries. The times are seconds of CLOCK_BOOTTIME, which goes on while the host sleeps.
 
+A signal that is meant for `swarmd` often reaches the guard too, while the containers continue. So after any signal that it can
+catch, the guard stays until the leases have ended and the containers are gone.
+
 This module imports little, because the process stays in memory.
 """
 
@@ -13,9 +16,11 @@ import asyncio
 import fcntl
 import json
 import os
+import signal
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,6 +28,15 @@ from agent.runtime import cgroups
 
 FILE, LOCK = "leases", "leases.lock"
 PERIOD = 0.5  # seconds between two looks at the file
+_ENDING_SIGNALS = (
+    signal.SIGTERM,
+    signal.SIGINT,
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+    signal.SIGALRM,
+)
 
 
 class Entry(NamedTuple):
@@ -59,14 +73,20 @@ def is_running(run: Path) -> bool:
         return False
 
 
-async def guard(run: Path) -> None:
-    """Runs until the file has no entries."""
+async def guard(run: Path, is_asked_to_stop: Callable[[], bool] = lambda: False) -> None:
+    """Runs until the file has no entries, or until it is asked to stop and has nothing left to kill."""
     host = cgroups.hierarchies()
     while entries := read(run):
+        is_needed = False
         for id_, entry in entries.items():
-            if entry.until <= now() and cgroups.processes(host, entry.cgroup_parent, id_):
+            if entry.until > now():
+                is_needed = True
+            elif cgroups.processes(host, entry.cgroup_parent, id_):
+                is_needed = True
                 cgroups.kill(host, entry.cgroup_parent, id_)
                 await cgroups.freeze(host, entry.cgroup_parent, id_, frozen=False)  # frozen processes do not end
+        if is_asked_to_stop() and not is_needed:
+            return
         await asyncio.sleep(PERIOD)
 
 
@@ -78,9 +98,14 @@ def main() -> None:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return
+        caught: set[int] = set()
+        for number in _ENDING_SIGNALS:
+            signal.signal(number, lambda number, _: caught.add(number))
+        with suppress(OSError):  # the host may forbid it
+            Path("/proc/self/oom_score_adj").write_text("-1000")
         os.write(ready, b"ready\n")
         os.close(ready)
-        asyncio.run(guard(run))
+        asyncio.run(guard(run, lambda: bool(caught)))
 
 
 if __name__ == "__main__":

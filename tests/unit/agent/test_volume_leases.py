@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+import signal
 import subprocess
 from pathlib import Path
 
 import pytest
 from swarm.clock import duration
 from swarm.errors import Unavailable
+from swarm.host.python import python
 from swarm.leases import LEASE
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
+from agent.host import processes
 from agent.runtime import cgroups
 from agent.volumes import guard, leases
 from agent.volumes.leases import Leases
@@ -104,3 +109,28 @@ async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, mo
     await guard.guard(tmp_path)
     assert ended == [("/p", "c1")] and guard.now() >= now + 0.2
     assert process.wait() == -9
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="creates a cgroup")
+async def test_after_signals_the_guard_stays_until_it_has_killed_the_container(tmp_path: Path) -> None:
+    host, parent = cgroups.hierarchies(), f"/test-guard-{os.getpid()}"
+    (group, *_) = cgroups.group_paths(cgroups.Hierarchies(unified=host.controller("freezer")), parent, "c1")
+    group.mkdir(parents=True)
+    container = await asyncio.create_subprocess_exec("sleep", "60")
+    try:
+        (group / "cgroup.procs").write_text(str(container.pid))
+        guard.write(tmp_path, {"c1": guard.Entry(parent, guard.now() + 600)})
+        with await processes.start(
+            python("-m", guard.__name__, str(tmp_path)), tmp_path / "log", timeout=60
+        ) as process:
+            for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
+                process.send(number)
+            guard.write(tmp_path, {"c1": guard.Entry(parent, guard.now() + 0.6)})
+            assert await asyncio.wait_for(process.ended(), 30) == "exit code 0"
+        assert await asyncio.wait_for(container.wait(), 30) == -signal.SIGKILL
+    finally:
+        guard.write(tmp_path, {})
+        cgroups.kill(host, parent, "c1")
+        await container.wait()
+        group.rmdir()
+        group.parent.rmdir()

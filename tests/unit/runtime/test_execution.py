@@ -57,7 +57,7 @@ async def test_what_was_run_is_ended_although_its_process_goes_while_it_is_looke
     monkeypatch.setattr(Path, "glob", gone)
     assert processes.descendants(os.getpid()) == []
     with pytest.raises(DeadlineExceeded):
-        await execute(Program((str(script),), {"args": ["check"]}, "t1"), belongs=lambda _: True, timeout=0.5)
+        await execute(Program((str(script),), {"args": ["check"]}, "t1"), belongs=lambda _: False, timeout=0.5)
     assert ended
 
 
