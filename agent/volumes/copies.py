@@ -129,14 +129,15 @@ class CopyStore:
             raise disk_error(error, incoming.parent) from error
         return incoming / _CONTENT
 
-    async def make_room(self, volume: str) -> None:
+    async def make_room(self, volume: str) -> float:
         """Removes earlier copies if the disk is short of room. The caller holds the volume.
 
-        Raises ResourceExhausted if a pass would use the reserve of the disk."""
+        Returns how many bytes a pass may write before it uses the reserve of the disk. Raises ResourceExhausted if none."""
         place = self._directory / volume
         await self._thin_out(volume)
-        if not _has_room(place, 1):
-            raise ResourceExhausted(f"the disk of {place} is full")
+        if room := _room(place, 1):
+            return room
+        raise ResourceExhausted(f"the disk of {place} is full")
 
     async def drop_incoming(self, volume: str) -> None:
         """Frees the room of a copy that cannot be completed. The caller holds the volume."""
@@ -212,7 +213,7 @@ class CopyStore:
 
     async def _thin_out(self, held: str) -> None:
         """Removes earlier copies while the disk is short of room: first those of the volume that the caller holds."""
-        if _has_room(self._directory / held, SHORT_OF_ROOM):
+        if _room(self._directory / held, SHORT_OF_ROOM):
             return
         for volume in dict.fromkeys([held, *self.names()]):
             lock = asyncio.Lock() if volume == held else self._locks.setdefault(volume, asyncio.Lock())
@@ -220,7 +221,7 @@ class CopyStore:
                 continue
             async with lock:
                 for _, place in sorted(self._earlier(volume).items()):
-                    if not _has_room(place, SHORT_OF_ROOM):
+                    if not _room(place, SHORT_OF_ROOM):
                         log.warning(
                             "an earlier copy of the volume %s is removed, because the disk is nearly full", volume
                         )
@@ -239,11 +240,12 @@ class CopyStore:
         await remove_tree(self._directory / volume)
 
 
-def _has_room(place: Path, reserves: int) -> bool:
-    """Whether the disk has so many times its reserve, of bytes and of inodes."""
+def _room(place: Path, reserves: int) -> float:
+    """The free bytes of a disk beyond so many times its reserve. 0 also if it lacks inodes."""
     disk = os.statvfs(place)
-    has_inodes = disk.f_favail >= reserves * min(disk.f_files * RESERVE, MAX_RESERVED_INODES)
-    return has_inodes and disk.f_bavail * disk.f_frsize - IN_FLIGHT >= reserves * reserve(disk)
+    if disk.f_favail < reserves * min(disk.f_files * RESERVE, MAX_RESERVED_INODES):
+        return 0
+    return max(0, disk.f_bavail * disk.f_frsize - IN_FLIGHT - reserves * reserve(disk))
 
 
 async def _size(copy: Path) -> int:

@@ -14,14 +14,13 @@ from typing import IO, Any
 import grpc
 from swarm.errors import (
     DeadlineExceeded,
-    InternalError,
     InvalidArgument,
     ResourceExhausted,
     SwarmError,
     Unavailable,
     from_rpc,
 )
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import cancelled, carried_through, raise_if_cancelled
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import NodeCopiesStub
 
@@ -30,8 +29,9 @@ from agent.volumes.copies import CopyStore
 
 START_TIMEOUT = 60.0  # the peer may have to remove an older copy first
 STALLED = 900.0  # seconds without a byte in either direction, after which a pass fails
-ROOM_PERIOD = 0.05  # seconds between two looks at the free space, while rsync writes
-LAST_WORDS = 2.0  # seconds to wait for the peer's error after our rsync has failed
+FASTEST_DISK = 4e9  # bytes per second; with the free space, this gives the time until the next look at it
+ROOM_PERIODS = 0.002, 0.25  # the shortest and longest such time, in seconds
+STOP_TIMEOUT = 10.0  # seconds in which the sender stops writing after the receiver has failed
 _CALL_ENDED = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError)
 
 
@@ -133,10 +133,9 @@ async def _send(
                 raise Unavailable(f"{target.name} ended the copy early")
             try:
                 steps.missed_files = await end.ended(_accepted(start) if changing else ()) == rsync.FILES_FAILED
-            except InternalError:
+            except SwarmError:
                 steps.read.set()
-                if (await asyncio.wait([answers], timeout=LAST_WORDS))[0]:
-                    await answers  # the peer's reason tells more
+                await _raise_peers_error(call, answers)
                 raise
             steps.read.set()
             await steps.valid.wait()
@@ -147,6 +146,15 @@ async def _send(
             return size
         finally:
             await cancelled(answers, sending)
+
+
+async def _raise_peers_error(call: _Watched, answers: asyncio.Task[None]) -> None:
+    """Call this after our rsync has failed. Returns if the peer has only noticed that."""
+    with contextlib.suppress(Unavailable, TimeoutError):
+        async with asyncio.timeout(START_TIMEOUT):
+            with contextlib.suppress(*_CALL_ENDED):
+                await call.done_writing()
+            await answers
 
 
 def _accepted(start: CopyTransfer.Start) -> tuple[int, ...]:
@@ -217,26 +225,59 @@ async def receive(
             huge = await rsync.has_huge_file(target)  # before the answer, upon which the sender may freeze containers
             yield CopyTransfer(start=start, partial=True)
             listing = _Listing(requests)
-            await copies.compare(start.volume, listing.pieces())
-            async with rsync.receiver(target, huge=huge, partial=listing.partial) as end:
-                feed = _Feed(end, partial(copies.make_room, start.volume))
-                feeding, watching = asyncio.create_task(feed.run(requests)), asyncio.create_task(feed.watch())
-                try:
-                    while data := await end.read():
-                        yield CopyTransfer(data=data)
-                    if feed.problem is not None:
-                        raise feed.problem
-                    # The sender knows what it accepts, and which files failed.
-                    code = await end.ended((rsync.FILES_VANISHED, rsync.FILES_FAILED))
-                    yield CopyTransfer(end=True)
-                    if not await feeding or code not in (0, *_accepted(start)):
-                        raise Unavailable(f"the sender stopped; the copy of the volume {start.volume} is as it was")
-                finally:
-                    await cancelled(feeding, watching)
+            try:
+                await copies.compare(start.volume, listing.pieces())
+            except SwarmError:
+                yield CopyTransfer(end=True)
+                await _let_stop(_skip(requests))
+                raise
+            async with (
+                rsync.receiver(target, huge=huge, partial=listing.partial) as end,
+                contextlib.aclosing(_take(copies, start, requests, end)) as answers,
+            ):
+                async for answer in answers:
+                    yield answer
             await copies.finish(start, partial=listing.partial)
         except ResourceExhausted:
-            await copies.drop_incoming(start.volume)
+            await carried_through(copies.drop_incoming(start.volume))
             raise
+
+
+async def _take(
+    copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer], end: rsync.End
+) -> AsyncGenerator[CopyTransfer, None]:
+    """Connects the receiving rsync with the sender, until both ends have succeeded."""
+    feed = _Feed(end, partial(copies.make_room, start.volume))
+    feeding, watching = asyncio.create_task(feed.run(requests)), asyncio.create_task(feed.watch())
+    try:
+        while data := await end.read():
+            yield CopyTransfer(data=data)
+        stopped = Unavailable(f"the sender stopped; the copy of the volume {start.volume} is as it was")
+        if feeding.done() and not feeding.result():
+            raise stopped
+        yield CopyTransfer(end=True)
+        try:
+            if feed.problem is not None:
+                raise feed.problem
+            code = await end.ended((rsync.FILES_VANISHED, rsync.FILES_FAILED))  # the sender knows which files failed
+        except SwarmError:
+            await _let_stop(feeding)
+            raise
+        if not await feeding or code not in (0, *_accepted(start)):
+            raise stopped
+    finally:
+        await cancelled(feeding, watching)
+
+
+async def _let_stop(reading: Awaitable[object]) -> None:
+    """Call this before a call fails. gRPC loses the error if the sender still writes."""
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(reading, STOP_TIMEOUT)
+
+
+async def _skip(requests: AsyncIterator[CopyTransfer]) -> None:
+    async for _ in requests:
+        pass
 
 
 class _Listing:
@@ -258,7 +299,7 @@ class _Listing:
 class _Feed:
     """Passes the sender's bytes on to rsync, and kills it before it uses the reserve of the disk."""
 
-    def __init__(self, end: rsync.End, make_room: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, end: rsync.End, make_room: Callable[[], Awaitable[float]]) -> None:
         self.problem: SwarmError | None = None  # why rsync was killed
         self._end, self._make_room = end, make_room
         self._checking = asyncio.Lock()
@@ -277,14 +318,17 @@ class _Feed:
 
     async def watch(self) -> None:
         """rsync also writes without new bytes, when it builds a file from the old one."""
+        shortest, longest = ROOM_PERIODS
         while self.problem is None:
-            await asyncio.sleep(ROOM_PERIOD)
-            await self._check()
+            room = await self._check()
+            await asyncio.sleep(min(max(room / FASTEST_DISK, shortest), longest))
 
-    async def _check(self) -> None:
+    async def _check(self) -> float:
+        """Returns how many bytes rsync may write."""
         async with self._checking:
             try:
-                await self._make_room()
+                return await self._make_room()
             except ResourceExhausted as error:
                 self.problem = error
                 self._end.kill()
+                return 0

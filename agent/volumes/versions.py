@@ -42,7 +42,7 @@ comm -z -3 "$3.wanted" "$3.found" > "$3"
 
 async def write_list(source: Path, settled_at: float, listing: IO[bytes]) -> None:
     """Replaces the content of `listing`. Raises SwarmError."""
-    words = *_LISTING, "list", source, str(listing.fileno()), repr(settled_at)
+    words = *_LISTING, "list", str(source), str(listing.fileno()), repr(settled_at)
     done = await run(words, timeout=TIMEOUT, check=False, pass_fds=[listing.fileno()])
     if done.exit_code != 0:
         raise InternalError(f"the files of {source} cannot be listed: {done.complaint}")
@@ -56,7 +56,7 @@ async def comparing(source: Path, listing: IO[bytes]) -> AsyncIterator[Callable[
     async with AsyncExitStack() as stack:
         processes = []
         for index in range(shares):
-            words = *_LISTING, "compare", source, *map(str, (listing.fileno(), index, shares))
+            words = *_LISTING, "compare", *map(str, (source, listing.fileno(), index, shares))
             process = await asyncio.create_subprocess_exec(
                 *words, stdin=pipe, stdout=pipe, stderr=pipe, pass_fds=[listing.fileno()], start_new_session=True
             )

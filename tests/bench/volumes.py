@@ -2,8 +2,9 @@
 
     ./dev bench --volumes DIRECTORY [--gigabytes 10] [--files 300000]
 
-The first volume has half of its gigabytes in files of 1 MB, and half in files of 1 GB. The second has many files of 1 kB, 300 in
-each directory. The third has a file of 1 GB that is one hole. A size of 0 leaves a volume out.
+The first volume has half of its gigabytes in files of 1 MB, and half in files of 1 GB. The second has many files of 1 kB,
+300 in each directory. The third has a file of 1 GB that is one hole.
+A size of 0 leaves a volume out.
 
 The agents' code copies them with rsync over TLS on loopback. So both ends share one disk and the cores.
 The time to freeze and thaw a container is not included.
