@@ -115,8 +115,8 @@ class _Making:
     async def send_captured(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
         """Completes the copies if it can. Afterwards, little is left for the targets that still wait."""
         passes = self.passes
-        partial = passes.are_modern
-        if not passes.waiting() or passes.missed_files or (not partial and self.took <= SHORT):
+        partial, targets = passes.are_modern, passes.waiting()
+        if not targets or passes.missed_files or (not partial and self.took <= SHORT):
             return
         try:
             async with scratch() as directory:
@@ -130,8 +130,9 @@ class _Making:
             passes.done = set(passes.waiting())
         except ResourceExhausted as error:
             log.info("the rest of the volume %s is sent while its containers are frozen: %s", self.start.volume, error)
-        for id_ in [id_ for id_, problem in passes.problems.items() if isinstance(problem, Conflict)]:
-            log.info("the volume %s is sent again: %s", self.start.volume, passes.problems.pop(id_))
+        for id_ in targets:
+            if isinstance(passes.problems.get(id_), Conflict):
+                log.info("the volume %s is sent again: %s", self.start.volume, passes.problems.pop(id_))
         if passes.waiting():
             await self.send_ahead()
 
