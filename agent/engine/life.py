@@ -67,6 +67,7 @@ class Life:
         self._restarts = 0  # calls of `restart` that are under way
         self._changed = asyncio.Event()
         self.guests = Guests(record.id, parts.runtime)
+        parts.networks.remember(record)
 
     @property
     def id(self) -> str:
@@ -91,6 +92,7 @@ class Life:
             else:
                 setattr(record, name, value)
         self.record = record
+        self._parts.networks.remember(record)
         try:
             self._parts.records.write(record)
         except ResourceExhausted as error:
@@ -165,7 +167,7 @@ class Life:
                 self.note(state=RUNNING, pid=found.pid, started_at=timestamp(self._parts.clock.wall()))
             self._follow()
         elif self.record.state in (RUNNING, PAUSED, RESTARTING):
-            self._follow(ContainerState(self.id, ContainerPhase.EXITED, exit_code=restarts.LOST))
+            self._follow(ContainerState(self.id, ContainerPhase.EXITED, exit_code=restarts.LOST, before_boot=booted))
         else:
             starts = booted and restarts.starts_after_boot(self.record)
             self.following = asyncio.create_task(self._tidy(starts=starts))
@@ -207,13 +209,13 @@ class Life:
                 ended = await keep_trying(self._wait, self._complain, rng=self._parts.rng, sleep=self._parts.sleep)
             async with self._lock:
                 await self._finish(ended)
-                if not restarts.starts_again(self.record):
+                if not restarts.starts_again(self.record, with_host=ended.before_boot):
                     if self.record.spec.auto_remove and not self._restarts:
                         await self._remove(volumes=True)
                     return
                 ran = seconds_of(self.record.finished_at) - seconds_of(self.record.started_at)
                 delay = restarts.next_delay(delay, ran)
-                self.note(state=RESTARTING, restart_count=self.record.restart_count + 1)
+                self.note(state=RESTARTING, restart_count=0 if ended.before_boot else self.record.restart_count + 1)
             await self._parts.sleep(delay)
             async with self._lock:
                 if self.record.state != RESTARTING:
@@ -388,6 +390,7 @@ class Life:
         self.note(state=REMOVING)
         await launch.remove(self.record, self._parts, volumes=volumes)
         self.gone = True
+        self._parts.networks.forget(self.id)
         self._forget(self)
         self._announce()
         self.tell("destroy")

@@ -23,14 +23,14 @@ def check_rule(rule: RestartRule) -> None:
         raise InvalidArgument("invalid restart policy: maximum retry count can only be used with 'on-failure'")
 
 
-def starts_again(container: LocalContainer) -> bool:
-    """Whether the policy starts a container that has just ended."""
+def starts_again(container: LocalContainer, *, with_host: bool = False) -> bool:
+    """Whether the policy starts a container that has just ended. `with_host`: it ran until the host was restarted."""
     rule = container.spec.restart
     if container.stopped:
         return False
-    if rule.name == ON_FAILURE:
+    if rule.name == ON_FAILURE and not with_host:
         return container.exit_code != 0 and (not rule.maximum or container.restart_count < rule.maximum)
-    return rule.name in (ALWAYS, UNLESS_STOPPED)
+    return rule.name in (ALWAYS, UNLESS_STOPPED, ON_FAILURE)
 
 
 def starts_after_boot(container: LocalContainer) -> bool:

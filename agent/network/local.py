@@ -191,6 +191,15 @@ class LocalNetworks:
         """The ids of all containers that have addresses or ports here. The engine detaches those that are gone."""
         return set(self._held)
 
+    def remember(self, container: containers.LocalContainer) -> None:
+        """Call it for each new record of a container, also before `start`. The container then gets its last addresses again,
+        and others avoid its fixed ones while it does not run."""
+        self._holdings.remember(container)
+
+    def forget(self, container_id: str) -> None:
+        """The container was removed."""
+        self._holdings.forget(container_id)
+
     async def reserve(self, container_id: str) -> Path:
         """Creates an empty network namespace, in which the container can be created while `attach` sets it up.
 
@@ -223,7 +232,7 @@ class LocalNetworks:
         """Connects a container to its networks. After a failure, nothing of it stays.
 
         `endpoints`: see `wanted_endpoints`. `extra_hosts`: lines for /etc/hosts; their address may be `host-gateway`.
-        `before`: what it had when it ran last; it gets the same addresses if they are free.
+        `before`: its networks when it ran last.
         """
         if container_id in self._held:
             raise FailedPrecondition(f"container {container_id[:12]} has its networks already")
@@ -231,7 +240,7 @@ class LocalNetworks:
         held = self._held[container_id] = Held(name, hostname)
         try:
             for wanted in endpoints:
-                await self._join(container_id, wanted, before)
+                await self._join(container_id, wanted)
             if any(one.network == HOST for one in held.endpoints.values()):
                 network = await asyncio.to_thread(on_host, hostname, extra_hosts, dns or types.DnsConfig())
                 return LocalAttachment(network, tuple(held.endpoints.values()))
@@ -315,12 +324,10 @@ class LocalNetworks:
 
     # ------------------------------------------------------------------------------------------------------ choices
 
-    async def _join(
-        self, container_id: str, wanted: containers.LocalEndpointSpec, before: Sequence[containers.LocalEndpoint] = ()
-    ) -> containers.LocalEndpoint:
+    async def _join(self, container_id: str, wanted: containers.LocalEndpointSpec) -> containers.LocalEndpoint:
         """Gives the container an address in a network of this host, or of the swarm, which chooses its MAC addresses itself."""
         try:
-            return self._holdings.hold(container_id, wanted, before)
+            return self._holdings.hold(container_id, wanted)
         except NotFound:
             if wanted.address6 or wanted.link_local:
                 raise InvalidArgument(

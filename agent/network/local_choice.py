@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import itertools
 import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
@@ -119,9 +120,17 @@ def choose_subnet(wanted: str, used: Iterable[str], local: Iterable[str]) -> IPv
 
 
 def choose_address(
-    spec: containers.LocalNetworkSpec, taken: Collection[str], *, wanted: str = "", before: str = "", ipv6: bool = False
+    spec: containers.LocalNetworkSpec,
+    taken: Collection[str],
+    *,
+    wanted: str = "",
+    before: str = "",
+    avoided: Iterable[str] = (),
+    ipv6: bool = False,
 ) -> str:
-    """An address for a container. `before`: the one that it had when it ran last; it gets that again if it is free."""
+    """An address for a container. `before`: the one that it had when it ran last; it gets that again if it is free.
+
+    `avoided`: the fixed addresses of other containers. It gets one of them only if no other address is free."""
     pool: Pool = spec.ipv6 if ipv6 else spec
     subnet = ip_network(pool.subnet)
     unusable = {subnet.network_address, subnet.broadcast_address, ip_address(pool.gateway)}
@@ -134,9 +143,13 @@ def choose_address(
             raise PermissionDenied("Address already in use")
         return str(address)
     candidates = ip_network(pool.ip_range or pool.subnet)
-    if before and ip_address(before) in candidates and ip_address(before) not in unusable:
-        return before
-    found = next((address for address in candidates if address not in unusable), None)
+    fixed = set()
+    for text in avoided:
+        with suppress(ValueError):  # a wrong address is refused when its container starts
+            fixed.add(ip_address(text))
+    preferred = itertools.chain([ip_address(before)] if before else [], candidates)
+    ranked = itertools.chain((one for one in preferred if one in candidates and one not in fixed), candidates)
+    found = next((address for address in ranked if address not in unusable), None)
     if found is None:
         raise ResourceExhausted(
             f"no available IPv{subnet.version} addresses on this network's address pools: {spec.name}"

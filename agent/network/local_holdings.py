@@ -36,10 +36,25 @@ class Holdings:
     def __init__(self, store: LocalNetworkStore) -> None:
         self.containers: dict[str, Held] = {}
         self._store = store
+        self._wanted: dict[str, Sequence[containers.LocalEndpointSpec]] = {}  # by container, also if it does not run
+        self._last: dict[str, dict[str, containers.LocalEndpoint]] = {}  # by container and network
 
-    def hold(
-        self, container_id: str, wanted: containers.LocalEndpointSpec, before: Sequence[containers.LocalEndpoint] = ()
-    ) -> containers.LocalEndpoint:
+    def remember(self, container: containers.LocalContainer) -> None:
+        self._wanted[container.id] = container.spec.endpoints
+        if last := {one.network_id: one for one in container.endpoints if one.address}:
+            self._last[container.id] = last
+
+    def forget(self, container_id: str) -> None:
+        self._wanted.pop(container_id, None)
+        self._last.pop(container_id, None)
+
+    def _fixed(self, network: containers.LocalNetwork) -> list[str]:
+        """The addresses of both versions that containers ask for in the network."""
+        wanted = (one for endpoints in self._wanted.values() for one in endpoints if one.address or one.address6)
+        here = (one for one in wanted if one.network == network.spec.name or network.id.startswith(one.network))
+        return [address for one in here for address in (one.address, one.address6)]
+
+    def hold(self, container_id: str, wanted: containers.LocalEndpointSpec) -> containers.LocalEndpoint:
         """Gives the container an address in a network of this host. Raises NotFound if there is no such network."""
         held, network = self.containers[container_id], self._store.find(wanted.network)
         spec = network.spec
@@ -63,8 +78,9 @@ class Holdings:
             taken = [
                 one.endpoints[network.id].address for one in self.containers.values() if network.id in one.endpoints
             ]
-            earlier = next((one.address for one in before if one.network_id == network.id), "")
-            endpoint.address = choose_address(spec, taken, wanted=wanted.address, before=earlier)
+            last = self._last.get(container_id, {}).get(network.id, containers.LocalEndpoint())
+            fixed = self._fixed(network)
+            endpoint.address = choose_address(spec, taken, wanted=wanted.address, before=last.address, avoided=fixed)
             endpoint.asked_address = wanted.address
             endpoint.prefix_length = int(spec.subnet.partition("/")[2])
             endpoint.gateway = "" if spec.internal else spec.gateway
@@ -74,15 +90,22 @@ class Holdings:
                 endpoint.names.extend(names_of(container_id, held, wanted))
                 endpoint.links.extend(wanted.links)
             endpoint.link_local.extend(map(link_local, wanted.link_local))
-            self._add_ipv6(endpoint, spec, wanted.address6)
+            self._add_ipv6(endpoint, spec, wanted.address6, last.cidr6.partition("/")[0], fixed)
         held.endpoints[network.id] = endpoint
         return endpoint
 
-    def _add_ipv6(self, endpoint: containers.LocalEndpoint, spec: containers.LocalNetworkSpec, wanted: str) -> None:
+    def _add_ipv6(
+        self,
+        endpoint: containers.LocalEndpoint,
+        spec: containers.LocalNetworkSpec,
+        wanted: str,
+        before: str,
+        fixed: Sequence[str],
+    ) -> None:
         if spec.ipv6.subnet:
             others = (held.endpoints.get(endpoint.network_id) for held in self.containers.values())
             taken = [one.cidr6.partition("/")[0] for one in others if one is not None and one.cidr6]
-            address = choose_address(spec, taken, wanted=wanted, ipv6=True)
+            address = choose_address(spec, taken, wanted=wanted, before=before, avoided=fixed, ipv6=True)
             endpoint.cidr6 = f"{address}/{spec.ipv6.subnet.partition('/')[2]}"
             endpoint.gateway6 = "" if spec.internal else spec.ipv6.gateway
         elif wanted:

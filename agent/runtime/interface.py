@@ -103,6 +103,7 @@ class ContainerState:
     exit_code: int | None = None  # 128 + signal number if a signal ended it
     out_of_memory: bool = False
     reason: str = ""  # why it ended, if the exit code alone would mislead
+    before_boot: bool = False  # the container was started before the host was last restarted
     paused: bool = False  # its phase is RUNNING
     ended_at: float = 0.0  # seconds since the epoch
 

@@ -104,6 +104,7 @@ class Observation:
             out_of_memory=memory and code != 0,
             reason=reason,
             ended_at=ended_at,
+            before_boot=not files.run.exists(),
         )
 
     async def stats(self, container_id: str) -> ContainerStats:

@@ -239,7 +239,7 @@ async def test_a_killed_monitor_takes_its_container_with_it_and_says_so(bench: B
     os.kill(bench.monitor_pid("c"), signal.SIGKILL)
     async with asyncio.timeout(30):
         ended = await waiting
-    assert (ended.exit_code, ended.reason) == (137, MONITOR_LOST)
+    assert (ended.exit_code, ended.reason, ended.before_boot) == (137, MONITOR_LOST, False)
     assert not Path(f"/proc/{pid}/root/bin").exists()
     assert await bench.restarted().state("c") == ended
 
@@ -253,6 +253,7 @@ async def test_after_a_restart_of_the_host_containers_have_ended(bench: Bench) -
     async with asyncio.timeout(30):
         ended = await bench.restarted().wait("c")
     assert (ended.phase, ended.exit_code, ended.reason) == (ContainerPhase.EXITED, 137, MONITOR_LOST)
+    assert ended.before_boot
 
 
 async def test_a_pid_of_somebody_else_is_not_touched(bench: Bench) -> None:

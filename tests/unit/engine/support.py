@@ -78,6 +78,10 @@ class Networks:
 
     async def start(self) -> None: ...
 
+    def remember(self, container: containers.LocalContainer) -> None: ...
+
+    def forget(self, container_id: str) -> None: ...
+
     async def reserve(self, container_id: str) -> Path:
         self.attached.setdefault(container_id, [])
         return Path("/run/netns") / container_id

@@ -238,6 +238,21 @@ async def test_after_a_reboot_policies_decide(host: Host) -> None:
     assert engine.find("u1").record.state == EXITED
 
 
+async def test_reboots_use_up_no_restart_attempts(host: Host) -> None:
+    engine = await host.engine()
+    container_id = await started(engine, restart=RestartRule(name="on-failure", maximum=1))
+    for _ in range(3):
+        await engine.close()
+        host.runtime.held.clear()
+        (host.directories.engine_run / "booted").unlink()
+        engine = await host.engine()
+        life = engine.find("web")
+        await life.until(lambda life=life: life.runs == 1 and life.is_running)  # type: ignore[misc]
+    host.runtime.end(container_id, 1)
+    await life.until(lambda: life.runs == 2 and life.is_running)
+    assert life.record.restart_count == 1
+
+
 async def test_a_half_made_container_goes_and_a_removal_goes_on(host: Host) -> None:
     before = await host.engine()
     await before.create(request("web"))
