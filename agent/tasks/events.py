@@ -104,6 +104,7 @@ class Exited:
     last_output: str = ""
     out_of_memory: bool = False
     reason: str = ""  # why it ended, if the exit code alone would mislead
+    before_boot: bool = False  # the host has restarted since the container started
 
 
 @dataclass(frozen=True)

@@ -143,13 +143,9 @@ class TaskMachine:
                 return self._start()
             return self._on_prepared(Prepared("", event.has_health))
         if event.state >= types.TASK_STATE_STARTING:
-            report = Report(
-                types.TASK_STATE_FAILED,
-                "failed",
-                "the container was lost while the node daemon was not running; did the host restart?",
-                urgent=True,
+            return self._ended_with_host(
+                "the container was lost while the node daemon was not running; did the host restart?"
             )
-            return self._ended(report)
         if is_stop(event.desired):
             return self._abandon()
         self.phase = Phase.PREPARING
@@ -233,6 +229,8 @@ class TaskMachine:
         return self._stop_now()
 
     def _on_exited(self, event: Exited) -> list[Command]:
+        if event.before_boot:  # whatever the exit code: a host that shuts down sends SIGTERM to all processes
+            return self._ended_with_host("the host restarted", event.exit_code)
         if event.exit_code == 0:
             return self._ended(Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True))
         reason = f"exit code {event.exit_code}"
@@ -251,6 +249,12 @@ class TaskMachine:
                 out_of_memory=event.out_of_memory,
             )
         )
+
+    def _ended_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
+        """The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
+        self._outcome = _Outcome(Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True))
+        self.phase = Phase.CLEANING
+        return [CleanUp()]
 
     def _ended(self, report: Report) -> list[Command]:
         self._outcome = _Outcome(report, reported=True)

@@ -160,7 +160,7 @@ def test_errors_are_cut_to_what_a_status_may_hold() -> None:
     [
         (RUNNING, RUNNING, e.Found.RUNNING, False, ["WatchExit"]),
         (RUNNING, RUNNING, e.Found.RUNNING, True, ["WatchExit", "WatchHealth"]),
-        (RUNNING, RUNNING, e.Found.NOTHING, False, ["FAILED", "CleanUp"]),
+        (RUNNING, RUNNING, e.Found.NOTHING, False, ["CleanUp"]),
         (RUNNING, SHUTDOWN, e.Found.RUNNING, False, ["WatchExit", "Drain"]),
         (types.TASK_STATE_STARTING, RUNNING, e.Found.RUNNING, False, ["RUNNING", "WatchExit"]),
         (types.TASK_STATE_STARTING, RUNNING, e.Found.RUNNING, True, ["STARTING", "WatchExit", "WatchHealth"]),
@@ -191,6 +191,12 @@ def test_recovery(
     expected: list[str],
 ) -> None:
     assert kinds(play(TaskMachine(), e.Recovered(state, desired, found, health))) == expected
+
+
+@pytest.mark.parametrize("exit_code", [0, 137, 143])
+def test_a_task_that_ended_with_its_host_has_neither_failed_nor_finished(exit_code: int) -> None:
+    recovered, exited = e.Recovered(RUNNING, RUNNING, e.Found.ENDED, False), e.Exited(exit_code, before_boot=True)
+    assert kinds(play(TaskMachine(), recovered, exited, e.CleanedUp())) == ["SHUTDOWN", "ReleaseRootfs"]
 
 
 def test_progress_after_a_recovery_does_not_move_the_state_back() -> None:

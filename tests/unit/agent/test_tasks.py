@@ -425,7 +425,7 @@ async def test_a_container_that_a_reboot_took_is_reported(agents: Agents) -> Non
     host.runtime.held.clear()
     tasks = await agents.start()
     tasks.apply(world(make_task()))
-    status = await host.sink.until("t1", types.TASK_STATE_FAILED)
+    status = await host.sink.until("t1", types.TASK_STATE_SHUTDOWN)
     assert "did the host restart" in status.error
 
 
