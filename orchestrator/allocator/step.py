@@ -5,7 +5,8 @@
 * Containers that people run by hand get an address on the networks that they ask for.
 * Tasks get an address on each of their networks, and on the ingress network if their service publishes ports there.
 
-A task for which something is missing stays NEW, and its status says why.
+A task for which something is missing stays NEW, and its status says why. If a network is full, a task may wait for the
+address of its predecessor. The controllers then stop that task first, and nothing else gets the address.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from swarm.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS, endpoint_mac
 from swarm.specs.ports import PortKey
 from swarm.v1.types_pb2 import (
     ENDPOINT_MODE_DNSRR,
+    NODE_STATE_READY,
     PUBLISH_MODE_HOST,
     TASK_STATE_NEW,
     TASK_STATE_PENDING,
@@ -36,6 +38,8 @@ from orchestrator.allocator.ports import has_ingress_ports, host_mode_ports, pub
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
+from orchestrator.store.states import TAKES_OLD_ADDRESS, is_confirmed_stopped, needs_old_address
+from orchestrator.store.task_table import slot_key
 
 __all__ = ["Rotation", "networks_of", "step", "waits"]
 
@@ -58,16 +62,33 @@ def step(snapshot: Snapshot, services: Iterable[str] | None, now: float, rotatio
     if changes:
         snapshot = snapshot.with_changes(changes)
     allocation = _Allocation(snapshot, now, rotation)
+    new = [task for task in snapshot.tasks.unplaced() if task.status.state == TASK_STATE_NEW]
+    new.sort(key=lambda task: (task.service_id, task.slot, task.id))
+    heirs = {task.id: task for task in new if needs_old_address(task) and not _predecessors(snapshot, task)}
+    for task in heirs.values():
+        changes += allocation.task(task)
     ids = sorted(snapshot.services.ids() if services is None else services)
     for service_id in ids:
         service = snapshot.services.get(service_id)
         if service is not None and not service.removing:
             changes += allocation.service(service)
     changes += attach_containers(snapshot, allocation.book)
-    for task in sorted(snapshot.tasks.unplaced(), key=lambda task: (task.service_id, task.slot, task.id)):
-        if task.status.state == TASK_STATE_NEW:
+    for task in new:
+        if task.id not in heirs:
             changes += allocation.task(task)
     return Decision(tuple(changes))
+
+
+def _predecessors(snapshot: Snapshot, task: Task) -> list[Task]:
+    """The other tasks of the slot that hold their addresses, and whose node can confirm that they have stopped."""
+    return [
+        other
+        for other in snapshot.tasks.in_slot(task.service_id, slot_key(task))
+        if other.id != task.id
+        and not is_confirmed_stopped(other)
+        and (node := snapshot.nodes.get(other.node_id)) is not None
+        and node.status.state == NODE_STATE_READY
+    ]
 
 
 def waits(snapshot: Snapshot, service_id: str) -> bool:
@@ -174,6 +195,7 @@ class _Allocation:
             return
         attachments: list[NetworkAttachment] = []
         given: list[tuple[AddressBook, str]] = []
+        full: list[Network] = []
         for network_id, aliases in wanted:
             book = self.book(network_id)
             if book is None:
@@ -184,9 +206,8 @@ class _Allocation:
                 return
             address = book.take()
             if address is None:
-                _give_back(given)
-                yield from waiting_because(self.now, task, f'network "{book.network.spec.name}" has no free address')
-                return
+                full.append(book.network)
+                continue
             given.append((book, address))
             attachments.append(
                 NetworkAttachment(
@@ -196,7 +217,13 @@ class _Allocation:
                     aliases=aliases,
                 )
             )
+        if full:
+            _give_back(given)
+            yield from waiting_because(self.now, task, self._why_no_address(task, full))
+            return
         allocated = copy_of(task)
+        if needs_old_address(task) and not _predecessors(self.snapshot, task):
+            allocated.stop_first_reason = task.status.message.removesuffix(TAKES_OLD_ADDRESS)
         if attachments:
             allocated.attachments.extend(attachments)
         if host_ports:
@@ -205,6 +232,11 @@ class _Allocation:
         status.state, status.message = TASK_STATE_PENDING, ""
         status.at.CopyFrom(self.at)
         yield Update(allocated)
+
+    def _why_no_address(self, task: Task, full: Sequence[Network]) -> str:
+        held = {one.network_id for other in _predecessors(self.snapshot, task) for one in other.attachments}
+        lacking = [network for network in full if network.id not in held]
+        return f'network "{(lacking or full)[0].spec.name}" has no free address{"" if lacking else TAKES_OLD_ADDRESS}'
 
     def book(self, network_id: str) -> AddressBook | None:
         if network_id not in self.books:

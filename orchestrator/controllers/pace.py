@@ -22,7 +22,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.restarts import ended_by_itself
 from orchestrator.controllers.service_view import Place, ServiceView, Slot
 from orchestrator.store import earliest
-from orchestrator.store.states import has_run, is_ended, is_healthy
+from orchestrator.store.states import has_run, is_ended, is_healthy, needs_old_address
 
 DEFAULT_MONITOR = 5.0  # seconds
 CRASH_LOOP = 2  # crashes of one version in a slot after which other slots do not wait for it
@@ -85,7 +85,8 @@ class Turns:
 
     def _is_between(self, slot: Slot) -> bool:
         newest = slot.newest
-        if slot.older or is_ended(newest) or newest.status.state < TASK_STATE_READY or is_healthy(newest):
+        has_turn = newest.status.state >= TASK_STATE_READY or needs_old_address(newest) or newest.stop_first_reason
+        if slot.older or is_ended(newest) or not has_turn or is_healthy(newest):
             return False
         crashes = sum(
             task.revision_id == newest.revision_id and ended_by_itself(task) and has_run(task) for task in slot.tasks

@@ -10,6 +10,9 @@ can continue it.
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
 * *Immediate* (failed tasks, lost nodes): the old task is told to stop. The successor's desired state is RUNNING, or READY
   while another task of the slot is still stopping.
+
+In a full network, a successor can neither be prepared nor started first. The old task stops when its turn has come, and the
+successor gets its address.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ from orchestrator.controllers.pace import Turns, config_of, outlived_at
 from orchestrator.controllers.restarts import backoff, ended_by_itself, failures_up_to, restart_at
 from orchestrator.controllers.service_view import Place, ServiceState, ServiceView, Slot, stop
 from orchestrator.store import Change, Decision, SetDesiredState, earliest
-from orchestrator.store.states import finds_no_place, is_ended, is_healthy, is_live, is_paused
+from orchestrator.store.states import finds_no_place, is_ended, is_healthy, is_live, is_paused, needs_old_address
 
 DRAIN_PATIENCE = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
 
@@ -142,10 +145,10 @@ def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[T
 
 def _hand_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, turns: Turns) -> None:
     """Stops the older tasks if the newest can take over. Until then they keep serving."""
-    if _can_take_over(view, newest, older, plan, turns):
+    if newest.slot and newest.node_id and (finds_no_place(newest) or needs_old_address(newest)):
+        plan.changes.append(stop(newest))  # rebalancing chose its node, but there is no room for both tasks
+    elif _can_take_over(view, newest, older, plan, turns):
         plan.changes += [stop(task) for task in older]
-    elif newest.slot and newest.node_id and finds_no_place(newest):
-        plan.changes.append(stop(newest))  # rebalancing chose its node, which has no room any more
     else:
         _hurry_drained(view, newest, older, plan)
 
@@ -174,8 +177,8 @@ def _patience_ends(view: ServiceView, drained: Task, newest: Task) -> float:
 
 
 def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, turns: Turns) -> bool:
-    if newest.desired_state == TASK_STATE_READY:
-        if newest.status.state >= TASK_STATE_READY and turns.take(older[-1], newest):
+    if newest.desired_state == TASK_STATE_READY or needs_old_address(newest):
+        if (newest.status.state >= TASK_STATE_READY or needs_old_address(newest)) and turns.take(older[-1], newest):
             return True
         plan.wakes.append(turns.next_at)
         return False

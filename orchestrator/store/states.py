@@ -12,6 +12,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_ASSIGNED,
     TASK_STATE_COMPLETE,
     TASK_STATE_FAILED,
+    TASK_STATE_NEW,
     TASK_STATE_ORPHANED,
     TASK_STATE_PENDING,
     TASK_STATE_REJECTED,
@@ -23,6 +24,8 @@ from swarm.v1.types_pb2 import (
     Task,
     TaskState,
 )
+
+TAKES_OLD_ADDRESS = "; it gets that of the old task"  # ends the status message
 
 
 def is_final(state: TaskState.ValueType) -> bool:
@@ -59,7 +62,9 @@ def is_confirmed_stopped(task: Task) -> bool:
 
 def has_run(task: Task) -> bool:
     """Whether the task's container ran, so that its volumes on the node may hold data. It need not have been healthy."""
-    return task.status.HasField("running_since") or task.status.state in (TASK_STATE_COMPLETE, TASK_STATE_FAILED)
+    status = task.status
+    exited = status.state in (TASK_STATE_COMPLETE, TASK_STATE_FAILED) or status.container.exit_code != 0
+    return exited or status.HasField("running_since")
 
 
 def is_healthy(task: Task) -> bool:
@@ -76,8 +81,13 @@ def is_serving(task: Task) -> bool:
 
 
 def finds_no_place(task: Task) -> bool:
-    """Whether the task waits for an address or a node, and its status says why."""
-    return task.status.state <= TASK_STATE_PENDING and bool(task.status.message)
+    """Whether the task waits for an address or a node that its own slot cannot free, and its status says why."""
+    return task.status.state <= TASK_STATE_PENDING and bool(task.status.message) and not needs_old_address(task)
+
+
+def needs_old_address(task: Task) -> bool:
+    """Whether a network is full, and the task can only get the address of its predecessor. The allocator says so."""
+    return task.status.state == TASK_STATE_NEW and task.status.message.endswith(TAKES_OLD_ADDRESS)
 
 
 def is_paused(service: Service) -> bool:

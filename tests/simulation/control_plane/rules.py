@@ -31,7 +31,7 @@ from orchestrator.scheduler.homes import home_of
 from orchestrator.scheduler.verdicts import verdicts
 from orchestrator.scheduler.volumes import volumes_with_home
 from orchestrator.store import Snapshot, StoreObject, kinds
-from orchestrator.store.states import finds_no_place, is_serving, is_wanted
+from orchestrator.store.states import finds_no_place, is_serving, is_wanted, needs_old_address
 from orchestrator.store.tables import bare_address
 from orchestrator.store.task_table import SlotKey, slot_key
 from tests.simulation.control_plane.deliveries import objects_of_task, volumes_on
@@ -143,7 +143,9 @@ class Rules:
         ran = world.now - seconds_of(new.status.recorded_at)
         outlived = is_serving(new) and ran >= monitor_period(config_of(service)) - 1e-3
         prepared = new.desired_state == TASK_STATE_READY and new.status.state >= TASK_STATE_READY
-        assert outlived or (prepared and new.stop_first_reason), f"{old.id} stopped too early for {new}"
+        assert outlived or (prepared and new.stop_first_reason) or needs_old_address(new), (
+            f"{old.id} stopped too early for {new}"
+        )
 
     def _unique(self, world: World, after: Snapshot) -> None:
         """Addresses of whatever really runs, virtual IPs, ports, VNIs."""

@@ -9,6 +9,7 @@ from swarm.clock import duration
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
     AVAILABILITY_DRAIN,
+    ENDPOINT_MODE_DNSRR,
     FAILURE_ACTION_CONTINUE,
     FAILURE_ACTION_PAUSE,
     FAILURE_ACTION_ROLLBACK,
@@ -20,10 +21,14 @@ from swarm.v1.types_pb2 import (
     UPDATE_STATE_ROLLBACK_COMPLETED,
     UPDATE_STATE_UPDATING,
     FailureAction,
+    Network,
+    NetworkAttachmentConfig,
+    NetworkSpec,
     ServiceSpec,
 )
 
 from orchestrator.controllers.headway import obstacle
+from orchestrator.store import Create
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
 from tests.simulation.control_plane.world import World, service_spec
 
@@ -144,6 +149,68 @@ def test_a_successor_that_needs_its_predecessors_place_starts_second(
     assert current_images(world, web) == {"better": 3}
     assert status(world, web).state == UPDATE_STATE_COMPLETED
     assert {task.stop_first_reason for task in world.serving(web)} == {f"n{number} {reason}" for number in (1, 2, 3)}
+
+
+def in_full_network(world: World, spec: ServiceSpec) -> str:
+    """Creates a service whose 4 tasks and virtual IP fill a network."""
+    world.commit("api", [Create(Network(id="small", spec=NetworkSpec(name="small", subnet="10.99.0.0/29")))])
+    spec.task.networks.add(network="small")
+    web = world.create_service("web", spec)
+    world.run(10)
+    assert len(world.serving(web)) == 4
+    return web
+
+
+@pytest.mark.parametrize("parallelism", [1, 2])
+@pytest.mark.parametrize("make", [service_spec, start_first])
+def test_in_a_full_network_a_successor_gets_the_old_address(
+    make: Callable[[int], ServiceSpec], parallelism: int
+) -> None:
+    world, spec = World(46), make(4)
+    spec.update.parallelism = parallelism
+    web = in_full_network(world, spec)
+    waiting = world.create_service("another", spec)
+    world.update_service(web, image("better"))
+    assert fewest(world, web, 40) == 4 - parallelism
+    assert current_images(world, web) == {"better": 4}
+    assert status(world, web).state == UPDATE_STATE_COMPLETED
+    assert not world.snapshot.services[waiting].virtual_ips
+
+
+def _nowhere(spec: ServiceSpec) -> None:
+    spec.task.placement.constraints.append("node.hostname==none")
+
+
+@pytest.mark.parametrize("change", [image("bad"), _nowhere])
+def test_in_a_full_network_a_bad_update_costs_one_task(change: Callable[[ServiceSpec], None]) -> None:
+    world = World(47)
+    web = in_full_network(world, service_spec(4))
+    world.update_service(web, change)
+    assert fewest(world, web, 30) == 3
+    world.roll_back(web)
+    assert fewest(world, web, 30) == 3
+    assert len(world.serving(web)) == 4
+
+
+def test_no_task_stops_for_a_successor_that_lacks_an_address_in_another_network() -> None:
+    world = World(48)
+    in_full_network(world, service_spec(4))
+    spec = service_spec(2)
+    spec.endpoint_mode = ENDPOINT_MODE_DNSRR
+    other = world.create_service("other", spec)
+    world.run(10)
+    world.update_service(other, lambda spec: spec.task.networks.append(NetworkAttachmentConfig(network="small")))
+    assert fewest(world, other, 20) == 2
+    assert obstacle(world.snapshot, world.snapshot.services[other], world.now).endswith("has no free address")
+
+
+def test_a_drain_in_a_full_network_keeps_a_task_serving() -> None:
+    world = World(49, nodes=1)
+    web = in_full_network(world, service_spec(4))
+    old, new = next(iter(world.agents)), world.add_node(2)
+    world.set_availability(old, AVAILABILITY_DRAIN)
+    assert fewest(world, web, 30) >= 1
+    assert [task.node_id for task in world.serving(web)] == [new] * 4
 
 
 def test_a_task_with_a_volume_starts_second_where_its_data_is() -> None:
