@@ -32,6 +32,7 @@ _RUNTIME = re.compile(r"^(?:runc|crun) create failed: unable to start container 
 _RESOLVING = 'Resolving "'  # resolution of a short name; the next line shows the result
 _UNHANDLED = "(UNHANDLED LOGLEVEL)"  # marks an unknown instruction; the final error message names it too
 _COPIED = re.compile(r'checking on sources under "[^"]*": copier: stat: ("[^"]*"): no such file or directory')
+NO_VARIANT = "has no variant for this host's architecture"
 _USEFUL_LINES = 3
 # buildah 1.28 exits together with the step's command. On a busy host it may lose the command's last output.
 _LOST = "without a word on stderr (buildah loses the last ones at times: build again to see them)"
@@ -108,7 +109,7 @@ def explain(subject: str, complaint: str) -> SwarmError:
         problem = untrusted(unknown[1]) if unknown else f"the registry cannot be reached: {short}"
         return Unavailable(f"{subject}: {problem}")
     if "no image found in" in lower and "for architecture" in lower:
-        return FailedPrecondition(f"{subject} has no variant for this host's architecture: {short}")
+        return FailedPrecondition(f"{subject} {NO_VARIANT}: {short}")
     return InternalError(f"{subject}: {short}")
 
 

@@ -6,6 +6,8 @@ If there are several for a registry, the first of these is used:
 2. the swarm's login (`swarmctl login`), which the managers send with each session;
 3. a login of this host (`docker login`, `podman login`), in the files where buildah looks for them.
 
+If the registry refuses the first or second one, pulls and lookups try the host's, which a credential helper may renew.
+
 The file with all of them is a temporary one. buildah picks the login of each registry that it talks to, mirrors included.
 """
 
@@ -19,7 +21,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, SwarmError
 from swarm.host.docker_logins import docker_config, encoded, login_from, read_config, server_of
 from swarm.specs.registries import registry_name
 from swarm.v1.types_pb2 import LoginSpec
@@ -61,7 +63,19 @@ class Logins:
         """The login for a registry, of the swarm or else of this host. Raises SwarmError if a program does not give it."""
         name = registry_name(registry)
         found = (await self.of_swarm()).get(name)
-        return found or await login_from(_merged(host_files()), name)
+        return found or await login_from(await _of_host(name), name)
+
+    async def fallback(self, registry: str, auth: str) -> str:
+        """The host's login as an `auth`, after the registry has refused `auth` or the swarm's. Empty if it has no other."""
+        name = registry_name(registry)
+        refused = auth or auth_of((await self.of_swarm()).values(), name)
+        try:
+            login = await login_from(await _of_host(name), name) if refused else None
+        except SwarmError as error:
+            log.warning("%s", error)
+            return ""
+        other = auth_of([login] if login else [], name)
+        return other if other != refused else ""
 
     async def file(self, registry: str = "", auth: str = "", given: Iterable[LoginSpec] = ()) -> dict[str, Any]:
         """The content of a file for buildah with all logins. Those of the request are `given`, and `auth` for `registry`.
@@ -71,7 +85,7 @@ class Logins:
         if auth:
             username, password = check_auth(auth)
             logins[registry_name(registry)] = LoginSpec(username=username, password=password)
-        merged = _merged(host_files())
+        merged = await _of_host(registry and registry_name(registry))
         for table in merged.values():  # even a login for a part of the registry would precede ours
             for key in [key for key in table if registry_name(key) in logins]:
                 del table[key]
@@ -113,16 +127,32 @@ def host_files() -> list[Path]:
     ]
 
 
-def _merged(files: Iterable[Path]) -> dict[str, Any]:
-    """The logins of all files. If several have one for a registry, the first file's is taken."""
+async def _of_host(registry: str) -> dict[str, Any]:
+    """The logins of all the host's files. If several have one for a registry, the first file's is taken.
+
+    buildah does not know `credsStore`, so this asks that program: for `registry`, or for all if that is empty."""
     merged: dict[str, Any] = {"auths": {}, "credHelpers": {}}
-    for path in files:
+    for path in host_files():
         try:
             config = read_config(path)
         except InvalidArgument as error:
             log.warning("%s", error)
             continue
+        if config.get("credsStore") and isinstance(config.get("auths"), dict):
+            for key, entry in config["auths"].items():  # Docker leaves an empty entry for each stored login
+                if not entry and registry in ("", registry_name(key)):
+                    config["auths"][key] = await _stored(config, registry_name(key))
         for name, table in merged.items():
             found = config.get(name)
             merged[name] = {**found, **table} if isinstance(found, dict) else table
     return merged
+
+
+async def _stored(config: Mapping[str, Any], registry: str) -> dict[str, str]:
+    """The entry for `auths`. Empty if the program fails, because public images need no login."""
+    try:
+        login = await login_from(config, registry)
+    except SwarmError as error:
+        log.warning("%s", error)
+        return {}
+    return encoded(login) if login else {}

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 
 from swarm.errors import InUse, NotFound
@@ -13,6 +14,7 @@ from agent.images.layers import Layers, Record
 from agent.images.reference import Reference, image_id
 
 _ID_LENGTH = 64
+_SHORT_ID = re.compile(r"(?:sha256:)?([0-9a-f]{3,11})")  # two digits would make `db` an id
 
 Parse = Callable[[str], Reference]
 
@@ -66,9 +68,14 @@ def by_id_or_name(layers: Layers, text: str, parse: Parse) -> tuple[Record, Refe
         return record, None
     wanted = parse(text)
     record = by_reference(layers, wanted)
-    if record is None:
+    if record is not None:
+        return record, wanted
+    # A few digits may also be a name, so names come first.
+    short = _SHORT_ID.fullmatch(text)
+    record = layers.by_id(short[1]) if short else None
+    if record is None or (record.names and not record.visible_names):
         raise _unknown(wanted)
-    return record, wanted
+    return record, None
 
 
 def _by_id(layers: Layers, text: str) -> Record | None:

@@ -14,25 +14,28 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import re
 import secrets
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import InUse, InvalidArgument, NotFound, SwarmError
+from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
+from swarm.specs.platforms import also_runs
+from swarm.specs.references import parse_image_reference
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images import confined, lookup, pruning
 from agent.images.builds import Builds
 from agent.images.commands import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
-from agent.images.complaints import explain_login
+from agent.images.complaints import NO_VARIANT, explain_login
 from agent.images.container_files import ContainerFiles
 from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, StoredImage
 from agent.images.layers import KEPT, Layers, Record
@@ -160,6 +163,14 @@ class BuildahImages:
     async def resolve(self, reference: str, auth: str = "") -> ResolvedImage:
         """See `ImageStore`. For an image with several platforms, the digest is that of the list of manifests."""
         wanted = self.storage.reference(reference)
+        try:
+            return await self._resolve(wanted, auth)
+        except PermissionDenied:
+            if other := await self.logins.fallback(wanted.registry, auth):
+                return await self._resolve(wanted, other)
+            raise
+
+    async def _resolve(self, wanted: Reference, auth: str) -> ResolvedImage:
         tls = self._tls if wanted.registry == self._buildah.default_registry and self._tls.exists() else None
 
         async def find_login(registry: str) -> LoginSpec | None:
@@ -195,8 +206,26 @@ class BuildahImages:
             yield f"sha256:{record.id}"
 
     async def _pull_steps(self, wanted: Reference, auth: str) -> AsyncIterator[Step]:
+        """Pulls. May try again with the host's login, and for the 32-bit architecture that this host also runs."""
+        architecture, tried_host = "", False
+        while True:
+            try:
+                async with aclosing(self._pull_once(wanted, auth, architecture)) as steps:
+                    async for step in steps:
+                        yield step
+                return
+            except PermissionDenied:
+                if tried_host or not (auth := await self.logins.fallback(wanted.registry, auth)):
+                    raise
+                tried_host = True
+            except FailedPrecondition as error:
+                if NO_VARIANT not in str(error) or architecture or not (architecture := also_runs(os.uname().machine)):
+                    raise
+
+    async def _pull_once(self, wanted: Reference, auth: str, architecture: str) -> AsyncGenerator[Step, None]:
         with self._buildah.auth_file(await self.logins.file(wanted.registry, auth)) as credentials:
             words = ["pull", "--policy", "always", *RETRY_OPTIONS, *self._buildah.policy_options()]
+            words += ["--arch", architecture] if architecture else []
             words += [*self._buildah.registry_options(wanted), *credentials, wanted.pullable]
             said = self.storage.moving(words, f"image {wanted}", PULL_TIMEOUT)
             async with aclosing(watched(said, wanted, partial(self._unreachable, wanted))) as steps:
@@ -353,17 +382,27 @@ class BuildahImages:
         layers, _ = await self.storage.open()
         async with self.storage.traffic.moving():
             for source, name in sources.items():
+                local = f"localhost/{name}"  # buildah's name for an image without a registry
+                owner = layers.by_name(local)
                 words = ["pull", *self._buildah.policy_options(), source]
                 subject = f"the archive {archive.name}"
                 printed = await self._buildah.run(
                     layers.driver, words, subject, timeout=PULL_TIMEOUT, explained=archives.unreadable
                 )
-                record = layers.by_id(printed.strip().rpartition("\n")[2]) if not name else None
-                if record is not None:
-                    loaded += record.names or (f"sha256:{record.id}",)
-                elif name:
+                record = layers.by_id(printed.strip().rpartition("\n")[2])
+                if name:
+                    if record is not None and local in record.names and not parse_image_reference(name).domain:
+                        await self._rename(layers, record, name, owner)
                     loaded.append(name)
+                elif record is not None:
+                    loaded += record.names or (f"sha256:{record.id}",)
         return loaded
+
+    async def _rename(self, layers: Layers, record: Record, name: str, owner: Record | None) -> None:
+        """Gives a loaded image the name that the short `name` means here. Its `localhost/` name returns to its `owner`."""
+        await self.tag(record.id, name)
+        words = ["tag", owner.id] if owner is not None else ["rmi"]
+        await self._buildah.run(layers.driver, [*words, f"localhost/{name}"], f"image {name}")
 
     async def save(self, references: list[str], archive: Path) -> None:
         """Writes the images to one archive in Docker's format."""

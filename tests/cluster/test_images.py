@@ -32,7 +32,7 @@ from swarm.errors import (
     Unavailable,
 )
 from swarm.identity.peers import TlsFiles
-from swarm.specs.platforms import architecture_of
+from swarm.specs.platforms import also_runs, architecture_of
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host import disk, mounting
@@ -446,7 +446,9 @@ async def test_each_failure_has_its_error_and_names_the_registry(
         await lines(images.push("web:1"))
 
 
-async def test_credentials_are_asked_for_and_used(base: Path, authority: Authority) -> None:
+async def test_credentials_are_asked_for_and_used(
+    base: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if shutil.which("htpasswd") is not None:
         hashed = shell(["htpasswd", "-nbB", "u", "p"])
     else:
@@ -475,6 +477,12 @@ async def test_credentials_are_asked_for_and_used(base: Path, authority: Authori
             await other.ensure(name, digest)
         assert (await other.ensure(name, digest, own)).digest == digest
         assert not list((base / "b/run").rglob("auth-*")), "credentials must not stay on the disk"
+
+        (base / "host.json").write_text(json.dumps({"auths": {plain.address: {"auth": auth}}}))
+        monkeypatch.setenv("REGISTRY_AUTH_FILE", str(base / "host.json"))
+        other.logins.use([LoginSpec(name=plain.address, username="u", password="expired")])
+        assert (await other.resolve(name)).digest == digest, "the host's login follows a refused one"
+        assert (await lines(other.pull(name)))[-1].startswith("sha256:")
     finally:
         plain.stop()
 
@@ -740,3 +748,42 @@ async def test_the_default_registry_may_have_a_ca_in_certs_d(
     node = store(base, "b", Authority("the swarm's CA"), registry)
     assert (await node.resolve("web:1")).digest == digest
     assert (await node.ensure("web:1", digest)).digest == digest
+
+
+async def test_a_short_name_in_an_archive_works_after_the_load(
+    base: Path, authority: Authority, registry: Registry
+) -> None:
+    images = store(base, "a", authority, registry)
+    saved = await build(images, context(base, "FROM scratch\nCOPY Dockerfile /\n"), "web:1")
+    await images.save(["web:1"], base / "ours.tar")
+    with tarfile.open(base / "ours.tar") as ours, tarfile.open(base / "dockers.tar", "w") as dockers:
+        for member in ours:
+            content = ours.extractfile(member) if member.isfile() else None
+            if member.name == "manifest.json" and content is not None:
+                data = json.dumps([json.load(content)[0] | {"RepoTags": ["app:1", "team/app:2"]}]).encode()
+                member.size, content = len(data), io.BytesIO(data)
+            dockers.addfile(member, content)
+    other = store(base, "b", authority, registry)
+    kept = await build(other, context(base, "FROM scratch\nLABEL a=b\n"), "localhost/app:1")
+    assert await other.load(base / "dockers.tar") == ["app:1", "team/app:2"]
+    assert {image.id: set(image.names) for image in await other.images()} == {
+        saved: {f"{registry.address}/app:1", f"{registry.address}/team/app:2"},
+        kept: {"localhost/app:1"},
+    }
+    for text in ("app:1", saved[7:12], saved[:12]):
+        assert (await other.inspect(text)).image.id == saved
+    await other.tag(kept, saved[7:12])
+    assert (await other.inspect(saved[7:12])).image.id == kept, "a name comes before a short id"
+
+
+async def test_an_index_with_only_a_32_bit_image_is_pulled(
+    base: Path, authority: Authority, registry: Registry
+) -> None:
+    builder, node = store(base, "a", authority, registry), store(base, "b", authority, registry)
+    built = await build(builder, context(base, "FROM scratch\nCOPY Dockerfile /\n"), "web")
+    await lines(builder.push("web"))
+    for tag, architecture in (("old", also_runs(platform.machine())), ("foreign", "s390x")):
+        registries.put_index(registry.address, TlsFiles(base / "a/certificates"), "web", tag, [architecture])
+    assert (await node.ensure("web:old", (await node.resolve("web:old")).digest)).id == built
+    with pytest.raises(FailedPrecondition, match="no variant"):
+        await node.ensure("web:foreign")

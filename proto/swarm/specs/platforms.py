@@ -28,6 +28,11 @@ def architecture_of(machine: str) -> str:
     return _ARCHITECTURES.get(machine.casefold(), machine)
 
 
+def also_runs(machine: str) -> str:
+    """The 32-bit architecture whose images a host can run too. Empty if there is none."""
+    return next((image for image, node in _ALSO_RUNS if node == architecture_of(machine)), "")
+
+
 def runs_on(platforms: Collection[Platform], node: NodeDescription) -> bool:
     """Whether a node can run an image with these platforms. Whatever is unknown counts as fitting."""
     if not platforms:

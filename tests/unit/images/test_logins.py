@@ -105,3 +105,29 @@ def test_a_services_login_is_used_for_its_registry_only() -> None:
     assert auth_of(logins, "r.example") == coded("ann:sesame")
     assert auth_of(logins, "registry-1.docker.io") == coded("bob:sesame")
     assert auth_of(logins, "r.example:5000") == ""
+
+
+def install_helper(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    helper = home / "docker-credential-test"
+    helper.write_text("""#!/bin/sh\necho '{"Username": "host", "Secret": "fresh"}'\n""")
+    helper.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{home}:/usr/bin:/bin")
+
+
+async def test_a_login_in_the_hosts_credential_store_is_found(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write(home / ".docker/config.json", {"auths": {"r.example": {}}, "credsStore": "test"})
+    assert await Logins().find("r.example") is None, "a missing program does not stop public images"
+    install_helper(home, monkeypatch)
+    assert await Logins().find("r.example") == login("r.example", "host", "fresh")
+    for registry in ("r.example", ""):
+        assert (await Logins().file(registry))["auths"] == {"r.example": {"auth": coded("host:fresh")}}
+
+
+async def test_the_hosts_helper_follows_a_refused_login_once(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write(home / ".docker/config.json", {"credHelpers": {"r.example": "test"}})
+    install_helper(home, monkeypatch)
+    held = Logins()
+    assert await held.fallback("r.example", "") == "", "it was the host's login that was refused"
+    held.use([login("r.example")])
+    assert await held.fallback("r.example", "") == coded("host:fresh")
+    assert await held.fallback("r.example", coded("host:fresh")) == ""
