@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from swarm.docker.container_spec import mac_address_on
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.v1 import containers_pb2 as containers
 
@@ -19,6 +20,7 @@ from agent.engine.processors import check_processors
 from agent.engine.refusals import check_startable
 from agent.engine.settings import Places
 from agent.network.local import wanted_endpoints
+from agent.network.local_choice import check_mac
 from agent.network.local_store import NONE
 
 # The types in an image's configuration: a description, the type of the value, and that of its parts.
@@ -140,6 +142,8 @@ async def connect(life: Life, endpoint: containers.LocalEndpointSpec, parts: Par
     wanted = wanted_endpoints(record.spec)
     if any(one.network in (network_id, name) for one in wanted):
         raise PermissionDenied(f"endpoint with name {record.name} already exists in network {name}")
+    # docker-compose 1 disconnects a new container and connects it again, without the address.
+    endpoint.mac = check_mac(endpoint.mac or mac_address_on(record.spec, (network_id, name)))
     if life.is_running:
         added = await parts.networks.connect(record.id, endpoint)
         network_id, name = added.network_id, added.network

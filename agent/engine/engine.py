@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from swarm.clock import timestamp
-from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.names import is_volume_name
 from swarm.specs.platforms import check_image_platform
 from swarm.specs.volumes import check_volume_spec
@@ -185,7 +185,7 @@ class Engine:
         return containers.CreateContainerResponse(id=record.id)
 
     async def create_volume(self, spec: types.VolumeSpec) -> containers.LocalVolume:
-        """Raises InvalidArgument."""
+        """Raises InvalidArgument, or NotFound for an unknown driver."""
         wanted = types.VolumeSpec()
         wanted.CopyFrom(spec)
         wanted.name = spec.name or f"{self.parts.rng.getrandbits(256):064x}"
@@ -196,6 +196,8 @@ class Engine:
                 f"{wanted.name[:80]!r} is not a volume name: write two or more letters, digits, '_', '.' or '-', "
                 "and begin with a letter or digit"
             )
+        if wanted.driver not in ("", "local"):
+            raise NotFound(f"the volume driver {wanted.driver[:80]!r} was not found; there is local")
         check_volume_spec(wanted)
         made = await self.parts.volumes.create(wanted)
         self.parts.feed.tell("volume", "create", wanted.name, {"driver": wanted.driver or "local"})

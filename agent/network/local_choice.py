@@ -26,14 +26,14 @@ CHOSEN_PORTS = range(32768, 61000)
 EVERYWHERE = ("", "0.0.0.0", "::")
 _EXAMPLES = {4: "172.30.0.0/16", 6: "fd00:1::/64"}
 _MAC = re.compile("([0-9a-f]{2}:){5}[0-9a-f]{2}")
-_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*( [a-zA-Z0-9_.-]+)*")
+_NAME = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9_.-]*( [a-zA-Z0-9_.-]+)*")
 
 
 def check_spec(spec: containers.LocalNetworkSpec) -> None:
     """Raises InvalidArgument, or NotFound for an unknown driver."""
     if not _NAME.fullmatch(spec.name):
         raise InvalidArgument(
-            f'invalid network name "{spec.name}": use letters, digits, "_", "." and "-", and begin with a letter or digit'
+            f'invalid network name "{spec.name}": use letters, digits, "_", "." and "-", and do not begin with "." or "-"'
         )
     if spec.driver not in ("", "bridge"):
         raise NotFound(f'plugin "{spec.driver}" not found')

@@ -112,8 +112,6 @@ def _share_memory(
     document: dict[str, Any], access: HostAccess, neighbours: Neighbours, shared_memory: Path | None
 ) -> None:
     """Fits /dev/shm to the IPC namespace. A mount that the user wants there stays."""
-    if access.shm_bytes < 0:
-        raise InvalidArgument(f"the size of /dev/shm (ShmSize) is {access.shm_bytes}; give 0 for the default, or more")
     mode, mounts = access.ipc_mode, document["mounts"]
     source = shared_memory if mode == "shareable" else None
     if mode == "host":

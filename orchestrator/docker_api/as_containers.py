@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
+from swarm.docker.containers import is_image, port_address
 from swarm.docker.filters import has_name, matches
 from swarm.docker.parts import Json
 from swarm.docker.wording import NEVER, human_duration, when
@@ -77,7 +78,7 @@ def is_wanted(each: Container, filters: Mapping[str, Iterable[str]], networks: N
         "id": each.task.id.startswith,
         "status": lambda state: state == each.state,
         "exited": lambda code: not each.is_running and code == str(each.task.status.container.exit_code),
-        "ancestor": lambda name: name in (image, image.partition(":")[0]),
+        "ancestor": lambda name: is_image(name, image),
         "network": attached.__contains__,
         "volume": volumes.__contains__,
         "health": lambda health: health == (each.health or "none"),
@@ -173,7 +174,7 @@ def _ports(task: types.Task) -> list[Json]:
     """Those of this host. The others belong to the service."""
     return [
         {
-            "IP": port.host_ip or "0.0.0.0",
+            "IP": port_address(port.host_ip),
             "PrivatePort": port.target_port,
             "PublicPort": port.published_port,
             "Type": enum_word(types.PortProtocol.DESCRIPTOR, port.protocol) or "tcp",

@@ -10,6 +10,7 @@ from swarm.clock import seconds_of
 from swarm.docker.container_spec import changed_container, discarded, read_container
 from swarm.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
 from swarm.docker.images import as_typed, line_of
+from swarm.docker.loose import Loose
 from swarm.docker.parts import Json, understood
 from swarm.errors import FailedPrecondition, InvalidArgument, NoSuchContainer, NotFound
 from swarm.host.http_messages import Document
@@ -46,6 +47,10 @@ async def list_containers(call: Call) -> list[Json]:
 @routes.add("POST", "/containers/create", status=201)
 async def create(call: Call) -> Json:
     document = await call.json()
+    if call.api < (1, 40):  # these clients expect that other containers can join
+        with understood("HostConfig"):
+            host = document[document.key("HostConfig")] = document.get("HostConfig") or Loose()
+            host[host.key("IpcMode")] = host.get("IpcMode") or "shareable"
     spec = read_container(document)
     spec.task.container.image = as_typed(spec.task.container.image)
     request = containers.CreateContainerRequest(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any
 
 from swarm.docker import mount_words
@@ -16,6 +16,7 @@ from swarm.errors import InvalidArgument
 from swarm.names import NO_NETWORK, PREDEFINED_NETWORKS
 from swarm.specs.fields import capability
 from swarm.specs.log_drivers import OPTIONS
+from swarm.specs.references import is_bare_id
 from swarm.specs.services import settings
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -43,6 +44,7 @@ _USUAL = {  # values that say the same as nothing
 _DISCARDED = (
     *("BlkioWeight", "BlkioWeightDevice", "BlkioDeviceReadBps", "BlkioDeviceWriteBps", "BlkioDeviceReadIOps"),
     *("BlkioDeviceWriteIOps", "CpuRealtimePeriod", "CpuRealtimeRuntime", "KernelMemory", "KernelMemoryTCP"),
+    *("CpuCount", "CpuPercent", "IOMaximumIOps", "IOMaximumBandwidth"),  # only for Windows
 )
 
 
@@ -165,6 +167,13 @@ def _read_networks(spec: containers.LocalContainerSpec, host: Loose, rest: Loose
         own.mac = address
 
 
+def mac_address_on(spec: containers.LocalContainerSpec, network: Collection[str]) -> str:
+    """The container's own `MacAddress`, if `network` (its id and name) is the one that it was created with."""
+    document = sent_document(spec)
+    mode = taken(document, "HostConfig.NetworkMode") or "default"
+    return str(document.get("MacAddress") or "") if (BRIDGE if mode == "default" else mode) in network else ""
+
+
 def read_endpoint(network: str, settings: Loose) -> containers.LocalEndpointSpec:
     """How a container takes part in a network. Raises InvalidArgument."""
     with understood(f"the network {network}"):
@@ -193,6 +202,8 @@ def _check(spec: containers.LocalContainerSpec) -> None:
         names[:] = [capability(name, "capability") for name in names]
     checked = types.ServiceSpec(name="container", task=spec.task)
     checked.mode.replicated.replicas = 1
+    if is_bare_id(container.image):  # a service needs a name
+        checked.task.container.image = f"sha256:{container.image}"
     try:
         for setting in settings():
             setting.check(checked)

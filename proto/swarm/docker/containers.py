@@ -16,6 +16,7 @@ from swarm.docker import mount_words
 from swarm.docker.container_parts import exposed_ports, ports_of
 from swarm.docker.container_spec import BRIDGE, asked_addresses, sent_document
 from swarm.docker.filters import Filters, has_name, is_true, matches
+from swarm.docker.images import as_typed
 from swarm.docker.loose import Loose, taken
 from swarm.docker.parts import Json, understood
 from swarm.docker.wording import human_duration, moment, when
@@ -122,7 +123,7 @@ def listed(each: containers.LocalContainer, now: float, *, sizes: bool = False) 
 def _port_list(each: containers.LocalContainer) -> list[Json]:
     found: list[Json] = [
         {
-            "IP": port.host_ip or ANYWHERE,
+            "IP": port_address(port.host_ip),
             "PrivatePort": port.container_port,
             "PublicPort": port.host_port,
             "Type": port.protocol or "tcp",
@@ -133,6 +134,22 @@ def _port_list(each: containers.LocalContainer) -> list[Json]:
     for number, protocol in sorted(_exposed(each) - published) if is_up(each) else ():
         found.append({"PrivatePort": number, "Type": protocol})
     return found
+
+
+def port_address(host_ip: str) -> str:
+    """Clients parse this as one address, so a port for a subnet shows the subnet's first one."""
+    return host_ip.partition("/")[0] or ANYWHERE
+
+
+def is_image(wanted: str, image: str) -> bool:
+    """Whether two references name the same image. Without a tag or a digest, the tag is `latest`."""
+
+    def spellings(reference: str) -> set[str]:
+        name, _, digest = as_typed(reference).partition("@")
+        repository, tag = name.rsplit(":", 1) if ":" in name.rpartition("/")[2] else (name, "" if digest else "latest")
+        return {f"{repository}{mark}{part}" for mark, part in ((":", tag), ("@", digest)) if part}
+
+    return spellings(wanted) <= spellings(image)
 
 
 def _exposed(each: containers.LocalContainer) -> set[tuple[int, str]]:
@@ -178,8 +195,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         "status": lambda state: state == state_of(each),
         "exited": lambda code: not is_up(each) and each.HasField("finished_at") and code == str(each.exit_code),
         "ancestor": lambda name: (
-            name in (image, image.partition(":")[0], image.partition("@")[0])
-            or each.image_id.removeprefix("sha256:").startswith(name.removeprefix("sha256:"))
+            is_image(name, image) or each.image_id.removeprefix("sha256:").startswith(name.removeprefix("sha256:"))
         ),
         "network": {
             each.spec.network_mode or BRIDGE, *(name for one in each.endpoints for name in (one.network, one.network_id))
@@ -190,7 +206,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         "before": lambda reference: created < created_at(reference),
         "since": lambda reference: created > created_at(reference),
         "expose": lambda port: has_port(_exposed(each), port),
-        "publish": lambda port: has_port([(one.container_port, one.protocol or "tcp") for one in each.ports], port),
+        "publish": lambda port: has_port([(one.host_port, one.protocol or "tcp") for one in each.ports], port),
         "until": lambda text: created < moment(text, now) * 1e9,
     }  # fmt: skip
     return has_name(filters, each.name, f"/{each.name}") and matches(filters, fits, labels)
@@ -255,11 +271,16 @@ def _completed(document: Mapping[str, Any], defaults: Json, if_set: Iterable[str
 
 
 def _host_config(spec: containers.LocalContainerSpec, document: Loose) -> Json:
-    found = _completed(document.get("HostConfig") or Loose(), HOST_CONFIG, HOST_CONFIG_IF_SET)
+    host = document.get("HostConfig") or Loose()
+    found = _completed(host, HOST_CONFIG, HOST_CONFIG_IF_SET)
     if found["Links"]:  # somebody may have removed one
         found["Links"] = [link for link in found["Links"] if any(link in one.links for one in spec.endpoints)] or None
     found["ShmSize"] = found["ShmSize"] or HOST_CONFIG["ShmSize"]
     found["NetworkMode"] = BRIDGE if found["NetworkMode"] == "default" else found["NetworkMode"]
+    modes = {"NetworkMode": spec.network_mode, "IpcMode": spec.host.ipc_mode, "PidMode": spec.host.pid_mode}
+    found |= {key: mode for key, mode in modes.items() if mode.startswith("container:")}  # with the id, not the name
+    if spec.document:
+        found |= {key: host.get(key) for key in ("Dns", "DnsOptions", "DnsSearch")}
     return found
 
 
@@ -282,6 +303,8 @@ def _config(each: containers.LocalContainer, document: Loose) -> Json:
     for key in ("Healthcheck", "StopSignal"):
         if not found.get(key) and image.get(key):
             found[key] = image[key]
+    if found.get("Healthcheck"):
+        found["Healthcheck"] = {key: value for key, value in found["Healthcheck"].items() if value is not None}
     return found
 
 
@@ -305,6 +328,13 @@ def _mounts(each: containers.LocalContainer) -> list[Json]:
     """Without those that somebody asked for as `--tmpfs`."""
     host = sent_document(each.spec).get("HostConfig") or Loose()
     modes, temporary = mount_words.modes(host.get("Binds") or ()), host.get("Tmpfs") or {}
+    for one in each.spec.task.container.mounts:
+        if (
+            one.type == types.MOUNT_TYPE_VOLUME
+            and one.source
+            and "com.docker.volume.anonymous" not in one.volume.spec.labels
+        ):
+            modes.setdefault(one.target, "z")  # Docker's default for named volumes
     return [
         {
             "Type": enum_word(types.MountType.DESCRIPTOR, mount.type) or "bind",
@@ -328,7 +358,7 @@ def _network_settings(each: containers.LocalContainer) -> Json:
         key = f"{port.container_port}/{port.protocol or 'tcp'}"
         ports[key] = [
             *(ports.get(key) or ()),
-            {"HostIp": port.host_ip or ANYWHERE, "HostPort": str(port.host_port)},
+            {"HostIp": port_address(port.host_ip), "HostPort": str(port.host_port)},
         ]
     return {
         "Bridge": "",

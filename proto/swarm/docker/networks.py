@@ -49,12 +49,11 @@ def read_network(document: Loose) -> containers.LocalNetworkSpec:
             mtu=int(options.get(MTU) or 0),
             document=json.dumps(document),
         )
-        if rest.pop("EnableIPv6"):
+        if rest.pop("EnableIPv6"):  # without it, Docker ignores an IPv6 subnet
             spec.ipv6.CopyFrom(containers.AddressPool(**_read_pool(ipv6)))
-        elif ipv6:
-            raise InvalidArgument("an IPv6 subnet needs --ipv6")
         if taken(rest, "IPAM.Driver") not in (None, "", "default"):
             raise InvalidArgument("addresses are managed by the driver default")
+        taken(rest, "IPAM.Options")  # the default driver has none, and ignores them in Docker too
         refuse_unknown(rest, _IGNORED)
     if not spec.name:
         raise InvalidArgument("a network needs a name")

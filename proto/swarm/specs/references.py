@@ -69,6 +69,11 @@ def parse_image_reference(text: str) -> ImageReference:
     return ImageReference(domain, path, tag, digest)
 
 
+def is_bare_id(text: str) -> bool:
+    """Whether `text` is an image id without its `sha256:`."""
+    return _IDENTIFIER.fullmatch(text) is not None
+
+
 def _split_domain(name: str) -> tuple[str, str]:
     first, slash, rest = name.partition("/")
     if slash and (any(mark in first for mark in ".:") or first == "localhost" or first.lower() != first):

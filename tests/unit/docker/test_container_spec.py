@@ -190,3 +190,9 @@ def test_many_unknown_values_below_a_huge_key_get_a_short_refusal() -> None:
     with pytest.raises(InvalidArgument, match=r"does not know k{200}\.v0, ") as refused:
         read_container(Loose(body))
     assert len(str(refused.value)) < 2000
+
+
+def test_an_image_id_and_limits_for_windows_are_accepted() -> None:
+    document = {"Image": "ab" * 32, "HostConfig": {"CpuCount": 2}}
+    assert read(document).task.container.image == "ab" * 32
+    assert discarded(loose(document)) == ["CpuCount is not supported and was ignored"]

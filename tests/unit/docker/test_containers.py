@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from swarm.clock import timestamp
 from swarm.docker.container_spec import read_container
-from swarm.docker.containers import chosen, inspected, listed, status_text
+from swarm.docker.containers import chosen, inspected, is_image, listed, status_text
 from swarm.docker.loose import parse
 from swarm.errors import InvalidArgument
 from swarm.v1 import containers_pb2 as containers
@@ -109,13 +109,15 @@ def test_an_inspected_container_has_what_was_sent_and_what_the_image_adds() -> N
         ({"name": {"^/c1$": True}}, {}, ["c1"]),
         ({"label": ["own=1", "base"]}, {}, ["c1"]),
         ({"label": ["own=1", "base=y"]}, {}, []),
-        ({"ancestor": ["alpine"]}, {}, ["c1"]),
+        ({"ancestor": ["alpine"]}, {}, []),
+        ({"ancestor": ["docker.io/library/alpine:3"]}, {}, ["c1"]),
         ({"ancestor": ["eeee"]}, {}, ["c1"]),
         ({"network": ["bbb", "bridge"]}, {}, ["c1"]),
         ({"volume": ["/data"]}, {}, ["c1"]),
         ({"before": ["c3"]}, {}, ["c2", "c1"]),
         ({"since": ["11"]}, {}, ["c3", "c2"]),
-        ({"publish": ["80"]}, {}, ["c1"]),
+        ({"publish": ["80"]}, {}, []),
+        ({"publish": ["32768"]}, {}, ["c1"]),
         ({"expose": ["85-90/tcp"]}, {}, ["c1"]),
         ({"health": ["none"]}, {}, ["c1"]),
         ({"is-task": ["true"]}, {}, []),
@@ -160,3 +162,38 @@ def test_a_range_of_the_hosts_ports_comes_back_as_it_was_sent() -> None:
 def test_a_filter_for_a_state_that_does_not_exist_is_refused() -> None:
     with pytest.raises(InvalidArgument, match=r"invalid filter 'status=stopped'.*exited"):
         chosen([], {"status": ["stopped"]})
+
+
+@pytest.mark.parametrize(
+    ("wanted", "image", "same"),
+    [
+        ("web", "web:latest", True),
+        ("web:latest", "web", True),
+        ("host:5000/web", "host:5000/web:latest", True),
+        ("host", "host:5000/web", False),
+        ("web:1", "web:1@sha256:ab", True),
+        ("web@sha256:ab", "web:1@sha256:ab", True),
+        ("web", "web@sha256:ab", False),
+    ],
+)
+def test_an_ancestor_is_one_image(wanted: str, image: str, same: bool) -> None:
+    assert is_image(wanted, image) is same
+
+
+def test_a_port_for_a_subnet_shows_one_address() -> None:
+    each = container()
+    each.ports[0].host_ip = "10.0.0.0/8"
+    assert listed(each, NOW)["Ports"][0]["IP"] == "10.0.0.0"
+    assert inspected(each)["NetworkSettings"]["Ports"]["80/tcp"][0]["HostIp"] == "10.0.0.0"
+
+
+def test_inspect_has_dockers_defaults_and_resolved_modes() -> None:
+    health = {"Test": ["CMD", "true"], "StartPeriod": None}
+    document = {"Image": "a", "Healthcheck": health, "HostConfig": {"Binds": ["data:/data"], "IpcMode": "container:db"}}
+    each = containers.LocalContainer(spec=read_container(parse(json.dumps(document).encode())))
+    each.mounts.add(type=types.MOUNT_TYPE_VOLUME, name="data", target="/data")
+    each.spec.host.ipc_mode = "container:abc"
+    shown = inspected(each)
+    assert shown["Config"]["Healthcheck"] == {"Test": ["CMD", "true"]}
+    assert (shown["HostConfig"]["IpcMode"], shown["HostConfig"]["Dns"]) == ("container:abc", None)
+    assert shown["Mounts"][0]["Mode"] == "z"

@@ -63,7 +63,6 @@ def test_a_network_is_shown_as_it_was_asked_for() -> None:
     ("change", "complaint"),
     [
         ({"Name": ""}, "needs a name"),
-        ({"IPAM": {"Config": [{"Subnet": "fd00::/64"}]}}, "needs --ipv6"),
         ({"IPAM": {"Config": [{}, {}]}}, "one subnet"),
         ({"IPAM": {"Driver": "dhcp"}}, "driver default"),
         ({"ConfigFrom": {"Network": "x"}}, "ConfigFrom.Network"),
@@ -109,3 +108,9 @@ def test_a_bridge_cannot_have_the_name_of_an_overlay() -> None:
     check_bridge_name("host", ["host"])  # the node refuses it in Docker's words
     with pytest.raises(AlreadyExists, match="network with name shop already exists"):
         check_bridge_name("shop", ["shop"])
+
+
+def test_what_docker_ignores_in_a_network_is_accepted() -> None:
+    addresses = {"Config": [{"Subnet": "172.30.0.0/16"}, {"Subnet": "fd00::/64"}], "Options": {"some": "thing"}}
+    spec = networks.read_network(loose({"Name": "net", "IPAM": addresses}))
+    assert spec.subnet == "172.30.0.0/16" and not spec.HasField("ipv6")

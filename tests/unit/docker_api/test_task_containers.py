@@ -79,7 +79,8 @@ async def test_the_list_has_what_runs_and_on_demand_what_ended(api: DockerApi) -
         ({"status": ["exited"]}, ["down-task"]),
         ({"label": ["team=shop", "com.docker.swarm.service.name=web"]}, ["up-task"]),
         ({"label": ["team=shop", "team=other"]}, []),
-        ({"id": ["up"], "ancestor": ["nginx"], "health": ["healthy"], "is-task": ["true"]}, ["up-task"]),
+        ({"id": ["up"], "ancestor": ["nginx:1"], "health": ["healthy"], "is-task": ["true"]}, ["up-task"]),
+        ({"ancestor": ["nginx"]}, []),
         ({"name": ["other"]}, []),
         ({"node": ["alpha"]}, ["up-task"]),  # the name that a user gave the node
     ],

@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument
-from swarm.v1.containers_pb2 import CommitRequest
+from swarm.errors import InvalidArgument, NotFound
+from swarm.v1.containers_pb2 import CommitRequest, LocalEndpointSpec
+from swarm.v1.types_pb2 import VolumeSpec
 
 from agent.engine import changes
 from agent.engine.refusals import check_known_sysctls
@@ -110,3 +111,19 @@ async def test_a_generated_name_is_not_that_of_a_container_that_is_being_created
     engine = await host.engine()
     await asyncio.gather(*(engine.create(request()) for _ in range(5)))
     assert len({record.name for record in engine.records.values()}) == 5
+
+
+async def test_a_container_keeps_its_mac_address_when_it_is_connected_again(host: Host) -> None:
+    engine, mac = await host.engine(), "02:42:ac:11:65:43"
+    document = json.dumps({"MacAddress": mac, "HostConfig": {"NetworkMode": "shop"}})
+    await engine.create(request("web", network_mode="shop", document=document))
+    life = engine.find("web")
+    await changes.disconnect(life, "shop", engine.parts)
+    for network in ("shop", "bridge"):
+        await changes.connect(life, LocalEndpointSpec(network=network), engine.parts)
+    assert [endpoint.mac for endpoint in life.record.spec.endpoints] == [mac, ""]
+
+
+async def test_an_unknown_volume_driver_is_not_found(host: Host) -> None:
+    with pytest.raises(NotFound, match="volume driver 'other'"):
+        await (await host.engine()).create_volume(VolumeSpec(name="data", driver="other"))

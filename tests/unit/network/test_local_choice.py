@@ -109,3 +109,9 @@ def test_ports_that_nobody_can_open_are_refused() -> None:
 def test_a_bad_ipv6_subnet_is_refused(subnet: str) -> None:
     with pytest.raises(InvalidArgument, match="invalid subnet"):
         check_spec(containers.LocalNetworkSpec(name="six", ipv6=containers.AddressPool(subnet=subnet)))
+
+
+def test_a_network_name_may_begin_with_an_underscore_but_not_a_dash() -> None:
+    check_spec(containers.LocalNetworkSpec(name="_project_default"))
+    with pytest.raises(InvalidArgument, match="invalid network name"):
+        check_spec(containers.LocalNetworkSpec(name="-x"))
