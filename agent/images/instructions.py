@@ -122,7 +122,8 @@ class _Lines:
     def instructions(self) -> Iterator[tuple[str, str]]:
         """Yields each instruction as it is written, and as one line. Comments may stand between its continued lines."""
         while self._next < len(self._lines):
-            start, pieces, continued = self._next, [], True
+            start, continued = self._next, True
+            pieces: list[str] = []
             while continued and self._next < len(self._lines):
                 line = self._lines[self._next]
                 self._next += 1

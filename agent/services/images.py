@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from swarm.clock import seconds_of, timestamp
+from swarm.docker.filters import matches
 from swarm.errors import InvalidArgument, NotFound
 from swarm.rpc.streams import first_of
-from swarm.specs.fields import label_matches
 from swarm.v1 import node_pb2 as node
 from swarm.v1.control_pb2 import CheckLoginResponse
 from swarm.v1.node_pb2_grpc import ImagesServicer
@@ -173,7 +173,7 @@ class ImagesService(ImagesServicer):
         until = seconds_of(request.until) if request.HasField("until") else math.inf
 
         def allowed(made_at: float, labels: Mapping[str, str]) -> bool:
-            return made_at < until and all(label_matches(labels, wanted) for wanted in request.labels)
+            return made_at < until and matches({"label": request.labels, "label!": request.without_labels}, {}, labels)
 
         pruned = await self._images.prune(every=request.all, allowed=allowed)
         removed = [_information(image, 0) for image in pruned.images]

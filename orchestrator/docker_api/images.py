@@ -38,7 +38,7 @@ from orchestrator.docker_api.router import Routes, streamed
 routes = Routes()
 TAR = "application/x-tar"
 CHANGING = 300.0  # seconds for changes of the store, which may wait for pulls
-_PRUNED = ("dangling", "label", "until")
+_PRUNED = ("dangling", "label", "label!", "until")
 
 
 @contextmanager
@@ -260,7 +260,9 @@ async def remove(call: Call) -> list[Json]:
 async def prune(call: Call) -> Json:
     filters, registry = call.filters(_PRUNED), await default_registry(call)
     request = node.PruneImagesRequest(
-        all=any(word.lower() in ("false", "0") for word in filters.get("dangling", ())), labels=filters.get("label", ())
+        all=any(word.lower() in ("false", "0") for word in filters.get("dangling", ())),
+        labels=filters.get("label", ()),
+        without_labels=filters.get("label!", ()),
     )
     for text in filters.get("until", ()):
         request.until.CopyFrom(timestamp(moment(text, time.time())))

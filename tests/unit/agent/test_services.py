@@ -67,6 +67,12 @@ async def test_pruning_tells_what_went_and_how_much_that_was(tmp_path: Path) -> 
     assert answer.reclaimed_bytes == 7
 
 
+@pytest.mark.parametrize(("spared", "removed"), [("tier", 0), ("tier=web", 0), ("tier=db", 1)])
+async def test_pruning_spares_images_with_a_label(tmp_path: Path, spared: str, removed: int) -> None:
+    answer = await service(tmp_path)[0].Prune(node.PruneImagesRequest(without_labels=[spared]), None)
+    assert len(answer.removed) == removed
+
+
 async def test_an_image_is_shown_with_its_containers_and_gets_a_name(tmp_path: Path) -> None:
     serve, images = service(tmp_path)
     built = await serve.Inspect(node.InspectImageRequest(reference="built"), None)
