@@ -188,8 +188,7 @@ def _packed(data: bytes) -> CopyTransfer:
     sample = data[::251]
     if 2 * sample.count(0) < len(sample):
         return CopyTransfer(data=data)
-    packer = zlib.compressobj(1, strategy=zlib.Z_RLE)
-    return CopyTransfer(packed=packer.compress(data) + packer.flush())
+    return CopyTransfer(packed=zlib.compress(data, 1))
 
 
 def _unpacked(message: CopyTransfer) -> bytes:

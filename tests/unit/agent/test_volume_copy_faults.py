@@ -128,7 +128,7 @@ async def test_holes_are_not_sent(copying: Copying) -> None:
     with copying.write("image", "begin").open("r+b") as image:
         image.seek(100 * MB)
         image.write(b"end")
-    assert await copying.send() < MB / 2
+    assert await copying.send() < MB
     assert (copying.copied / "image").stat().st_blocks < 1000
     await run(["cmp", copying.copied / "image", copying.source / "image"])
 
