@@ -16,7 +16,7 @@ from swarm.v1 import control_pb2, types_pb2
 from orchestrator.api import networks, plain, services
 from orchestrator.api.validation import check_network_spec, check_service_spec
 from orchestrator.api.validation.files import MAX_CONFIG_BYTES
-from orchestrator.store import Change, Remove, Snapshot, kinds
+from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
 
 
 def check_stack(
@@ -26,6 +26,13 @@ def check_stack(
     answer = control_pb2.CheckStackResponse()
     gone = [service_id for service_id in request.removed if service_id in snapshot.services]
     snapshot = snapshot.with_changes(Remove(kinds.SERVICE, service_id) for service_id in gone)
+
+    for old in filter(None, map(snapshot.networks.get, request.removed)):
+        try:
+            networks.remove_network(_left_by(snapshot, old, {spec.name for spec in request.services}), old)
+        except SwarmError as error:
+            answer.problems.append(str(error))
+        snapshot = snapshot.with_changes([Remove(kinds.NETWORK, old.id)])
 
     def attempt(part: control_pb2.CheckStackRequest.File | types_pb2.NetworkSpec | types_pb2.ServiceSpec) -> None:
         nonlocal snapshot
@@ -43,9 +50,23 @@ def check_stack(
             answer.changed.append(f"{file.kind} {file.spec.name}")
     for network in request.networks:
         attempt(network)
+        if snapshot.networks.by_name(network.name) is None:  # a stand-in, so that its services are not refused as well
+            snapshot = snapshot.with_changes(
+                [Create(types_pb2.Network(id=ids(), spec=types_pb2.NetworkSpec(name=network.name)))]
+            )
     for service in request.services:
         attempt(service)
     return answer
+
+
+def _left_by(snapshot: Snapshot, network: types_pb2.Network, names: set[str]) -> Snapshot:
+    """The state after the services with these names have left the network. Tasks on nodes that are down cannot leave."""
+    down = {node.id for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_DOWN}
+    changes = [Remove(kinds.SERVICE, service.id) for service in snapshot.services if service.spec.name in names]
+    changes += [
+        Remove(kinds.TASK, task.id) for task in snapshot.tasks.on_network(network.id) if task.node_id not in down
+    ]
+    return snapshot.with_changes(changes)
 
 
 def _changes(
@@ -65,4 +86,9 @@ def _changes(
     present = snapshot.services.by_name(part.name)
     if present is None or present.removing:
         return services.create_service(snapshot, part, ids=ids)
+    # The allocator will release the ports in host mode that the service no longer has.
+    present = copy_of(present)
+    kept = [port for port in present.published_ports if port.mode != types_pb2.PUBLISH_MODE_HOST]
+    del present.published_ports[:]
+    present.published_ports.extend(kept)
     return services.update_service(snapshot, present, part, present.meta.version, ids=ids)

@@ -40,6 +40,29 @@ def test_a_stack_is_deployed_changed_and_removed(lab: TestLab, tmp_path: Path) -
         assert "hello" not in lab.swarmctl(kind, "ls")
 
 
+def test_one_deployment_renames_a_network_and_exchanges_ports(lab: TestLab, tmp_path: Path) -> None:
+    def deploy(network: str, first: int, second: int) -> None:
+        common = f"image: web, networks: [{network}], stop_grace_period: 1s"
+        monitor = "update_config: {monitor: 300ms, parallelism: 0}"
+        (tmp_path / "compose.yaml").write_text(
+            f"services:\n  one: {{{common}, ports: ['{first}:80'], deploy: {{{monitor}}}}}\n"
+            f"  all: {{{common}, ports: ['{second}:80'], deploy: {{{monitor}, mode: global}}}}\n"
+            f"networks: {{{network}: {{ipam: {{config: [{{subnet: 10.198.98.0/24}}]}}}}}}"
+        )
+        lab.swarmctl("stack", "deploy", "--quiet", "--prune", "-c", str(tmp_path / "compose.yaml"), "turn")
+
+    try:
+        deploy("front", 29898, 29899)
+        count = len(lab.running("turn_all"))
+        deploy("edge", 29899, 29898)
+        assert (len(lab.running("turn_one")), len(lab.running("turn_all"))) == (1, count)
+        networks = lab.swarmctl("network", "ls")
+        assert "turn_edge" in networks and "turn_front" not in networks
+        assert "29899->80" in lab.swarmctl("service", "ls", "--filter", "name=turn_one")
+    finally:
+        lab.swarmctl("stack", "rm", "turn")
+
+
 def test_two_stacks_on_one_network_build_their_images_and_find_their_own_services(lab: TestLab, tmp_path: Path) -> None:
     (tmp_path / "name").write_text("built")
     (tmp_path / "compose.yaml").write_text(

@@ -2,26 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from swarm.clock import seconds_of
+from swarm.errors import InUse, NotFound
 from swarm.rpc.messages import packed, unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import output
-from orchestrator.cli.commands.stack_checks import examined
+from orchestrator.cli.commands.stack_checks import Found, examined
 from orchestrator.cli.commands.stack_images import BUILT
 from orchestrator.cli.commands.stack_removal import files_of, remove_services
 from orchestrator.cli.service_changes import change_service
 from orchestrator.cli.waiting import RESOLVE_TIMEOUT, show_warnings
 from orchestrator.compose.converting import Stack
-from orchestrator.compose.handover import in_turn
+from orchestrator.compose.handover import in_turn, interim, interims, uses
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
     from orchestrator.cli.caller import Caller
+
+LEAVING_TIMEOUT = 60.0  # seconds for tasks to leave a network, besides draining and their stop grace period
+LEAVING_PERIOD = 0.25  # seconds between attempts to remove it
 
 
 def put_all(
@@ -35,6 +43,9 @@ def put_all(
     """Creates and changes what differs from the files. Raises AlreadyExists or Conflict if somebody else was quicker."""
     found = examined(managers, stack, prune=prune)
     present = {service.spec.name: service for service in found.services}
+    ordered = in_turn(stack.services, [service.spec for service in found.services])
+    if found.replaced_networks:
+        _make_room(managers, found, ordered)
     for network in found.missing_networks:
         managers.call(lambda stub: stub.CreateNetwork, control.CreateNetworkRequest(spec=network))
         output.line(f"Creating network {network.name}")
@@ -42,11 +53,41 @@ def put_all(
         present_files = {one.spec.name: one for one in files_of(managers, kind)}
         for file in files:
             _put_object(managers, kind, file, present_files.get(file.name))
-    remove_services(managers, [service for service in found.services if service.spec.name in found.leftovers])
+    if not found.replaced_networks:  # as late as possible, so that ports are closed only briefly
+        _make_room(managers, found, ordered)
     return {
         spec.name: _put_service(managers, spec, present.get(spec.name), resolving[spec.name], logins.get(spec.name))
-        for spec in in_turn(stack.services, [service.spec for service in found.services])
+        for spec in ordered
     }
+
+
+def _make_room(managers: Caller[ControlStub], found: Found, ordered: Sequence[types.ServiceSpec]) -> None:
+    """Frees the ports and subnets that the stack's old objects hold."""
+    remove_services(managers, [service for service in found.services if service.spec.name in found.leftovers])
+    networks = {network.id for network in found.replaced_networks}
+    for stored, earlier in interims(ordered, [service.spec for service in found.services], networks):
+        change_service(
+            managers, stored.name, partial(interim, earlier=earlier, networks=networks), no_resolve_image=True
+        )
+        if uses(stored, networks):
+            output.line(f"Stopping the tasks of service {stored.name}")
+    grace = max((seconds_of(one.spec.task.container.stop_grace_period) for one in found.services), default=0.0)
+    for network in found.replaced_networks:
+        _remove_when_left(managers, network, time.monotonic() + 2 * grace + LEAVING_TIMEOUT)
+
+
+def _remove_when_left(managers: Caller[ControlStub], network: types.Network, deadline: float) -> None:
+    while True:
+        try:
+            with suppress(NotFound):  # another command was quicker
+                managers.call(lambda stub: stub.RemoveNetwork, control.RemoveRequest(reference=network.id))
+        except InUse as error:
+            if time.monotonic() >= deadline:
+                raise InUse(f"{error}\nThe services of this network have no tasks until you deploy again.") from error
+            time.sleep(LEAVING_PERIOD)
+        else:
+            output.line(f"Removing network {network.spec.name}")
+            return
 
 
 def _put_object(managers: Caller[ControlStub], kind: str, spec: Any, present: Any) -> None:

@@ -20,7 +20,7 @@ from orchestrator.cli.commands.services import network_names
 from orchestrator.cli.commands.stack_removal import files_of, networks_of
 from orchestrator.cli.invocation import listed
 from orchestrator.compose.converting import Stack
-from orchestrator.compose.handover import held_by_leftovers, in_turn
+from orchestrator.compose.handover import held_by_leftovers, in_turn, interim, interims, replaced_networks, uses
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -38,7 +38,8 @@ class Found:
     services: Sequence[types.Service]  # of the stack
     others: Sequence[types.Service]
     missing_networks: Sequence[types.NetworkSpec]
-    leftovers: Collection[str]  # services to remove first, because they hold ports that the stack needs
+    leftovers: Collection[str]  # services to remove first, because they hold ports or networks that must go
+    replaced_networks: Sequence[types.Network]  # to remove first, because the stack needs their subnets
 
 
 def examined(managers: Caller[ControlStub], stack: Stack, *, prune: bool) -> Found:
@@ -50,12 +51,21 @@ def examined(managers: Caller[ControlStub], stack: Stack, *, prune: bool) -> Fou
     _check_modes(stack, own)
     leftovers = held_by_leftovers(stack.name, stack.services, [service.spec for service in everyone], prune=prune)
     others = [service for service in everyone if service not in own]
-    return Found(own, others, _missing_networks(managers, stack), leftovers)
+    networks = networks_of(managers)
+    missing = _missing_networks(managers, stack, networks)
+    named = {name for kind, name in stack.external if kind == "network"}
+    replaced = replaced_networks(
+        stack.name, stack.networks, [one for one in networks if one.spec.name not in named], prune=prune
+    )
+    on_replaced = {service.spec.name for service in own if uses(service.spec, {network.id for network in replaced})}
+    leftovers |= on_replaced - {spec.name for spec in stack.services}
+    return Found(own, others, missing, leftovers, replaced)
 
 
 def check_accepted(managers: Caller[ControlStub], stack: Stack, found: Found) -> None:
     """Raises FailedPrecondition with everything that the managers would refuse."""
     gone = [service.id for service in found.services if service.spec.name in found.leftovers]
+    gone += [network.id for network in found.replaced_networks]
     answer = checked_stack(managers, stack, found.missing_networks, gone, [one.spec for one in found.services])
     if answer is not None and answer.problems:
         raise FailedPrecondition("\n".join([*answer.problems, "Nothing was deployed."]))
@@ -65,7 +75,7 @@ def checked_stack(
     managers: Caller[ControlStub],
     stack: Stack,
     networks: Iterable[types.NetworkSpec],
-    removed: Iterable[str] = (),
+    removed: Collection[str] = (),
     present: Sequence[types.ServiceSpec] = (),
 ) -> control.CheckStackResponse | None:
     """What the managers say about the stack before it is deployed. None if older ones cannot tell."""
@@ -78,7 +88,11 @@ def checked_stack(
             digest = keyed_digest(request.key, file.data)
             sent = request.files.add(kind=kind, spec=file, size=len(file.data), digest=digest)
             sent.spec.ClearField("data")
-    request.services.extend(in_turn(stack.services, present))
+    ordered = in_turn(stack.services, present)
+    request.services.extend(
+        interim(stored, earlier, removed) for stored, earlier in interims(ordered, present, removed)
+    )
+    request.services.extend(ordered)
     return managers.call(lambda stub: stub.CheckStack, request, timeout=CHECK_TIMEOUT)
 
 
@@ -109,9 +123,11 @@ def _check_modes(stack: Stack, services: Iterable[types.Service]) -> None:
             )
 
 
-def _missing_networks(managers: Caller[ControlStub], stack: Stack) -> list[types.NetworkSpec]:
+def _missing_networks(
+    managers: Caller[ControlStub], stack: Stack, networks: Iterable[types.Network]
+) -> list[types.NetworkSpec]:
     """The networks to create. Raises NotFound, FailedPrecondition if something else that the stack needs is not there."""
-    present = {network.spec.name: network.spec for network in networks_of(managers)}
+    present = {network.spec.name: network.spec for network in networks}
     missing = []
     for kind, name in stack.external:
         if name not in (present if kind == "network" else {one.spec.name for one in files_of(managers, kind)}):
@@ -123,7 +139,8 @@ def _missing_networks(managers: Caller[ControlStub], stack: Stack) -> list[types
     for spec in stack.networks:
         if spec.name in present and (difference := network_difference(spec, present[spec.name])):
             raise FailedPrecondition(difference)
-    return [spec for spec in stack.networks if spec.name not in present]
+    # Those with a subnet come first, so that the managers do not choose it for another one.
+    return sorted((spec for spec in stack.networks if spec.name not in present), key=lambda spec: not spec.subnet)
 
 
 def network_difference(spec: types.NetworkSpec, present: types.NetworkSpec) -> str:

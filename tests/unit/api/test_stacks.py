@@ -60,6 +60,22 @@ async def test_all_reasons_are_told_at_once(api: Api) -> None:
     assert len((await check(api, services=wanted, removed=["old"])).problems) == 1
 
 
+async def test_a_network_may_go_first_if_only_the_stack_uses_it(api: Api) -> None:
+    old = types.Network(id="n", subnet="10.9.0.0/24", spec=types.NetworkSpec(name="s_old"))
+    before, after = spec("s_web"), spec("s_web")
+    before.task.networks.add(network="n")
+    after.task.networks.add(network="s_new")
+    await api.transactions.commit([Create(old), Create(types.Service(id="web", spec=before))])
+    parts = {"services": [after], "networks": [types.NetworkSpec(name="s_new", driver="overlay", subnet=old.subnet)]}
+    (problem,) = (await check(api, **parts)).problems
+    assert "overlaps" in problem
+    assert not (await check(api, removed=["n"], **parts)).problems
+    before.name = "stranger"
+    await api.transactions.commit([Create(types.Service(id="other", spec=before))])
+    (problem,) = (await check(api, removed=["n"], **parts)).problems
+    assert 'is used by service "stranger"' in problem
+
+
 async def test_secrets_with_new_content_are_named(api: Api) -> None:
     await api.transactions.commit(
         [Create(types.Secret(id="k", number=1, spec=types.FileSpec(name="key", data=b"old")))]

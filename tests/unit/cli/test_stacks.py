@@ -109,7 +109,7 @@ def test_prune_removes_what_the_files_no_longer_name(swarmctl: Run, script: Scri
 
 def swarm(*services: control.ServiceSummary, **answers: Any) -> dict[str, Any]:
     """The answers of a swarm with these services, which takes what it is asked to."""
-    by_id = {one.service.id: one for one in services}
+    by_id = {key: one for one in services for key in (one.service.id, one.service.spec.name)}
 
     def update(request: control.UpdateServiceRequest) -> control.UpdateServiceResponse:
         changed = types.Service(id=request.reference, meta=types.Meta(version=2), spec=request.spec)
@@ -166,6 +166,52 @@ def test_a_port_moves_from_one_service_to_another(swarmctl: Run, script: Script,
     script.answers = swarm(publishing("s_web", 80))
     done = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
     assert done.lines[1:] == ["Creating service s_db", "Updating service s_web", "Creating service s_proxy"]
+
+
+def updates(script: Script) -> list[types.ServiceSpec]:
+    return [request.spec for method, request in script.requests if method == "UpdateService"]
+
+
+@pytest.mark.parametrize("mode", ["ingress", "host"])
+def test_two_services_exchange_their_ports(swarmctl: Run, script: Script, compose: Path, mode: str) -> None:
+    port = f"{{published: 81, target: 80, mode: {mode}}}"
+    compose.write_text(
+        f"services: {{a: {{image: x, ports: [{port}], depends_on: [b]}}, b: {{image: x, ports: ['80:80']}}}}"
+    )
+    script.answers = swarm(publishing("s_a", 80), publishing("s_b", 81))
+    assert swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s").code == 0
+    (checked,) = [request.services for method, request in script.requests if method == "CheckStack"]
+    for specs in (checked, updates(script)):
+        steps = [(spec.name, [port.published_port for port in spec.ports]) for spec in specs]
+        assert steps == [("s_a", []), ("s_b", [80]), ("s_a", [81])]
+
+
+def test_a_renamed_network_keeps_its_subnet(swarmctl: Run, script: Script, compose: Path) -> None:
+    compose.write_text(
+        "{services: {web: {image: x, networks: [new]}}, networks: {new: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}}"
+    )
+    old = types.Network(id="n", subnet="10.9.0.0/24", spec=types.NetworkSpec(name="s_old", labels={STACK_LABEL: "s"}))
+    web, leftover = stored("s_web"), stored("s_leftover")
+    for one in (web, leftover):
+        one.service.spec.task.networks.add(network="n")
+    refusals = [InUse("tasks are still leaving it")]
+
+    def remove(_: control.RemoveRequest) -> control.RemoveResponse:
+        if refusals:
+            raise refusals.pop()
+        return control.RemoveResponse()
+
+    listed = control.ListNetworksResponse(networks=[old])
+    script.answers = swarm(web, leftover, ListNetworks=listed, RemoveNetwork=remove, WatchService=[NotFound("gone")])
+    refused = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
+    assert refused.code and "so --prune removes it" in refused.err and not updates(script)
+    done = swarmctl("stack", "deploy", "--detach", "--prune", "-c", str(compose), "s")
+    assert done.lines[:5] == [
+        "Removing service s_leftover", "Stopping the tasks of service s_web", "Removing network s_old",
+        "Creating network s_new", "Updating service s_web",
+    ]  # fmt: skip
+    steps = [(spec.mode.replicated.replicas, len(spec.task.placement.constraints)) for spec in updates(script)]
+    assert steps == [(0, 1), (1, 0)]
 
 
 def test_deploy_says_which_new_services_are_bound_to_the_node_with_their_volumes(
