@@ -11,6 +11,7 @@ from swarm.errors import SwarmError
 from swarm.ids import IdSource
 from swarm.rpc.messages import packed
 from swarm.specs.files import keyed_digest
+from swarm.specs.ports import port_key
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api import networks, plain, services
@@ -86,9 +87,10 @@ def _changes(
     present = snapshot.services.by_name(part.name)
     if present is None or present.removing:
         return services.create_service(snapshot, part, ids=ids)
-    # The allocator will release the ports in host mode that the service no longer has.
+    # The allocator will release the ports that the spec no longer has. Only those that it chose need to stay in the list.
     present = copy_of(present)
-    kept = [port for port in present.published_ports if port.mode != types_pb2.PUBLISH_MODE_HOST]
+    named = {port_key(port) for port in present.spec.ports}
+    kept = [port for port in present.published_ports if port_key(port) not in named]
     del present.published_ports[:]
     present.published_ports.extend(kept)
     return services.update_service(snapshot, present, part, present.meta.version, ids=ids)

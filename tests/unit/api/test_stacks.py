@@ -60,6 +60,15 @@ async def test_all_reasons_are_told_at_once(api: Api) -> None:
     assert len((await check(api, services=wanted, removed=["old"])).problems) == 1
 
 
+@pytest.mark.parametrize("mode", [types.PUBLISH_MODE_INGRESS, types.PUBLISH_MODE_HOST])
+async def test_a_port_that_a_service_gives_up_is_free_for_the_next(api: Api, mode: types.PublishMode.ValueType) -> None:
+    old = spec("a", 80)
+    old.ports[0].mode = mode
+    await api.transactions.commit([Create(types.Service(id="a", spec=old, published_ports=old.ports))])
+    assert not (await check(api, services=[spec("a"), spec("b", 80), spec("a", 81)])).problems
+    assert (await check(api, services=[old, spec("b", 80)])).problems
+
+
 async def test_a_network_may_go_first_if_only_the_stack_uses_it(api: Api) -> None:
     old = types.Network(id="n", subnet="10.9.0.0/24", spec=types.NetworkSpec(name="s_old"))
     before, after = spec("s_web"), spec("s_web")
