@@ -47,6 +47,9 @@ class Program:
         # New kernels refuse what nftables 1.0.6 makes of this rule, so the release could not start. The meaning is the same.
         rules = root / "agent/network/host_rules.py"
         rules.write_text(rules.read_text().replace("meta l4proto . th dport . ip", "ip protocol . th dport . ip"))
+        version = root / "proto/swarm/version.py"
+        if not version.exists():  # the installation writes it
+            version.write_text(f'VERSION = "0.{level}.0"\n')
         program = cls(root)
         program._run([sys.executable, "proto/build_stubs.py"], 120)
         return program
