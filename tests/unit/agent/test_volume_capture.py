@@ -293,6 +293,9 @@ async def test_unchanged_files_are_not_captured_and_moved_ones_are(copying: Copy
     copying.write("large", os.urandom(8_000_000))
     for name in ("one/file", "two/file", "gone/file", "kept/gone", "kept/file", "linked/file", "becomes a file/file"):
         copying.write(name, name[:3])
+    copying.write(os.fsdecode(b"\t\xe9 \n"), "before 1970", at=-1.25)
+    for name, kind in (("pipe", stat.S_IFIFO), ("socket", stat.S_IFSOCK), ("device", stat.S_IFCHR)):
+        os.mknod(copying.source / name, kind, os.makedev(1, 3))
     (copying.source / "kept/link").hardlink_to(copying.source / "linked/file")
     await asyncio.sleep(2 * TICK)
     frozen, root = [], copying.source
