@@ -232,11 +232,12 @@ class LocalNetworks:
         """Connects a container to its networks. After a failure, nothing of it stays.
 
         `endpoints`: see `wanted_endpoints`. `extra_hosts`: lines for /etc/hosts; their address may be `host-gateway`.
-        `before`: its networks when it ran last.
+        `before`: what it had when it ran last; it gets the same addresses if they are free.
         """
         if container_id in self._held:
             raise FailedPrecondition(f"container {container_id[:12]} has its networks already")
         endpoints = self._merged(endpoints, before)
+        self._holdings.prefer(container_id, before)
         held = self._held[container_id] = Held(name, hostname)
         try:
             for wanted in endpoints:

@@ -41,8 +41,12 @@ class Holdings:
 
     def remember(self, container: containers.LocalContainer) -> None:
         self._wanted[container.id] = container.spec.endpoints
-        if last := {one.network_id: one for one in container.endpoints if one.address}:
-            self._last[container.id] = last
+        self.prefer(container.id, container.endpoints)
+
+    def prefer(self, container_id: str, endpoints: Sequence[containers.LocalEndpoint]) -> None:
+        """The container gets these addresses again if they are free. Endpoints without addresses change nothing."""
+        if last := {one.network_id: one for one in endpoints if one.address}:
+            self._last[container_id] = last
 
     def forget(self, container_id: str) -> None:
         self._wanted.pop(container_id, None)
