@@ -266,3 +266,15 @@ async def test_a_local_network_does_not_take_the_name_of_one_of_the_swarm(
     assert (await ask(api, "POST", "/networks/create", {"Name": "shop"})).status == 201, "no manager runs here"
     monkeypatch.setattr("orchestrator.docker_api.overlays.networks", AsyncMock(return_value=[{"Name": "proxy"}]))
     assert (await ask(api, "POST", "/networks/create", {"Name": "proxy"})).status == 409
+
+
+@pytest.mark.parametrize(("version", "mode"), [("1.38", "shareable"), ("1.40", "private")])
+async def test_old_clients_get_a_shareable_ipc_namespace(api: Any, version: str, mode: str) -> None:
+    await ask(api, "POST", f"/v{version}/containers/create", {"Image": "alpine"}, name="web")
+    assert (await ask(api, "GET", "/containers/web/json")).json["HostConfig"]["IpcMode"] == mode
+
+
+async def test_pruning_images_passes_on_the_labels_to_spare(api: Any, host: Any) -> None:
+    host.images.Prune = AsyncMock(return_value=node.PruneImagesResponse())
+    assert (await ask(api, "POST", "/images/prune", filters='{"label!": ["keep"]}')).status == 200
+    assert list(host.images.Prune.call_args.args[0].without_labels) == ["keep"]
