@@ -81,6 +81,7 @@ async def launch(record: LocalContainer, parts: Parts, welcome: Callable[[], Awa
 
 async def undo(container_id: str, parts: Parts) -> None:
     await parts.runtime.delete(container_id)
+    parts.volumes.stop_writing(container_id)
     await parts.networks.detach(container_id)
 
 
@@ -114,7 +115,7 @@ async def _create(record: LocalContainer, parts: Parts, places: Places) -> Conta
 async def _provide_files(record: LocalContainer, parts: Parts, places: Places) -> ContainerSettings:
     rootfs = await mount(record, parts)
     wanted = await container_settings(record, replace(places, rootfs=rootfs))
-    await provide_mounts(record.id, record.spec.task.container, rootfs, parts)
+    await provide_mounts(record.id, record.spec.task.container, rootfs, parts, starts=True)
     await asyncio.to_thread(reserve_etc, places.etc)
     return wanted
 
@@ -140,7 +141,9 @@ async def container_settings(record: LocalContainer, places: Places) -> Containe
     return replace(made, stdin=spec.stdin, stdin_once=spec.stdin_once, access=spec.host)
 
 
-async def provide_mounts(container_id: str, box: types.ContainerSpec, rootfs: Path, parts: Parts) -> None:
+async def provide_mounts(
+    container_id: str, box: types.ContainerSpec, rootfs: Path, parts: Parts, *, starts: bool = False
+) -> None:
     """Prepares the volumes, and makes or refuses bind mounts whose source does not exist."""
     for mount in box.mounts:
         if mount.type == types.MOUNT_TYPE_BIND:
@@ -158,7 +161,7 @@ async def provide_mounts(container_id: str, box: types.ContainerSpec, rootfs: Pa
             spec.CopyFrom(mount.volume.spec)
             spec.name = mount.source
             content = None if mount.volume.no_copy else within(rootfs, mount.target)
-            await parts.volumes.provide(container_id, spec, content)
+            await parts.volumes.provide(container_id, spec, content, writes=starts and not mount.read_only)
 
 
 # ------------------------------------------------------------------------------------------------------------- network

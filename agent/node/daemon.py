@@ -15,7 +15,7 @@ import random
 import shutil
 import signal
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -27,6 +27,7 @@ from swarm.rpc.retry import keep_trying
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import node_pb2_grpc
 from swarm.v1.containers_pb2_grpc import add_NodeContainersServicer_to_server
+from swarm.v1.dispatcher_pb2 import VolumeUsers
 from swarm.v1.inside_pb2_grpc import add_NodeInsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 
@@ -131,7 +132,7 @@ class Daemon:
         )
         self._containers = NodeContainersService(self._engine, self._worker)
         self._logs = NodeAgentService(self._worker, directories.log, clock, self._engine.lives.get)
-        self._volumes = NodeVolumesService(volumes, freezer, clock)
+        self._volumes = NodeVolumesService(volumes, freezer, clock, self._volume_users)
         sessions = Sessions(options.run, runtime.place_apart)
         self._inside = InsideService(runtime, sessions, options.state, self._engine, freezer)
         self._system = SystemService(parts.images, directories, self._member)
@@ -198,6 +199,10 @@ class Daemon:
     def _worker(self, task_id: str) -> TaskWorker | None:
         member = self.membership.member
         return member.tasks.worker(task_id) if member is not None else None
+
+    async def _volume_users(self, names: Sequence[str]) -> VolumeUsers:
+        member = self.membership.member
+        return VolumeUsers() if member is None else await member.session.volume_users(names)
 
     def _member(self) -> Member:
         """Raises FailedPrecondition if this host is in no swarm."""

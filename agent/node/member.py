@@ -47,8 +47,8 @@ from agent.session.mirror import Mirror, Self
 from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
-from agent.volumes.generations import keep_newer_copy
-from agent.volumes.homes import Homes
+from agent.volumes.generations import protect_copy
+from agent.volumes.homes import Homes, add_contents
 from agent.volumes.leases import Leases
 from agent.volumes.store import welcome
 
@@ -151,6 +151,8 @@ class Member:
         server = self._listen()
         self.volumes.admit = self._leases.admit
         self.volumes.changed = self.homes.changed
+        self.volumes.epoch = lambda: self.assigned.mirror.epoch
+        self.volumes.declared = self.assigned.objects.volume_named
         self.volumes.expected.node = self.record.node_id  # only the managers know its name, which need not be unique
         try:
             async with asyncio.TaskGroup() as group:
@@ -167,6 +169,7 @@ class Member:
                 group.create_task(self._watch_host())
         finally:
             self.volumes.admit, self.volumes.expected.node = welcome, ""
+            self.volumes.declared = lambda name: None
             await self.tasks.close()
             await self._leases.tidy()
             await self.assigned.written()
@@ -206,7 +209,7 @@ class Member:
             self.record.node_id,
             lambda: self.assigned.mirror.every(types.Volume),
             self.homes.changed,
-            lambda volume: keep_newer_copy(self.volumes, volume, self._parts.clock),
+            lambda volume, start: protect_copy(self.volumes, volume, start, self._parts.clock),
         )
         add_NodeCopiesServicer_to_server(copies, server.server)
         address = f"{self.record.listen_address}:{self.record.agent_port}"
@@ -231,6 +234,7 @@ class Member:
         description.volumes.extend(self.homes.held())
         description.used_volumes.extend(self.homes.used)
         description.missing_volumes.extend(self.homes.missing)
+        add_contents(description, self.volumes.contents())
         return description
 
     def hello(self) -> dispatcher.SessionHello:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from typing import Any
 
-from swarm.errors import PermissionDenied
+from swarm.errors import Conflict, PermissionDenied
 from swarm.rpc.servers import current_peer
 from swarm.rpc.streams import first_of
 from swarm.v1 import types_pb2 as types
@@ -26,7 +26,7 @@ class NodeCopiesService(NodeCopiesServicer):
         node_id: str,
         volumes: Callable[[], Iterable[types.Volume]],
         arrived: Callable[[], None] = lambda: None,
-        prepare: Callable[[types.Volume], Awaitable[None]] | None = None,
+        prepare: Callable[[types.Volume, CopyTransfer.Start], Awaitable[None]] | None = None,
     ) -> None:
         self._copies = copies
         self._node_id = node_id
@@ -40,7 +40,11 @@ class NodeCopiesService(NodeCopiesServicer):
         start = (await first_of(requests, "start")).start
         volume = check_sender(self._volumes(), start, current_peer().name, self._node_id)
         if self._prepare is not None:
-            await self._prepare(volume)
+            try:
+                await self._prepare(volume, start)
+            except Conflict:
+                self._arrived()  # the managers must hear of the better copy
+                raise
         async with aclosing(receive(self._copies, start, requests)) as answers:
             async for answer in answers:
                 yield answer

@@ -3,31 +3,48 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
+from swarm import contents
 from swarm.clock import Clock
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import is_volume_name
 from swarm.rpc.streams import first_of
 from swarm.v1 import control_pb2 as control
+from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import NodeVolumesServicer
 
 from agent.host.disk import disk_error
 from agent.volumes import archive
+from agent.volumes.earlier_copies import earlier_copy, moments
 from agent.volumes.freezing import Freezer
 from agent.volumes.generations import name_aside, take_up
 from agent.volumes.snapshots import CONTENT, snapshot
-from agent.volumes.store import VolumeStore, is_empty
+from agent.volumes.store import VolumeStore, is_empty, is_named
 
 PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the tasks
 
 
+async def no_users(_: Sequence[str]) -> dispatcher.VolumeUsers:
+    """The answer for a host outside of a swarm."""
+    return dispatcher.VolumeUsers()
+
+
 class NodeVolumesService(NodeVolumesServicer):
-    def __init__(self, volumes: VolumeStore, freezer: Freezer, clock: Clock) -> None:
+    """`users` asks the managers which services use the named volumes. It raises SwarmError."""
+
+    def __init__(
+        self,
+        volumes: VolumeStore,
+        freezer: Freezer,
+        clock: Clock,
+        users: Callable[[Sequence[str]], Awaitable[dispatcher.VolumeUsers]] = no_users,
+    ) -> None:
+        self._users = users
         self._volumes = volumes
         self._freezer = freezer
         self._clock = clock
@@ -37,7 +54,19 @@ class NodeVolumesService(NodeVolumesServicer):
         for about in await asyncio.to_thread(self._volumes.copies.held):
             answer.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
         answer.stored_copies.extend(await self._volumes.copies.listed(sizes=request.sizes))
+        for copy in answer.stored_copies:
+            copy.earlier.extend(await asyncio.to_thread(moments, self._volumes, copy.name))
+        if request.services:
+            await self._add_services(answer)
         return answer
+
+    async def _add_services(self, answer: node.ListNodeVolumesResponse) -> None:
+        named = {each.spec.name: each for each in answer.volumes if is_named(each.spec.name)}
+        try:
+            for use in (await self._users(list(named))).uses if named else ():
+                named[use.volume].services.append(use.service)
+        except SwarmError:
+            answer.unconfirmed.extend(filter(self._volumes.has_served_tasks, named))
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
         size = await self._volumes.remove(_checked(request.name), keep_copy=request.keep_copy)
@@ -53,7 +82,7 @@ class NodeVolumesService(NodeVolumesServicer):
     ) -> AsyncIterator[control.VolumeTransfer]:
         start = (await first_of(requests, "start")).start
         restore = self._restore_staged if start.staged else self._restore
-        transfer = restore(start, requests) if start.restore else self._backup(start.name)
+        transfer = restore(start, requests) if start.restore else self._backup(start)
         async with aclosing(transfer) as answers:
             async for answer in answers:
                 yield answer
@@ -63,8 +92,15 @@ class NodeVolumesService(NodeVolumesServicer):
 
         restic, name = Restic(request), _checked(request.volume)
         await restic.prepare()
-        async with snapshot(self._volumes, name, self._freezer, self._clock) as path:
-            made = await restic.back_up(path, self._clock.wall())
+        volumes, latest = self._volumes, contents.of_latest(await restic.backups())
+        volumes.local(name)
+        label = await asyncio.to_thread(lambda: volumes.history.before_copy(name, in_use=bool(volumes.users(name))))
+        volumes.changed()
+        if latest is not None and contents.is_rival(label, latest):
+            volumes.history.fork(name)
+            raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
+        async with snapshot(volumes, name, self._freezer, self._clock) as path:
+            made = await restic.back_up(path, self._clock.wall(), [contents.as_tag(label)])
         await restic.remove_old()
         return made
 
@@ -73,12 +109,13 @@ class NodeVolumesService(NodeVolumesServicer):
 
         return control.ListBackupsResponse(backups=await Restic(request).backups())
 
-    async def _backup(self, name: str) -> AsyncGenerator[control.VolumeTransfer, None]:
-        size = 0
-        async with (
-            snapshot(self._volumes, _checked(name), self._freezer, self._clock) as path,
-            aclosing(archive.pack(path)) as pieces,
-        ):
+    async def _backup(self, start: control.VolumeTransfer.Start) -> AsyncGenerator[control.VolumeTransfer, None]:
+        size, name = 0, _checked(start.name)
+        if start.HasField("copy_at"):
+            files = earlier_copy(self._volumes, name, start.copy_at)
+        else:
+            files = snapshot(self._volumes, name, self._freezer, self._clock)
+        async with files as path, aclosing(archive.pack(path)) as pieces:
             async for piece in pieces:
                 size += len(piece)
                 yield control.VolumeTransfer(data=piece)
@@ -91,16 +128,20 @@ class NodeVolumesService(NodeVolumesServicer):
         volumes = self._volumes
         async with volumes.at_rest(_checked(start.name)), volumes.scratch() as directory:
             size = await _fetch(start, requests, directory)
-            aside = self._replace(start.name, directory / CONTENT)
+            aside = self._replace(start.name, directory / CONTENT, ())
         yield control.VolumeTransfer(end=size, aside=aside)
 
     async def _restore_staged(
         self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
     ) -> AsyncGenerator[control.VolumeTransfer, None]:
         """Fetches the contents while tasks may run, waits until the caller has stopped them, and keeps the old contents."""
+        from swarm.host.restic import Restic
+
         volumes, name = self._volumes, _checked(start.name)
         async with volumes.scratch() as directory:
             size, content = await _fetch(start, requests, directory), directory / CONTENT
+            listed = await Restic(start.repository).backups() if start.backup_id and not start.apart else []
+            restored = [each for each in listed if each.id == start.backup_id] + listed[-1:]
             yield control.VolumeTransfer(ready=True)
             try:
                 async with asyncio.timeout(PROCEED_TIMEOUT):
@@ -110,14 +151,17 @@ class NodeVolumesService(NodeVolumesServicer):
             if volume.spec.name == name:  # or else the first task of a new home would put the restored contents aside
                 await take_up(volumes, volume, volume.home.node_id, self._clock)
             async with volumes.at_rest(name):
-                aside = self._replace(name, content)
+                aside = self._replace(name, content, restored)
         yield control.VolumeTransfer(end=size, aside=aside)
 
-    def _replace(self, name: str, content: Path) -> str:
-        """Makes `content` the volume. Returns the name of the volume that keeps the old files, if there were any."""
+    def _replace(self, name: str, content: Path, backups: Sequence[control.Backup]) -> str:
+        """Makes `content` the volume. Returns the name of the volume that keeps the old files, if there were any.
+
+        `backups`: the restored one and the latest, if the volume continues their history."""
         volumes, aside = self._volumes, ""
         try:
             volumes.replace(name, content)
+            volumes.history.restored(name, contents.of_latest(backups[:1]), contents.of_latest(backups))
             if content.exists() and not is_empty(content):
                 aside = name_aside(volumes, name, self._clock.wall())
                 volumes.keep(aside, content)

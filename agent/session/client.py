@@ -49,6 +49,7 @@ LEASE_PERIOD = LEASE / 5  # seconds between two heartbeats of a node that needs 
 RARE_HEARTBEAT = 2.0  # seconds; with a longer period the managers are busy, and get fewer messages
 START_TIMEOUT = 8.0  # seconds for its first message; the manager may first wait for a leader and catch up
 CONNECTIONS_PER_SECOND = 500  # of all agents together, after the power came back or a manager ended
+QUESTION_TIMEOUT = 5.0  # seconds for a call beside the session
 PING = 8.0  # seconds between two pings, at least; a manager that answers none within this time hangs
 PINGS_PER_SECOND = 50  # of all agents together, at most
 DEFAULT_HEARTBEAT = 1.0
@@ -170,6 +171,18 @@ class SessionClient:
         """Sends the node's description again. Older managers hear of it only in the next session."""
         self._describe = True
         self._wake.set()
+
+    async def volume_users(self, names: Sequence[str]) -> dispatcher.VolumeUsers:
+        """Asks the manager of the session which services use these volumes. Raises SwarmError."""
+        address = self.connected_to
+        if not address:
+            raise Unavailable("this node has no session with a manager")
+        try:
+            async with self._connect(address, self._tls(), MANAGER_TLS_NAME, PING) as channel:
+                request = dispatcher.VolumeUsersRequest(volumes=names)
+                return await DispatcherStub(channel).ListVolumeUsers(request, timeout=QUESTION_TIMEOUT)
+        except grpc.aio.AioRpcError as error:
+            raise from_rpc(error, f"manager {address}") from error
 
     @property
     def unacknowledged(self) -> int:

@@ -56,4 +56,7 @@ class TaskHost:
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
     counters: TaskCounters = field(default_factory=TaskCounters)
     partner: Callable[[str, types.Task], Partner | None] = lambda name, sidecar: None  # finds a running container
+    old_writers: Callable[[types.Task], Awaitable[None]] = lambda task: asyncio.sleep(
+        0
+    )  # waits until they have stopped
     announce: Callable[[str, str, Mapping[str, str]], None] = lambda action, container, attributes: None

@@ -192,7 +192,10 @@ async def _provide_mounts(
         if not binds(volume.options.spec):  # the mount may say that a declared volume is a cache
             host.volumes.expected.discard(volume.name)
         content = None if volume.options.no_copy else within(places.rootfs, volume.target)
-        await host.volumes.provide(task.id, spec, content)
+        await host.volumes.provide(task.id, spec, content, writes=not volume.read_only)
+        if terms := [each.version.term for each in task.supersedes if each.name == volume.name]:
+            await asyncio.to_thread(host.volumes.history.supersede, volume.name, terms)
+            host.volumes.changed()
         await check_source(f"the volume {volume.name}", places.volumes / volume.name, advice)
 
 

@@ -36,13 +36,19 @@ FOUND = {
     ContainerPhase.EXITED: Found.ENDED,
 }
 SWEEP_RETRIES = Backoff(first=1.0, maximum=60.0)
+CLEAN_UP_TIMEOUT = 60.0  # seconds for a task to end after its connections drained and its grace period passed
 
 
 class TaskSupervisor:
     """Call `prepare_recovery` once at the start, and `apply` for each set of assignments."""
 
     def __init__(self, host: TaskHost, rng: random.Random) -> None:
-        self._host = replace(host, partner=lambda name, task: host.partner(name, task) or self._partner(name, task))
+        self._host = replace(
+            host,
+            partner=lambda name, task: host.partner(name, task) or self._partner(name, task),
+            old_writers=self._wait_for_old_writers,
+        )
+        self._epoch = 0
         self._rng = rng
         self._workers: dict[str, TaskWorker] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
@@ -76,8 +82,10 @@ class TaskSupervisor:
         for task_id, worker in self._workers.items():
             if task_id not in mirror.tasks:
                 worker.unassign()
-        if first is not None:
+        if first is not None or mirror.epoch != self._epoch:
+            self._epoch = mirror.epoch
             self._resend(mirror)
+        if first is not None:
             self._sweep = asyncio.create_task(self._sweep_until_clean())
 
     def _add(self, task_id: str, record: TaskRecord | None, mirror: Mirror) -> None:
@@ -111,11 +119,27 @@ class TaskSupervisor:
                     self._emptied.set()
 
     def _resend(self, mirror: Mirror) -> None:
-        """Sends statuses again that an earlier agent process may have recorded but not sent."""
+        """Sends statuses again that an earlier agent process did not send, or that a snapshot restore has undone."""
         for task_id, worker in self._workers.items():
             task = mirror.tasks.get(task_id)
             if task is not None and worker.status.state > task.status.state:
                 self._host.sink.status(task_id, worker.status, urgent=True)
+
+    async def _wait_for_old_writers(self, task: types.Task) -> None:
+        """Waits for the stopping tasks that `task` replaces as a user of a volume. The managers may not know them, as after
+        a snapshot restore. Raises DeadlineExceeded."""
+        volumes = self._host.volumes
+        for name, users in (await asyncio.to_thread(volumes.all_users)).items():
+            for old in filter(None, map(self._workers.get, users)) if task.id in users else ():
+                is_dropped = not old.is_assigned or old.task.desired_state == types.TASK_STATE_REMOVE
+                is_same_slot = (old.task.service_id, old.task.slot) == (task.service_id, task.slot)
+                is_replaced = is_stop(old.task.desired_state) and (is_same_slot or volumes.is_single_writer(name))
+                if old.task_id != task.id and (is_dropped or is_replaced):
+                    try:
+                        async with asyncio.timeout(2 * old.grace_period + CLEAN_UP_TIMEOUT):
+                            await old.ended.wait()
+                    except TimeoutError as error:
+                        raise DeadlineExceeded(f"task {old.task_id} still uses the volume {name}") from error
 
     async def _sweep_until_clean(self) -> None:
         for wait in SWEEP_RETRIES.delays(self._rng):

@@ -97,6 +97,10 @@ class TaskWorker:
         self._events.put_nowait(event)
 
     @property
+    def is_assigned(self) -> bool:
+        return self._assigned
+
+    @property
     def spec(self) -> types.ServiceSpec | None:
         return self._spec
 
@@ -205,6 +209,8 @@ class TaskWorker:
 
     async def _start(self) -> None:
         try:
+            if self._spec is not None and self._spec.task.container.mounts:
+                await self._host.old_writers(self.task)
             async with self._host.starts:
                 state = await self._host.runtime.start(self.task_id)
         except SwarmError as error:

@@ -1,49 +1,25 @@
-"""Makes sure that containers use the contents that count.
+"""Makes sure that containers mount the current contents of a volume, and that no copy overwrites better ones.
 
-The managers raise the generation of a volume when the contents of another node become the volume. Each node notes what its own
-contents are, in `.NAME.about` beside the volume. When the home of a volume comes to a node, that node's copy becomes the
-volume. What lay there before is never merged or deleted. It becomes a volume of its own, `NAME.before-TIME`.
+The managers raise the generation of a volume when other contents become the volume. The new home then takes up its copy, its
+own contents, or an empty volume. What lay there before is never merged or deleted: it becomes the volume `NAME.before-TIME`.
 """
 
 from __future__ import annotations
 
-import enum
+import asyncio
 from datetime import UTC, datetime
-from pathlib import Path
 
+from swarm import contents
 from swarm.clock import Clock, seconds_of
-from swarm.errors import FailedPrecondition
+from swarm.contents import Relation, Source
+from swarm.errors import Conflict, FailedPrecondition
 from swarm.v1 import types_pb2 as types
 
 from agent.host.disk import disk_error
-from agent.volumes.copies import About, read_about, write_about
+from agent.volumes.copies import About
 from agent.volumes.store import VolumeStore, is_empty
 
-SAME_AGE = 180.0  # seconds; the managers know the time of a copy only roughly
-
-
-class Choice(enum.Enum):
-    """What becomes the volume on its home."""
-
-    OWN = enum.auto()  # what lies in the volume's place, or a new volume
-    COPY = enum.auto()
-    EMPTY = enum.auto()
-
-
-def choose(volume: types.Volume, own: About | None, copy: About | None) -> Choice:
-    """Decides for the volume's home. `own`: what lies in the volume's place. `copy`: the node's complete copy.
-
-    Raises FailedPrecondition if the managers count on a copy that is gone."""
-    home = volume.home
-    if own is not None and own.volume_id == volume.id and own.generation >= home.generation:
-        return Choice.OWN
-    if home.HasField("contents_at") and not home.contents_at.ToNanoseconds():
-        return Choice.EMPTY
-    if copy is not None and copy.volume_id == volume.id:
-        return Choice.COPY
-    if home.HasField("contents_at"):
-        raise FailedPrecondition(f"this node no longer has its copy of the volume {volume.spec.name}")
-    return Choice.OWN
+SAME_AGE = 180.0  # seconds; the managers know the time of a copy without a version only roughly
 
 
 def name_aside(store: VolumeStore, name: str, now: float) -> str:
@@ -54,49 +30,92 @@ def name_aside(store: VolumeStore, name: str, now: float) -> str:
 
 
 async def take_up(store: VolumeStore, volume: types.Volume, node_id: str, clock: Clock) -> None:
-    """Puts the contents that count in the volume's place. Node `node_id` calls this before a container uses the volume.
+    """Puts the current contents in the volume's place. Node `node_id` calls this before a container uses the volume.
 
     It can be interrupted at any point and repeated. Raises SwarmError."""
-    if not volume.HasField("home"):
+    if not volume.home.node_id:
         return
     if volume.home.node_id != node_id or volume.home.HasField("leaving_since"):
         raise FailedPrecondition(f"the volume {volume.spec.name} belongs to another node now, or moves there")
     async with store.taking_up(volume.spec.name):
-        await _take_up(store, volume, clock)
+        try:
+            await _take_up(store, volume, clock)
+        except OSError as error:
+            raise disk_error(error, store.path(volume.spec.name)) from error
 
 
 async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> None:
-    name, own = volume.spec.name, own_contents(store, volume.spec.name)
-    copy = store.copies.complete(name)
-    has_moved = copy is not None and not store.copies.content(name).exists()  # in an earlier attempt
+    name, place = volume.spec.name, store.path(volume.spec.name)
+    own, copy = store.history.read(name), store.copies.complete(name)
+    place.parent.mkdir(parents=True, exist_ok=True)
     if volume.home.filled:
-        _check_still_here(store.path(name), volume, own)
-    choice = Choice.OWN if has_moved or volume.home.filled else choose(volume, own, copy)
-    about = About(volume=name, volume_id=volume.id, generation=volume.home.generation)
-    if choice is Choice.EMPTY:
-        await keep_newer_copy(store, volume, clock)
-    try:
-        store.path(name).parent.mkdir(parents=True, exist_ok=True)
-        if choice is Choice.OWN:
-            if own is None or own.generation < about.generation or own.volume_id != about.volume_id:
-                write_about(_about_file(store.path(name)), about)
-            return
-        async with store.unused(name) as place, store.copies.hold(name):
-            store.expected.discard(name)
+        _check_still_here(store, volume, own)
+    source = Source.OWN if volume.home.filled else contents.choose(volume, own, copy)
+    if source is Source.OWN:
+        await asyncio.to_thread(_note, store, volume, None if place.exists() else About())
+        return
+    if source is Source.EMPTY:
+        await protect_copy(store, volume, at_home(About(), volume, store.epoch()), clock)
+    async with store.unused(name), store.copies.hold(name):
+        store.expected.discard(name)
+        copy = store.copies.complete(name) if source is Source.COPY else None
+        if copy is None or store.copies.content(name).exists():  # else an earlier attempt has moved it
             if place.exists():
                 store.rename(name, name_aside(store, name, clock.wall()))
-            if choice is Choice.COPY:
+            if copy is not None:
                 store.replace(name, store.copies.content(name))
-            write_about(_about_file(place), about)
-            await store.copies.forget(name)
-    except OSError as error:
-        raise disk_error(error, store.path(name)) from error
+        store.history.fork(name)
+        await asyncio.to_thread(_note, store, volume, copy or About(), is_copy=copy is not None)
+        await store.copies.forget(name)
 
 
-def _check_still_here(place: Path, volume: types.Volume, own: About | None) -> None:
-    """Raises FailedPrecondition if the home has lost the contents. An empty volume would soon overwrite all copies."""
+def at_home(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:
+    """The note of contents that the volume's home takes up. A copy supersedes the contents that it was made of."""
+    version = contents.at_home(taken.version, volume, epoch)
+    about = About(volume=volume.spec.name, volume_id=volume.id, generation=volume.home.generation)
+    about.version.CopyFrom(contents.superseding(version, [taken.version.term] if is_copy else []))
+    if taken.volume_id == volume.id:  # after a snapshot restore, the managers may count from a lower generation
+        about.generation = max(about.generation, taken.generation)
+    about.successor.CopyFrom(taken.successor)
+    if not contents.is_left_behind(about):
+        about.ClearField("successor")
+    return about
+
+
+def _note(store: VolumeStore, volume: types.Volume, taken: About | None, *, is_copy: bool = False) -> None:
+    """Notes that the home has taken up `taken`, or if that is None, the contents that the note describes."""
+    name = volume.spec.name
+    with store.history.changing(name) as about:
+        about.CopyFrom(at_home(about if taken is None else taken, volume, store.epoch(), is_copy=is_copy))
+        lacks_branch = not about.version.branches
+    if lacks_branch and store.path(name).exists():
+        store.history.before_writes(name)
+
+
+def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> None:
+    """Notes beside this node's contents that the volume went on elsewhere. A snapshot restore cannot undo that.
+
+    Raises OSError."""
+    current = at_home(About(), volume, store.epoch())
+    with store.history.changing(volume.spec.name) as about:
+        if is_succeeded(about, current) and not about.HasField("successor"):
+            about.successor.CopyFrom(
+                types.Successor(node_name=node_name, term=current.version.term, since=volume.home.since)
+            )
+
+
+def is_succeeded(own: About, current: About) -> bool:
+    """Whether the decision for the `current` contents has given up those of this node."""
+    if contents.has_version(own):
+        return contents.supersedes(current.version, own.version.term)
+    return contents.compare(current, own) is Relation.SUPERSEDED
+
+
+def _check_still_here(store: VolumeStore, volume: types.Volume, own: About | None) -> None:
+    """Raises FailedPrecondition if the home has lost the contents."""
+    place = store.path(volume.spec.name)
     is_current = own is not None and own.volume_id == volume.id and own.generation >= volume.home.generation
-    is_unknown = own is None or not own.volume_id  # a power cut may leave the note empty
+    is_unknown = own is None or not own.volume_id
     was_put_back = is_unknown and place.is_dir() and not is_empty(place)
     if not (place.is_dir() and (is_current or was_put_back)):
         raise FailedPrecondition(
@@ -104,28 +123,31 @@ def _check_still_here(place: Path, volume: types.Volume, own: About | None) -> N
         )
 
 
-async def keep_newer_copy(store: VolumeStore, volume: types.Volume, clock: Clock) -> None:
-    """Sets this node's copy aside if the volume went on without it: empty, restored, or with a much older copy.
+async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About, clock: Clock) -> None:
+    """Call this before `incoming` replaces this node's copy. Sets the copy aside if it has writes that would be lost.
 
-    It may be all that is left of the lost home, and the next pass would overwrite it. Raises SwarmError."""
-    name, home = volume.spec.name, volume.home
+    Raises Conflict if no decision has given those up, and other SwarmErrors."""
+    name = volume.spec.name
     async with store.copies.hold(name):
         copy = store.copies.complete(name)
-        if copy is None or copy.generation >= home.generation or not home.HasField("contents_at"):
+        if copy is None or not must_keep(copy, incoming, volume):
             return
-        if seconds_of(copy.contents_at) > seconds_of(home.contents_at) + SAME_AGE:
-            try:
-                if store.copies.content(name).exists():  # else an earlier attempt has moved it
-                    store.keep(name_aside(store, name, clock.wall()), store.copies.content(name))
-            except OSError as error:
-                raise disk_error(error, store.path(name)) from error
-            await store.copies.forget(name)
+        try:
+            if store.copies.content(name).exists():  # else an earlier attempt has moved it
+                store.keep(name_aside(store, name, clock.wall()), store.copies.content(name))
+        except OSError as error:
+            raise disk_error(error, store.path(name)) from error
+        await store.copies.forget(name)
 
 
-def own_contents(store: VolumeStore, name: str) -> About | None:
-    """What lies in the volume's place on this node. None if the volume never had its home here."""
-    return read_about(_about_file(store.path(name)))
-
-
-def _about_file(place: Path) -> Path:
-    return place.with_name(f".{place.name}.about")
+def must_keep(copy: About, incoming: About, volume: types.Volume) -> bool:
+    """Whether a copy has to be set aside before `incoming` replaces it. Raises Conflict if it must stay the copy."""
+    sent = About(volume_id=volume.id, generation=incoming.generation, version=incoming.version)
+    relation = contents.compare(sent, copy)
+    if relation in (Relation.NEWER, Relation.DIVERGED):
+        raise Conflict(f"its copy of the volume {volume.spec.name} has writes that the volume lacks, and was kept")
+    if relation is Relation.SUPERSEDED and not (contents.has_version(sent) and contents.has_version(copy)):
+        began_with = volume.home.contents_at
+        is_later = seconds_of(copy.contents_at) > seconds_of(began_with) + SAME_AGE
+        return volume.home.HasField("contents_at") and is_later
+    return relation is not Relation.OLDER

@@ -9,22 +9,24 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import Clock, duration, seconds_of
-from swarm.errors import FailedPrecondition, SwarmError
+from swarm.contents import term_of
+from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
+from agent.host.layout import is_local
 from agent.runtime.interface import ContainerPhase
 from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
 from agent.volumes.freezing import Freezer
-from agent.volumes.generations import take_up
+from agent.volumes.generations import note_successor, take_up
 from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
@@ -37,6 +39,8 @@ MOVE_PERIOD = 2.0  # the same while a volume moves away
 TELL_PERIOD = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
 OVERDUE = 5.0  # seconds by which a copy may be late before its home seems lost
 COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
+SOON = 1.0  # seconds after a round that another node refused because it had not heard of the volume yet
+MAX_DESCRIPTION = 60 << 10  # bytes; the managers accept 64 KiB
 NEVER = float("inf")
 
 
@@ -47,6 +51,9 @@ class Progress:
     began: float = -NEVER  # when the last round began
     reached: frozenset[str] = frozenset()  # the nodes that it reached
     problem: str = ""
+    too_early: bool = (
+        False  # the last round was the first that a node refused, because it had not heard of its copy yet
+    )
     froze: float = 0.0  # seconds
     moved: int = 0  # bytes that this round has sent to the next home
     sent_ahead_to: str = ""  # see `HeldVolume`
@@ -58,8 +65,11 @@ class Progress:
     def due(self, volume: types.Volume) -> float:
         """When the next round begins."""
         targets = frozenset(copied_to(volume))
-        if not targets or (volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled):
+        is_settled = volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled
+        if not targets or is_settled or volume.home.conflict:
             return NEVER
+        if self.too_early:
+            return self.began + SOON
         if self.problem:
             return self.began + max(RETRY, 0.0 if volume.home.next_node_id else REST * self.froze)
         if volume.home.HasField("leaving_since") or not targets <= self.reached:
@@ -93,10 +103,13 @@ class Homes:
         self._changed = asyncio.Event()
         self._told: Sequence[types.HeldVolume] = ()
         self._told_at = -NEVER
+        self._told_contents: Sequence[types.Contents] = ()
         self.used, self.missing = store.used(), store.missing()  # as the managers were told
         for used in self.used:  # older versions made no notes
             if not used.by_hand:
                 store.expected.add(used.name)
+            with suppress(OSError):  # the next container tries again
+                store.history.ensure(used.name)
 
     def assigned(self) -> None:
         """Call this after new assignments. It costs nothing on a node without volumes."""
@@ -120,11 +133,13 @@ class Homes:
                     if volume.id not in running or running[volume.id].done():
                         running[volume.id] = group.create_task(self._keep(volume.id))
                 held, used = await asyncio.to_thread(lambda: (self.held(), self._store.used()))
-                missing = await asyncio.to_thread(self._store.missing)
+                missing, versions = await asyncio.to_thread(lambda: (self._store.missing(), self._store.contents()))
                 age = self._clock.monotonic() - self._told_at
-                is_news = (used, missing) != (self.used, self.missing)
+                versions = list(map(_without_progress, versions))
+                is_news = (used, missing, versions) != (self.used, self.missing, self._told_contents)
                 if is_news or differs(self._told, held, age) or self._has_untold_last_copy(held):
                     self._told, self._told_at, self.used, self.missing = held, self._clock.monotonic(), used, missing
+                    self._told_contents = versions
                     self._tell()
                 if not changed.is_set():
                     await self._wait(MOVE_PERIOD if any(each.home.next_node_id for each in mine) else CHECK_PERIOD)
@@ -138,17 +153,24 @@ class Homes:
 
     async def _adopt(self) -> None:
         """Takes up volumes without waiting for a new task: containers may use them already, or their service is stopped."""
-        known = {volume.id for volume in self.mine()}
-        for volume in self._mirror().every(types.Volume):
+        store, mirror = self._store, self._mirror()
+        for volume in list(mirror.every(types.Volume)):
             home, name = volume.home, volume.spec.name
-            if home.node_id != self._node_id or volume.id in known or home.HasField("leaving_since"):
-                continue
-            is_in_place = home.generation == 1 or home.filled
-            if self._store.path(name).exists() if is_in_place else self._store.copies.complete(name):
-                try:
-                    await take_up(self._store, volume, self._node_id, self._clock)
-                except SwarmError as error:
-                    log.warning("the volume %s cannot be copied yet: %s", name, error)
+            try:
+                if home.node_id == self._node_id:
+                    is_in_place = home.generation == 1 or home.filled or home.keeps_own or volume in self.mine()
+                    is_here = store.path(name).exists() if is_in_place else store.copies.complete(name)
+                    if is_here and not home.HasField("leaving_since") and not self._is_taken_up(volume):
+                        await take_up(store, volume, self._node_id, self._clock)
+                elif home.node_id and store.history.read(name) is not None:
+                    peer = mirror.peers.get(home.node_id)
+                    await asyncio.to_thread(note_successor, store, volume, home.node_id if peer is None else peer.name)
+            except (SwarmError, OSError) as error:
+                log.warning("the volume %s cannot be copied yet: %s", name, error)
+
+    def _is_taken_up(self, volume: types.Volume) -> bool:
+        about = self._store.history.read(volume.spec.name)
+        return about is not None and about.version.term == term_of(volume, self._store.epoch())
 
     def held(self) -> Sequence[types.HeldVolume]:
         """What this node has of volumes that have a home. Reads files."""
@@ -162,8 +184,12 @@ class Homes:
             )
             for about in self._store.copies.held()
         }
+        copied_here = {
+            each.spec.name for each in self._mirror().every(types.Volume) if self._node_id in copied_to(each)
+        }
         for about in self._store.own():
-            if about.volume not in found or found[about.volume].generation <= about.generation:
+            copy = found.get(about.volume)
+            if copy is None or (copy.generation <= about.generation and about.volume not in copied_here):
                 found[about.volume] = self._own(about)
         return [found[name] for name in sorted(found)]
 
@@ -185,8 +211,8 @@ class Homes:
     def mine(self) -> list[types.Volume]:
         """The volumes whose home is this node, and that a container has used here."""
         here = [volume for volume in self._mirror().every(types.Volume) if volume.home.node_id == self._node_id]
-        own = {(about.volume_id, about.generation) for about in self._store.own()} if here else set()
-        return [volume for volume in here if (volume.id, volume.home.generation) in own]
+        own = {about.volume_id: about.generation for about in self._store.own()} if here else {}
+        return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
 
     async def _wait(self, seconds: float) -> None:
         """Waits until something changes, but at most `seconds`."""
@@ -203,8 +229,10 @@ class Homes:
             if progress.sent_ahead_to != volume.home.next_node_id:
                 progress.sent_ahead_to = ""
             delay = progress.due(volume) - self._clock.monotonic()
+            if delay <= 0 and volume.home.HasField("leaving_since") and self._has_stopping_tasks(volume):
+                delay = SOON
             if delay > 0:
-                if not copied_to(volume):
+                if not copied_to(volume) or volume.home.conflict:
                     progress.problem, progress.reached = "", frozenset()
                 await self._wait(delay)
                 continue
@@ -212,11 +240,16 @@ class Homes:
             try:
                 await self._round(volume, progress)
             except (SwarmError, OSError) as error:
-                progress.problem = str(error)
+                progress.problem, progress.too_early = str(error), False
             if progress.problem and progress.problem != before:
                 log.warning("the volume %s was not copied: %s", volume.spec.name, progress.problem)
             self.changed()
         del self._progress[volume_id]
+
+    def _has_stopping_tasks(self, volume: types.Volume) -> bool:
+        """Whether a volume that leaves this node only waits for its tasks. They may have a long grace period."""
+        users = self._store.users(volume.spec.name)
+        return bool(users) and not any(map(is_local, users))
 
     async def _round(self, volume: types.Volume, progress: Progress) -> None:
         from agent.volumes.rounds import copy_round
@@ -232,12 +265,12 @@ class Homes:
             for id_ in copied_to(volume)
             if id_ in peers
         }
-        start = About(volume=name, volume_id=volume.id, generation=home.generation)
         if home.HasField("leaving_since"):
-            start.left_at.CopyFrom(home.leaving_since)
             if home.next_node_id in targets:  # stopped tasks do not wait for the other copies
                 targets = {home.next_node_id: targets[home.next_node_id]}
             async with self._store.unused(name) as source:
+                start = await self._label(volume)
+                start.left_at.CopyFrom(home.leaving_since)
                 made = await copy_round(start, source, targets, nullcontext, self._clock)
         else:
             commands = volume.spec.copies
@@ -247,18 +280,22 @@ class Homes:
                     return self._prepared(self._store.users(name), commands)
                 return self._freezer.frozen(lambda: self._store.users(name))
 
-            scratch = None if home.next_node_id else self._store.scratch  # a move does not wait for a capture
             made = await copy_round(
-                start,
+                await self._label(volume),
                 self._store.path(name),
                 targets,
                 still,
                 self._clock,
                 changing=bool(commands.before),
-                scratch=scratch,
+                scratch=self._store.scratch,
             )
         progress.reached = frozenset(targets) - frozenset(made.problems)
-        progress.problem = "; ".join(str(problem) for problem in made.problems.values())
+        problem = "; ".join(str(problem) for problem in made.problems.values())
+        if problem != progress.problem and any(isinstance(each, Conflict) for each in made.problems.values()):
+            self._store.history.fork(name)  # or further rounds would carry the position past that of the better copy
+        is_unheard = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
+        progress.too_early = is_unheard and not (progress.too_early or progress.problem)
+        progress.problem = "" if progress.too_early else problem
         if unknown := [id_ for id_ in copied_to(volume) if id_ not in peers]:
             progress.problem = f"the address of node {unknown[0]} is not known yet"
         progress.froze = made.froze
@@ -266,8 +303,16 @@ class Homes:
         if home.next_node_id in made.ahead and not home.HasField("leaving_since"):
             # A move needs neither the other copies nor a frozen pass, which a busy database may never complete.
             progress.sent_ahead_to, progress.problem, progress.reached = home.next_node_id, "", frozenset(targets)
-        if home.HasField("leaving_since") and not progress.problem:
+        if home.HasField("leaving_since") and not (problem or progress.problem):
             progress.settled.CopyFrom(home.leaving_since)
+
+    async def _label(self, volume: types.Volume) -> About:
+        """What the copies of the next round are. Raises OSError."""
+        store, name = self._store, volume.spec.name
+        label = await asyncio.to_thread(lambda: store.history.before_copy(name, in_use=bool(store.users(name))))
+        label.generation = volume.home.generation
+        self.changed()
+        return label
 
     async def _pace(self, volume: types.Volume, progress: Progress, size: int) -> None:
         """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was given up."""
@@ -302,6 +347,24 @@ class Homes:
             said = result.output.decode(errors="replace").strip()[-200:]
             ended = f"the command `{command}` ended with exit code {result.exit_code}"
             raise FailedPrecondition(f"{ended}: {said}" if said else ended)
+
+
+def add_contents(description: types.NodeDescription, versions: Sequence[types.Contents]) -> None:
+    """Adds as many versions as fit. The managers compare the others by their generation."""
+    room = MAX_DESCRIPTION - description.ByteSize()
+    for each in versions:
+        room -= each.ByteSize() + 4
+        if room > 0:
+            description.contents.append(each)
+
+
+def _without_progress(report: types.Contents) -> types.Contents:
+    """Each round advances a copy. That alone is no reason for a report."""
+    if report.HasField("contents_at"):
+        report.ClearField("contents_at")
+        for tip in report.version.branches[-1:]:
+            tip.position = 0
+    return report
 
 
 def differs(told: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:

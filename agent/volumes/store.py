@@ -21,9 +21,11 @@ from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
 from swarm.clock import timestamp
+from swarm.contents import is_left_behind, summary
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
 from swarm.host.process import run
-from swarm.specs.volumes import binds
+from swarm.names import SINGLE_WRITER_LABEL
+from swarm.specs.volumes import binds, is_single_writer
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -31,8 +33,9 @@ from swarm.v1 import types_pb2 as types
 from agent.host.disk import exchange, remove_tree, scratch, tree_sizes
 from agent.host.layout import Directories, is_local
 from agent.host.mounting import mount_points, unmount
-from agent.volumes.copies import About, CopyStore, read_about
+from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
+from agent.volumes.history import History
 from agent.volumes.mounting import mount
 from agent.volumes.subpaths import release_subpaths
 
@@ -43,6 +46,8 @@ MAX_REPORTED = 200  # volumes; a node's description has a limited size
 MAX_EXAMINED = 10_000  # files that are examined to find the last write
 _REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that people chose
 _USED = "volumes"  # the file in a container's directory
+_WRITES = "volumes-written"  # the same while a standalone container runs: those that are not read-only
+_NOT_A_VOLUME = "lost+found"  # if the volumes have a disk of their own
 
 
 class VolumeStore:
@@ -55,23 +60,35 @@ class VolumeStore:
         self._released = asyncio.Event()
         self._provided: set[str] = set()  # the containers that got volumes from this process
         self.copies = CopyStore(self._directory)
+        self.history = History(self._directory)
+        self.epoch: Callable[[], int] = lambda: 0  # of the swarm
+        self.declared: Callable[[str], types.Volume | None] = lambda name: None  # what the managers say of a volume
         self.expected = ExpectedVolumes(directories.state / "volumes-expected")
         self.changed: Callable[[], None] = lambda: None  # called when `used` may have another answer
         self.admit: Callable[[str], Awaitable[None]] = welcome  # waits until containers may use the volume of this name
 
     # ------------------------------------------------------------------------------------------------------ for containers
 
-    async def provide(self, container_id: str, spec: types.VolumeSpec, image: Path | None) -> None:
+    async def provide(
+        self, container_id: str, spec: types.VolumeSpec, image: Path | None, *, writes: bool = True
+    ) -> None:
         """Makes the volume `spec.name` ready for a container. A new one is filled with the directory `image`, with that
-        directory's owner and mode. Raises SwarmError."""
+        directory's owner and mode. `writes`: the container is about to start, and may write to it. Raises SwarmError."""
         async with self._lock(spec.name):
             try:
-                await asyncio.to_thread(self._note_use, container_id, spec.name)
+                if writes:
+                    await asyncio.to_thread(self._check_writer, container_id, spec)
+                await asyncio.to_thread(self._note_use, container_id, spec.name, writes=writes)
                 await self.admit(spec.name)
                 # `Path.exists` would hang if the volume is mounted and its file server is gone.
                 if spec.name not in await asyncio.to_thread(self._names):
                     await self._make(spec, None if spec.options else image, by_hand=is_local(container_id))
+                elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
+                    stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
+                    self._write_spec(stored)
                 await self._mount(spec.name, image)
+                if writes and self._has_version(spec.name):
+                    await asyncio.to_thread(self.history.before_writes, spec.name)
                 self._provided.add(container_id)
                 if is_local(container_id):
                     self.changed()
@@ -86,9 +103,29 @@ class VolumeStore:
 
     def own(self) -> Sequence[About]:
         """What the contents in the places of volumes are, if a volume has its home here or had it."""
-        found = (read_about(path) for path in sorted(self._directory.glob(".*.about")))
         names = self._names()
-        return [about for about in found if about is not None and about.volume in names]
+        return [about for about in self.history.all() if about.volume_id and about.volume in names]
+
+    def contents(self) -> list[types.Contents]:
+        """The versions of this node's volumes and copies. Those of volumes without a home come last. Reads files."""
+        names = set(self._names())
+        notes = [about for about in self.history.all() if about.volume in names]
+        users = self.all_users() if notes else {}
+        found = [summary(about.volume, about) for about in self.copies.held()]
+        found += [self.history.reported(about.volume, about, in_use=about.volume in users) for about in notes]
+        return sorted(found, key=lambda each: not each.volume_id)
+
+    def is_single_writer(self, name: str, *specs: types.VolumeSpec) -> bool:
+        """`specs`: those of a mount. A declaration overrides the labels that the volume was made with."""
+        declared = self.declared(name)
+        return is_single_writer(*specs, self._spec(name) if declared is None else declared.spec)
+
+    def has_served_tasks(self, name: str) -> bool:
+        return is_named(name) and self._used_file(name).exists()
+
+    def stop_writing(self, container_id: str) -> None:
+        """Call this when a standalone container has exited."""
+        self._list(container_id, _WRITES).unlink(missing_ok=True)
 
     def used(self) -> list[types.UsedVolume]:
         """The named volumes with data of their own, the last used first. Reads files."""
@@ -121,6 +158,7 @@ class VolumeStore:
         release_subpaths(self.subpaths(container_id))  # an earlier agent process may have been killed meanwhile
         used = await asyncio.to_thread(self._used_by, container_id)
         self._list(container_id).unlink(missing_ok=True)
+        self.stop_writing(container_id)
         for name in used:
             async with self._lock(name):
                 if not is_local(container_id):
@@ -179,6 +217,8 @@ class VolumeStore:
         async with self.unused(name) as path:
             had_copy = not keep_copy and name in self.copies.names()
             was_expected = self.expected.discard(name)
+            if not path.exists():
+                self.history.forget(name)
             size = 0 if keep_copy else await self.copies.remove(name)
             self.changed()
             if not path.exists():
@@ -190,7 +230,7 @@ class VolumeStore:
             async with self.scratch() as directory:
                 path.rename(directory / "removed")
                 self._spec_file(name).unlink(missing_ok=True)
-                self.path(f".{name}.about").unlink(missing_ok=True)
+                self.history.forget(name)
                 self._used_file(name).unlink(missing_ok=True)
                 self._by_hand_file(name).unlink(missing_ok=True)
             self.changed()
@@ -248,6 +288,7 @@ class VolumeStore:
         self._write_spec(spec)
         self.path(name).rename(self.path(new))
         self._spec_file(name).unlink(missing_ok=True)
+        self.history.forget(name)
 
     def keep(self, name: str, content: Path) -> None:
         """Makes a new volume of the directory `content`. Raises OSError, also if a volume of this name has files."""
@@ -310,7 +351,29 @@ class VolumeStore:
     def _names(self) -> list[str]:
         if not self._directory.is_dir():
             return []
-        return sorted(path.name for path in self._directory.iterdir() if not path.name.startswith("."))
+        names = (path.name for path in self._directory.iterdir())
+        return sorted(name for name in names if not name.startswith(".") and name != _NOT_A_VOLUME)
+
+    def _has_version(self, name: str) -> bool:
+        return bool(_REPORTED.fullmatch(name) and binds(self._spec(name))) or self.history.read(name) is not None
+
+    def _check_writer(self, container_id: str, spec: types.VolumeSpec) -> None:
+        """Raises FailedPrecondition or InUse if the container must not write. The managers check tasks against each other."""
+        name, is_standalone = spec.name, is_local(container_id)
+        if is_standalone and self.expected.node:
+            about, declared = self.history.read(name), self.declared(name) or types.Volume()
+            if declared.home.conflict or (about is not None and is_left_behind(about) and self.path(name).exists()):
+                raise FailedPrecondition(
+                    f"the volume {name} has newer contents than those on this node; mount it read-only, or see "
+                    "`swarmctl status` and `swarmctl volume ls`"
+                )
+        for user in self.users(name) if self.is_single_writer(name, spec) else ():
+            is_writing = name in self._used_by(user, _WRITES) if is_local(user) else is_standalone
+            if is_writing and user != container_id:
+                raise InUse(
+                    f"the volume {name} allows a single writer, and {'container' if is_local(user) else 'task'} "
+                    f"{user[:12]} uses it; stop that first, or mount the volume read-only"
+                )
 
     def _spec(self, name: str) -> types.VolumeSpec:
         try:
@@ -335,6 +398,8 @@ class VolumeStore:
             if image is not None:
                 await _copy(image, content)
             self._write_spec(spec)
+            if (lost := self.history.read(spec.name)) is not None and lost.version.branches:
+                self.history.forget(spec.name)  # its files were deleted, and the new ones must not pass for them
             if by_hand and _REPORTED.fullmatch(spec.name):
                 self._by_hand_file(spec.name).touch()
             content.rename(self.path(spec.name))
@@ -361,20 +426,21 @@ class VolumeStore:
         if self._is_mounted(name):
             await asyncio.to_thread(unmount, self.path(name))  # it first writes to the file server, which may be gone
 
-    def _list(self, container_id: str) -> Path:
+    def _list(self, container_id: str, file: str = _USED) -> Path:
         """The file that lists the volumes of a container."""
-        return self._directories.container(container_id) / _USED
+        return self._directories.container(container_id) / file
 
-    def _note_use(self, container_id: str, name: str) -> None:
-        if name not in self._used_by(container_id):
-            path = self._list(container_id)
-            path.parent.mkdir(parents=True, exist_ok=True)
-            with path.open("a") as stream:
-                stream.write(f"{name}\n")
+    def _note_use(self, container_id: str, name: str, *, writes: bool) -> None:
+        for file in (_USED, _WRITES) if writes and is_local(container_id) else (_USED,):
+            if name not in self._used_by(container_id, file):
+                path = self._list(container_id, file)
+                path.parent.mkdir(parents=True, exist_ok=True)
+                with path.open("a") as stream:
+                    stream.write(f"{name}\n")
 
-    def _used_by(self, container_id: str) -> set[str]:
+    def _used_by(self, container_id: str, file: str = _USED) -> set[str]:
         try:
-            return set(self._list(container_id).read_text().split())
+            return set(self._list(container_id, file).read_text().split())
         except FileNotFoundError:
             return set()
 
@@ -390,6 +456,11 @@ class VolumeStore:
             for name in self._used_by(path.parent.name):
                 found.setdefault(name, []).append(path.parent.name)
         return found
+
+
+def is_named(name: str) -> bool:
+    """Whether a user chose the name of the volume."""
+    return bool(_REPORTED.fullmatch(name))
 
 
 def is_empty(directory: Path) -> bool:

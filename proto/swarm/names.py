@@ -26,6 +26,7 @@ SOCKET_GROUP = "swarm"
 
 STACK_LABEL = "com.docker.stack.namespace"  # on all that belongs to a stack; its value is the stack's name
 FRESH_LABEL = "swarm.fresh"  # on a volume; "true": a cache, so tasks may begin with an empty one on another node
+SINGLE_WRITER_LABEL = "swarm.single-writer"  # on a volume; "true": only one container at a time may write to it
 
 DEFAULT_CLUSTER_NAME = "default"
 DEFAULT_NETWORK = "default"

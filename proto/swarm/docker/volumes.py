@@ -45,6 +45,6 @@ def is_wanted(each: control.VolumeOnNode, filters: Filters) -> bool:
     """Raises InvalidArgument."""
     fits = {
         "driver": lambda driver: driver == (each.spec.driver or "local"),
-        "dangling": lambda word: is_true(word) == (not each.tasks),
+        "dangling": lambda word: is_true(word) == (not each.tasks and not each.services),
     }
     return has_name(filters, each.spec.name) and matches(filters, fits, each.spec.labels)

@@ -122,6 +122,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.Overview/Notify": _WRITE,
     "/swarm.v1.ManagerLock/Unlock": _LOCAL,
     "/swarm.v1.Dispatcher/Session": _NODE,
+    "/swarm.v1.Dispatcher/ListVolumeUsers": _NODE,
     "/swarm.v1.DispatcherRelay/Relay": _MANAGER,
     "/swarm.v1.Certificates/Renew": _NODE,
     **{"/swarm.v1.Raft/" + method: _MANAGER for method in ("Exchange", "InstallSnapshot")},

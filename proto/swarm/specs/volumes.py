@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from swarm.clock import seconds_of
 from swarm.leases import TAKEN_AFTER
-from swarm.names import FRESH_LABEL, is_volume_name
+from swarm.names import FRESH_LABEL, SINGLE_WRITER_LABEL, is_volume_name
 from swarm.specs.backups import check_plan
 from swarm.specs.checks import check_labels, check_text, refuse
 from swarm.v1 import types_pb2 as types
@@ -133,5 +133,14 @@ def binds(*specs: types.VolumeSpec) -> bool:
     return is_directory(*specs) and not any(map(_is_fresh, specs))
 
 
+def is_single_writer(*specs: types.VolumeSpec) -> bool:
+    """Whether the volume refuses a second container that may write to it."""
+    return any(_says(spec, SINGLE_WRITER_LABEL) for spec in specs)
+
+
 def _is_fresh(spec: types.VolumeSpec) -> bool:
-    return spec.labels.get(FRESH_LABEL, "").lower() in ("true", "yes", "1")
+    return _says(spec, FRESH_LABEL)
+
+
+def _says(spec: types.VolumeSpec, label: str) -> bool:
+    return spec.labels.get(label, "").lower() in ("true", "yes", "1")

@@ -602,3 +602,42 @@ async def test_leaving_ends_and_forgets_everything(agents: Agents) -> None:
     await tasks.remove_all(10)
     assert host.runtime.held == {} and host.images.rootfs == set() and host.data_plane.namespaces == set()
     assert host.sink.states("t1")[-1] == "SHUTDOWN"
+
+
+async def test_a_task_that_a_restored_snapshot_takes_for_running_is_reported_as_ended(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    tasks.apply(world(make_task()))
+    await host.sink.until("t1", RUNNING)
+    tasks.apply(world(make_task(desired=SHUTDOWN), index=2))
+    await host.sink.until("t1", SHUTDOWN)
+    host.sink.reported.clear()
+    remembered = make_task()
+    remembered.status.state = RUNNING
+    restored = world(remembered)
+    restored.epoch += 1
+    tasks.apply(restored)
+    await settle()
+    assert host.sink.states("t1") == ["SHUTDOWN"]
+
+
+async def test_a_task_waits_for_a_writer_of_its_volume_that_the_managers_have_forgotten(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    container = types.ContainerSpec(image="web")
+    container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")
+    tasks.apply(world(make_task(), container=container))
+    await host.sink.until("t1", RUNNING)
+    may_stop, signal = asyncio.Event(), host.runtime.signal
+
+    async def slow_signal(container_id: str, number: int) -> None:
+        await may_stop.wait()
+        await signal(container_id, number)
+
+    host.runtime.signal = slow_signal
+    new = make_task("t2")
+    new.service_id = "s2"
+    tasks.apply(world(new, container=container, index=2))
+    await host.sink.until("t2", types.TASK_STATE_STARTING)
+    await asyncio.sleep(0.05)
+    assert "RUNNING" not in host.sink.states("t2")
+    may_stop.set()
+    await host.sink.until("t2", RUNNING)

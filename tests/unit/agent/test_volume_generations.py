@@ -6,13 +6,14 @@ import shutil
 from pathlib import Path
 
 import pytest
+from swarm import contents
 from swarm.clock import ManualClock, duration, timestamp
-from swarm.errors import FailedPrecondition
+from swarm.errors import Conflict, FailedPrecondition, InUse
 from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories
 from agent.volumes.copies import About, write_about
-from agent.volumes.generations import keep_newer_copy, take_up
+from agent.volumes.generations import note_successor, protect_copy, take_up
 from agent.volumes.homes import NEVER, Progress, differs, is_last_copy
 from agent.volumes.store import VolumeStore
 
@@ -145,9 +146,11 @@ def test_the_last_copy_of_a_lost_home_is_told_at_once() -> None:
         (volume(1, contents_at=timestamp(0.0)), False),  # the copy is of the new contents
     ],
 )
-async def test_a_copy_that_was_passed_over_is_kept_aside(node: Node, went_on: types.Volume, kept: bool) -> None:
+async def test_a_copy_without_a_version_that_was_passed_over_is_kept_aside(
+    node: Node, went_on: types.Volume, kept: bool
+) -> None:
     node.receive("copy")
-    await keep_newer_copy(node.store, went_on, CLOCK)
+    await protect_copy(node.store, went_on, About(generation=went_on.home.generation), CLOCK)
     assert [note.read_text() for note in node.place.parent.glob("data.before-*/note")] == ["copy"] * kept
     assert bool(node.store.copies.held()) != kept
 
@@ -173,3 +176,99 @@ async def test_files_without_a_note_are_the_volume_again(node: Node, has_empty_n
         node.place.with_name(".data.about").touch()
     assert await node.take_up(volume(2, contents_at=timestamp(0.0), filled=True)) == "rescued"
     assert [about.generation for about in node.store.own()] == [2]
+
+
+# ------------------------------------------------------------------------------------------------------------ versions
+
+DATA = types.VolumeSpec(name="data")
+STANDALONE, OTHER = "a" * 64, "b" * 64
+
+
+async def in_use(node: Node) -> About:
+    """A task writes to the volume on its first home. Returns the note of a copy that is made now."""
+    await node.take_up(volume(1))
+    await node.store.provide("t1", DATA, None)
+    (node.place / "note").write_text("written")
+    return node.store.history.before_copy("data", in_use=True)
+
+
+def give_copy(node: Node, label: About) -> None:
+    node.receive("copy")
+    label.contents_at.CopyFrom(COPIED_AT)
+    write_about(node.store.copies.content("data").parent / "about", label)
+
+
+async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_path: Path) -> None:
+    home, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
+    await in_use(home)
+    shutil.copytree(tmp_path / "home", tmp_path / "image")
+    give_copy(keeper, home.store.history.before_copy("data", in_use=True))
+    await protect_copy(keeper.store, volume(1), home.store.history.before_copy("data", in_use=True), CLOCK)
+    returned = Node(tmp_path / "image")
+    for _ in range(5):  # more rounds than the copy is ahead
+        with pytest.raises(Conflict, match="has writes that the volume lacks"):
+            await protect_copy(keeper.store, volume(1), await in_use(returned), CLOCK)
+    assert keeper.store.copies.held() and not list(keeper.place.parent.glob("data.before-*"))
+
+
+async def test_a_newer_copy_that_the_operator_passed_over_is_kept_aside(tmp_path: Path) -> None:
+    home, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
+    await in_use(home)
+    shutil.copytree(tmp_path / "home", tmp_path / "image")
+    give_copy(keeper, home.store.history.before_copy("data", in_use=True))
+    returned, chosen = Node(tmp_path / "image"), volume(2, keeps_own=True)
+    await returned.take_up(chosen)
+    await protect_copy(keeper.store, chosen, returned.store.history.before_copy("data", in_use=False), CLOCK)
+    assert [note.read_text() for note in keeper.place.parent.glob("data.before-*/note")] == ["copy"]
+
+
+async def test_contents_of_a_release_get_a_version_and_stay_as_they_are(node: Node) -> None:
+    node.write("mine")
+    before = node.place.stat(), (node.place / "note").stat()
+    node.store.history.ensure("data")
+    (reported,) = node.store.contents()
+    assert contents.has_version(reported) and not node.store.own()
+    assert (node.place.stat(), (node.place / "note").stat()) == before
+
+
+async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_chosen(node: Node) -> None:
+    await in_use(node)
+    node.store.expected.node, moved = "n2", volume(2)
+    moved.home.node_id = "n1"
+    note_successor(node.store, moved, "w1")
+    node.store.epoch = lambda: 7  # a snapshot from before the move is restored
+    await node.take_up(volume(1, filled=True))
+    (left,) = node.store.contents()
+    assert contents.is_left_behind(left) and left.successor.node_name == "w1"
+    with pytest.raises(FailedPrecondition, match="has newer contents than those on this node"):
+        await node.store.provide(STANDALONE, DATA, None)
+    await node.store.provide(STANDALONE, DATA, None, writes=False)
+    await node.take_up(volume(3, keeps_own=True, supersedes=[left.successor.term]))
+    await node.store.provide(STANDALONE, DATA, None)
+
+
+async def test_new_files_do_not_inherit_the_version_of_deleted_ones(node: Node) -> None:
+    copy = await in_use(node)
+    shutil.rmtree(node.place)
+    node.store.expected.discard("data")
+    await node.store.provide("t2", DATA, None)
+    assert contents.is_rival(node.store.contents()[0], copy)
+
+
+async def test_a_single_writer_excludes_standalone_containers_until_it_stops(node: Node) -> None:
+    await node.store.provide("t1", types.VolumeSpec(name="data", labels={"swarm.single-writer": "true"}), None)
+    with pytest.raises(InUse, match="allows a single writer, and task t1 uses it"):
+        await node.store.provide(STANDALONE, DATA, None)
+    await node.store.provide(STANDALONE, DATA, None, writes=False)
+    await node.store.release("t1")
+    await node.store.provide(STANDALONE, DATA, None)
+    for second in (OTHER, "t2"):
+        with pytest.raises(InUse, match="and container aaaaaaaaaaaa uses it"):
+            await node.store.provide(second, DATA, None)
+    node.store.stop_writing(STANDALONE)
+    await node.store.provide(OTHER, DATA, None)
+
+
+async def test_the_lost_and_found_of_a_disk_is_no_volume(node: Node) -> None:
+    node.store.path("lost+found").mkdir(parents=True)
+    assert not await node.store.listed(sizes=False)

@@ -1,0 +1,36 @@
+"""Lets users read the copies that this node keeps of a volume, for example one from before files were deleted."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.errors import NotFound
+from swarm.host.process import run
+
+from agent.volumes.store import COPY_TIMEOUT, VolumeStore
+
+
+def moments(store: VolumeStore, name: str) -> list[Timestamp]:
+    """The moments that the copies before the newest one show."""
+    return [about.contents_at for about, _ in store.copies.earlier(name)]
+
+
+@asynccontextmanager
+async def earlier_copy(store: VolumeStore, name: str, at: Timestamp) -> AsyncIterator[Path]:
+    """The files of the newest copy up to this time, for reading only. Rounds go on meanwhile. Raises SwarmError."""
+    async with store.scratch() as directory:
+        async with store.copies.hold(name):
+            newest = store.copies.complete(name)
+            kept = [*([(newest, store.copies.content(name))] if newest else []), *store.copies.earlier(name)]
+            files = next(
+                (path for about, path in kept if about.contents_at.ToNanoseconds() <= at.ToNanoseconds()), None
+            )
+            if files is None:
+                raise NotFound(
+                    f"this node no longer has a copy of the volume {name} from {at.ToJsonString()} or before"
+                )
+            await run(["cp", "-alT", files, directory / "content"], timeout=COPY_TIMEOUT)
+        yield directory / "content"

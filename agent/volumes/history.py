@@ -1,0 +1,135 @@
+"""Records the version of each volume of this node (`swarm.contents`), in `.NAME.about` beside the volume.
+
+A new version is on the disk before the writes that it stands for. Contents that never had a home are never copied, so their
+version does not advance. All methods read or write files; those that write raise OSError.
+"""
+
+from __future__ import annotations
+
+import errno
+import secrets
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from swarm import contents
+from swarm.v1.types_pb2 import Contents, Term
+
+from agent.volumes.copies import About, read_about, write_about
+
+
+def _random_id() -> int:
+    return secrets.randbits(64) or 1
+
+
+class History:
+    """The versions of the volumes in one directory."""
+
+    def __init__(self, directory: Path, new_id: Callable[[], int] = _random_id) -> None:
+        self._directory = directory
+        self._new_id = new_id
+        self._lock = threading.Lock()
+        self._tips: dict[str, tuple[int, int]] = {}  # volume → the branch and position that this process wrote last
+
+    def read(self, name: str) -> About | None:
+        """None if the volume has no note."""
+        return read_about(self._file(name))
+
+    def all(self) -> Sequence[About]:
+        """All notes, sorted by volume. Some volumes may be gone."""
+        found = (read_about(path) for path in sorted(self._directory.glob(".*.about")))
+        return [about for about in found if about is not None]
+
+    def reported(self, name: str, about: About, *, in_use: bool) -> Contents:
+        """The contents for the managers. Reports are rare, so one of a volume in use must stay ahead of all its copies."""
+        report = contents.summary(name, about)
+        if in_use and self._is_ours(name, about):
+            report.version.branches[-1].position = contents.OPEN
+        return report
+
+    @contextmanager
+    def changing(self, name: str) -> Iterator[About]:
+        """The volume's note, or a blank one. It is written at the end of the context if it has changed."""
+        with self._lock:
+            about = self.read(name) or About()
+            before = about.SerializeToString()
+            yield about
+            if about.SerializeToString() != before:
+                about.volume = name
+                self._write(name, about)
+
+    def ensure(self, name: str) -> None:
+        """Gives a version to contents that have no note."""
+        with self.changing(name) as about:
+            if not about.volume_id and not contents.has_version(about):
+                self._advance(name, about)
+
+    def before_writes(self, name: str) -> None:
+        """Call this before a container that may write to the volume starts."""
+        with self.changing(name) as about:
+            if about.volume_id or not about.version.branches:
+                self._advance(name, about)
+
+    def before_copy(self, name: str, *, in_use: bool) -> About:
+        """Call this before the files are copied or backed up. Returns the note that the result gets.
+
+        If containers use the volume, the result is ahead of all earlier states, and the volume is ahead of the result."""
+        with self.changing(name) as about:
+            if in_use or not about.version.branches:
+                self._advance(name, about)
+            label = About(volume=name, volume_id=about.volume_id, generation=about.generation, version=about.version)
+            if in_use:
+                self._advance(name, about)
+            return label
+
+    def restored(self, name: str, backup: Contents | None, latest: Contents | None) -> None:
+        """Call this after a restore, which counts as a write. The operator has then chosen `backup` over `latest`."""
+        with self.changing(name) as about:
+            self._ensure_term(about)
+            if backup is not None:
+                about.version.CopyFrom(contents.merged(about.version, backup.version))
+            if latest is not None:
+                about.version.CopyFrom(contents.superseding(about.version, [latest.version.term]))
+            self.fork(name)
+            self._advance(name, about)
+
+    def supersede(self, name: str, terms: Sequence[Term]) -> None:
+        """Notes that a volume without a home replaces the contents of `terms`."""
+        with self.changing(name) as about:
+            if not all(contents.supersedes(about.version, term) for term in terms):
+                own = Term(series=self._new_id(), number=1)
+                about.version.CopyFrom(contents.in_term(about.version, own, terms))
+
+    def fork(self, name: str) -> None:
+        """The next position of the volume will be on a new branch."""
+        self._tips.pop(name, None)
+
+    def forget(self, name: str) -> None:
+        """Call this when the contents are gone."""
+        self._file(name).unlink(missing_ok=True)
+
+    def _advance(self, name: str, about: About) -> None:
+        self._ensure_term(about)
+        about.version.CopyFrom(contents.advanced(about.version, 0 if self._is_ours(name, about) else self._new_id()))
+        self._tips[name] = about.version.branches[-1].id, about.version.branches[-1].position
+
+    def _ensure_term(self, about: About) -> None:
+        if not contents.has_version(about):
+            about.version.term.CopyFrom(Term(series=self._new_id(), number=1))
+
+    def _is_ours(self, name: str, about: About) -> bool:
+        return any((tip.id, tip.position) == self._tips.get(name) for tip in about.version.branches[-1:])
+
+    def _file(self, name: str) -> Path:
+        return self._directory / f".{name}.about"
+
+    def _write(self, name: str, about: About) -> None:
+        try:
+            write_about(self._file(name), about)
+        except OSError as error:
+            if error.errno != errno.ENOSPC or not self._file(name).exists():
+                raise
+            with self._file(name).open("r+b") as file:  # its block has room, and a container may have to free the disk
+                file.write(about.SerializeToString())
+                file.truncate()
