@@ -76,7 +76,7 @@ def backed_up(snapshot: Snapshot, name: str) -> types.Volume:
 def request_backup(snapshot: Snapshot, name: str) -> list[Change]:
     """Makes a backup due. Raises FailedPrecondition."""
     changed = copy_of(backed_up(snapshot, name))
-    if is_lost(snapshot, changed):
+    if is_lost(snapshot, changed) or changed.home.conflict:
         raise FailedPrecondition(f'volume "{name}" cannot be backed up: {obstacle(snapshot, changed)}')
     changed.backup.requested += 1
     return [Update(changed)]

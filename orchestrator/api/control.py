@@ -210,7 +210,9 @@ class ControlService(ClusterCalls, ServiceCalls):
         self, request: control_pb2.PromoteVolumeRequest, context: Context
     ) -> control_pb2.ObjectResponse:
         written = await self._write(
-            types_pb2.Volume, request.request_id, lambda snapshot: moving.promote(snapshot, request)
+            types_pb2.Volume,
+            request.request_id,
+            lambda snapshot: moving.promote(snapshot, request, self._clock.wall(), ids=self._ids),
         )
         return control_pb2.ObjectResponse(object=packed(there(written)))
 

@@ -17,89 +17,139 @@ from swarm.specs.volumes import DRIVER, has_home
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.lookup import find, find_node, find_service, find_task
-from orchestrator.api.volumes import check_idle, check_one_home, homes_of, mounts_volume
+from orchestrator.api.volumes import check_idle, check_one_home, mounts_volume
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volume_copies import siblings
-from orchestrator.controllers.volume_homes import refuge
+from orchestrator.controllers.volume_homes import refuge, take_promoted
+from orchestrator.scheduler.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
-from orchestrator.scheduler.homes import command_to_move, local_volumes
+from orchestrator.scheduler.homes import command_to_move, homes_of, local_volumes
 from orchestrator.scheduler.volumes import (
     NEEDS,
     begin,
     copies_of,
+    default_copy,
     is_gone,
     is_lost,
     left_behind,
     newest_copy,
     to_allow,
     to_allow_users,
-    way_out,
     where_lost,
 )
+from orchestrator.scheduler.ways_out import CHOOSE, volume_named, way_out
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
 
 
-def promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> list[Change]:
-    """Decides that the home of a volume is lost. Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
-    if not _has_home(snapshot, request.reference):
-        for service in snapshot.services:
-            if mounts_volume(service.spec.task, request.reference):
-                way = _way_without_home(snapshot, service, request.reference)
-                raise FailedPrecondition(f'volume "{request.reference}" has no copies; to go on elsewhere: {way}')
-    volume = find(snapshot, kinds.VOLUME, request.reference)
-    name, home = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
-    if not volume.home.node_id:
-        raise FailedPrecondition(f'volume "{name}" has no home yet, because no task has used it')
-    if not is_lost(snapshot, volume):
+def promote(
+    snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, now: float, *, ids: IdSource
+) -> list[Change]:
+    """Chooses the contents of a volume whose home is lost, or whose contents conflict.
+
+    Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
+    volume = _to_promote(snapshot, request)
+    name, home, found = volume.spec.name, volume.home, candidates(snapshot, volume.spec.name)
+    if home.node_id and not (is_lost(snapshot, volume) or home.conflict):
         raise FailedPrecondition(
-            f'volume "{name}" is on node "{home}", which is up; to move it with all its data: '
-            "swarmctl service move SERVICE NODE"
+            f'volume "{name}" is on node "{snapshot.nodes.name_of(home.node_id)}", which is up; to move it with all its '
+            "data: swarmctl service move SERVICE NODE"
         )
     if is_gone(snapshot, volume):  # its tasks may still have the files open
-        check_idle(snapshot, snapshot.nodes[volume.home.node_id], name)
-    copies = copies_of(snapshot, volume)
-    if request.node:
-        node = find_node(snapshot, request.node)
-    elif request.empty:
-        raise InvalidArgument("node: say where the empty volume should be")
-    else:
-        newest = newest_copy(snapshot, volume)
-        if newest is None:
-            raise FailedPrecondition(
-                f'volume "{name}" has no copy that can take over; to go on without one: {way_out(snapshot, volume)}'
-            )
-        node = newest.node
+        check_idle(snapshot, snapshot.nodes[home.node_id], name)
+    node = _node_to_promote(snapshot, volume, request)
     _check_can_receive(node)
-    if request.empty == any(copy.node.id == node.id for copy in copies):
+    copies, has_copy = copies_of(snapshot, volume), on_node(found, node.id, own=False) is not None
+    is_own = not request.empty and (request.own or not has_copy)
+    is_kept_copy = any(copy.node.id == node.id for copy in copies)
+    if (request.empty and (request.own or is_kept_copy)) or (is_own and not on_node(found, node.id, own=True)):
         having = some_of([node_name(copy.node) for copy in copies]) or "no node"
         raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
-    return _promoted_together(snapshot, volume, node)
+    if not home.node_id or home.conflict or not (request.empty or (is_kept_copy and not is_own)):
+        _check_can_choose(snapshot, node, overrides_copy=is_own and has_copy)
+    if not home.node_id:
+        _check_can_have_home(snapshot, volume, node)
+    together = _promoted_together(snapshot, volume, node)
+    together[0].home.promoted_own, together[0].home.promoted_empty = is_own, request.empty
+    if not home.node_id:
+        together[0].id = volume.id or ids()
+        take_promoted(snapshot, together[0], now)
+    return [_written(snapshot, each) for each in together]
 
 
-def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> list[Change]:
-    """Raises FailedPrecondition if the volume's tasks could not run on the node."""
+def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> types_pb2.Volume:
+    """The volume's object, or a new one. Raises NotFound, and FailedPrecondition if there is nothing to choose from."""
+    name = request.reference
+    if not _has_home(snapshot, name):
+        volume = volume_named(snapshot, name)
+        if request.node and candidates(snapshot, name):
+            return volume if volume.id else types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER))
+        for service in snapshot.services:
+            if mounts_volume(service.spec.task, name):
+                way = _way_without_home(snapshot, service, name)
+                raise FailedPrecondition(f'volume "{name}" has no copies; to go on elsewhere: {way}')
+    volume = find(snapshot, kinds.VOLUME, name)
+    if not volume.home.node_id and not candidates(snapshot, volume.spec.name):
+        raise FailedPrecondition(f'volume "{volume.spec.name}" has no home yet, because no task has used it')
+    return volume
+
+
+def _node_to_promote(
+    snapshot: Snapshot, volume: types_pb2.Volume, request: control_pb2.PromoteVolumeRequest
+) -> types_pb2.Node:
+    """Without a choice of the operator, it is the node with the newest copy, unless better contents are known."""
+    if request.node:
+        return find_node(snapshot, request.node)
+    if request.empty or request.own:
+        raise InvalidArgument(
+            f"node: say where the {'empty ' * request.empty}volume {'should be' if request.empty else 'is'}"
+        )
+    if (copy := default_copy(snapshot, volume)) is None:
+        problem = (
+            "has other contents than its copies" if newest_copy(snapshot, volume) else "has no copy that can take over"
+        )
+        raise FailedPrecondition(f'volume "{volume.spec.name}" {problem}; to go on: {way_out(snapshot, volume)}')
+    return copy.node
+
+
+def _check_can_choose(snapshot: Snapshot, node: types_pb2.Node, *, overrides_copy: bool) -> None:
+    if features.level_of(snapshot.cluster) < features.CONTENTS:
+        raise FailedPrecondition("this choice needs the newest version on every manager; update the others, and repeat")
+    if overrides_copy and level_of_node(node.description) < features.CONTENTS:
+        raise FailedPrecondition(f'node "{node_name(node)}" runs a version that would take its copy; update it')
+
+
+def _check_can_have_home(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> None:
+    """From now on, all tasks that use the volume run on `node`. Raises FailedPrecondition, InUse."""
+    name = volume.spec.name
+    _check_not_global(snapshot, name)
+    for other in snapshot.nodes.with_volume(name):
+        if other.id != node.id:
+            check_idle(snapshot, other, name)
+
+
+def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> list[types_pb2.Volume]:
+    """The volume and its siblings, promoted to the node. Raises FailedPrecondition if their tasks could not run on the node."""
     name, home = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
     if allow := to_allow_users(snapshot, volume, node):
         raise FailedPrecondition(
             f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
         )
-    if other := left_behind(snapshot, volume, node):
+    if is_lost(snapshot, volume) and (other := left_behind(snapshot, volume, node)):
         raise FailedPrecondition(
             f'the tasks of volume "{name}" also need "{other}", which has no copy; first restore it: swarmctl volume '
             f"restore --node {node_name(node)} {other} < ARCHIVE, or give it up with its node: swarmctl node rm {home}"
         )
     together = [copy_of(volume)]
     for sibling in siblings(snapshot, volume):  # a task needs all its volumes on one node
-        if sibling.home.node_id == volume.home.node_id and any(
-            copy.node.id == node.id for copy in copies_of(snapshot, sibling)
-        ):
+        copy = default_copy(snapshot, sibling, node.id) if sibling.home.node_id == volume.home.node_id else None
+        if copy is not None:
             together.append(copy_of(sibling))
     for each in together:
-        each.home.promoted_node_id = node.id
-    return [Update(each) for each in together]
+        each.home.promoted_node_id, each.home.promoted_own, each.home.promoted_empty = node.id, False, False
+    return together
 
 
 def move(
@@ -226,12 +276,15 @@ def _with_home(
         )
         volume = types_pb2.Volume(id=ids(), spec=types_pb2.VolumeSpec(name=name, driver=DRIVER, labels=labels))
     if not volume.home.node_id:
-        begin(volume, _only_home(snapshot, service, name), now)
-        node = snapshot.nodes.get(volume.home.node_id)
-        if node is not None and name in node.description.missing_volumes:
+        node = snapshot.nodes[_only_home(snapshot, service, name)]
+        if name in node.description.missing_volumes:
             raise FailedPrecondition(
                 f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to go on'
             )
+        begin(snapshot, volume, node.id, now, keeps_own=True)
+    home = snapshot.nodes.get(volume.home.node_id)
+    if home is not None and not is_lost(snapshot, volume) and (conflict := conflict_on(snapshot, name, home)):
+        raise FailedPrecondition(f'volume "{name}" {conflict}{CHOOSE}{way_out(snapshot, volume_named(snapshot, name))}')
     return volume
 
 
@@ -254,9 +307,7 @@ def _only_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str
             f"volume {name} cannot move: only .Task.Slot and .Service.Name may be placeholders in its name"
         )
     check_one_home(snapshot, name)
-    for other in snapshot.services:
-        if mode_name(other.spec).startswith("global") and mounts_volume(other.spec.task, name):
-            raise FailedPrecondition(f'volume "{name}" cannot move: service "{other.spec.name}" needs it on every node')
+    _check_not_global(snapshot, name)
     homes = homes_of(snapshot, service, name)
     if not homes:
         raise FailedPrecondition(
@@ -264,6 +315,12 @@ def _only_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str
             f"`swarmctl service update --constraint-add node.hostname==NODE {service.spec.name}`"
         )
     return homes.pop()
+
+
+def _check_not_global(snapshot: Snapshot, name: str) -> None:
+    for other in snapshot.services:
+        if mode_name(other.spec).startswith("global") and mounts_volume(other.spec.task, name):
+            raise FailedPrecondition(f'volume "{name}" cannot move: service "{other.spec.name}" needs it on every node')
 
 
 def _tasks_of(snapshot: Snapshot, reference: str) -> tuple[types_pb2.Service, int, Sequence[types_pb2.Task]]:

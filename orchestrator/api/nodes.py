@@ -13,10 +13,13 @@ from swarm.specs.schedules import show_time
 from swarm.v1 import types_pb2
 
 from orchestrator.consensus import ConsensusStatus
+from orchestrator.controllers.removed_homes import remember_volumes
+from orchestrator.controllers.volume_homes import successor_copy
 from orchestrator.identity.membership import require_cluster
 from orchestrator.identity.revocation import revoke
+from orchestrator.scheduler.contents import candidates
 from orchestrator.scheduler.homes import data_on
-from orchestrator.scheduler.volumes import newest_copy
+from orchestrator.scheduler.volumes import copies_of
 from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, kinds
 from orchestrator.store.tables import node_name
 
@@ -60,18 +63,28 @@ def remove_node(
         )
     cluster = copy_of(require_cluster(snapshot))
     revoke(cluster, node.id, now)
-    return [Remove(kinds.NODE, node.id), Update(cluster)]
+    volumes = dict(remember_volumes(snapshot, node, now, given_up=True))
+    return [Remove(kinds.NODE, node.id), Update(cluster), *volumes.values()]
 
 
 def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
-    """What is lost with a node: a warning for each service whose tasks begin anew, and for each volume that has copies."""
+    """What is lost with a node: a warning for each service or volume that goes on with other contents, or waits."""
+    waits = "only older contents are left; `swarmctl status` names the ways out"
     for service, name in sorted(data_on(snapshot, node.id).items()):
-        yield f'service "{service}" goes on without its volume {name} of node "{node_name(node)}"'
+        left = (each for each in candidates(snapshot, name) if not each.is_empty and not each.is_standalone)
+        volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
+        is_kept = volume.home.node_id or name in dict(remember_volumes(snapshot, node, 0.0, given_up=True))
+        if is_kept and any(each.node_id != node.id for each in left):
+            yield f'service "{service}" waits for its volume {name}: {waits}'
+        else:
+            yield f'service "{service}" goes on without its volume {name} of node "{node_name(node)}"'
     for volume in snapshot.table(kinds.VOLUME):
-        copy = newest_copy(snapshot, volume) if volume.home.node_id == node.id else None
-        if copy is not None:
-            at = show_time(seconds_of(copy.held.contents_at), "")
-            yield f'volume "{volume.spec.name}" goes on with its contents of {at}, on node "{node_name(copy.node)}"'
+        if volume.home.node_id == node.id and copies_of(snapshot, volume):
+            if (copy := successor_copy(snapshot, volume)) is None:
+                yield f'the tasks of volume "{volume.spec.name}" wait: {waits}'
+            else:
+                at = show_time(seconds_of(copy.held.contents_at), "")
+                yield f'volume "{volume.spec.name}" goes on with its contents of {at}, on node "{node_name(copy.node)}"'
 
 
 def check_quorum_without(node: types_pb2.Node, status: ConsensusStatus, snapshot: Snapshot, *, doing: str) -> None:

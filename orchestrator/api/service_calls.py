@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from functools import partial
 
-from swarm.errors import InUse
+from swarm.errors import InUse, SwarmError
 from swarm.specs.ports import port_key
 from swarm.specs.registries import registry_of
 from swarm.v1 import control_pb2, types_pb2
@@ -20,6 +21,7 @@ from orchestrator.api.logins import check_service_login, own_auth, with_service_
 from orchestrator.api.lookup import find_service
 from orchestrator.api.port_conflicts import check_ports_free
 from orchestrator.api.progress import shown_progress, summarize
+from orchestrator.api.single_writers import writer_warnings
 from orchestrator.api.stacks import check_stack
 from orchestrator.api.validation import check_service_spec
 from orchestrator.controllers.headway import SLOW
@@ -30,6 +32,14 @@ from orchestrator.store import Change, Snapshot
 from orchestrator.store.aside import aside
 
 WATCH_PAUSE = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
+
+
+def _writer_warnings(snapshot: Snapshot, request: control_pb2.UpdateServiceRequest) -> list[str]:
+    with suppress(SwarmError):  # the update itself reports it, on the newest state
+        service = find_service(snapshot, request.reference)
+        spec = request.spec if request.version else services.scaled_spec(service, request.spec)
+        return [] if request.rollback else writer_warnings(snapshot, spec, service.spec)
+    return []
 
 
 class ServiceCalls(Calls):
@@ -64,6 +74,7 @@ class ServiceCalls(Calls):
             await check_ports_free(snapshot, request.spec.ports, self._agent_channel)
         warnings = self._check_login(request)
         warnings += await self._pin(request, None)
+        warnings += writer_warnings(self._store.snapshot(), request.spec, None)
 
         def decide(snapshot: Snapshot) -> list[Change]:
             changes = services.create_service(snapshot, request.spec, ids=self._ids)
@@ -96,6 +107,7 @@ class ServiceCalls(Calls):
             new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
             await check_ports_free(self._store.snapshot(), new_ports, self._agent_channel)
         now = self._clock.wall()
+        warnings += _writer_warnings(self._store.snapshot(), request)
         if request.dry_run:
             preview = partial(services.preview_change, request=request, now=now, ids=self._ids)
             answer = await aside(await self._read(), preview)

@@ -18,6 +18,7 @@ from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find, find_network
+from orchestrator.api.single_writers import check_writers
 from orchestrator.api.validation import check_service_spec
 from orchestrator.api.volumes import name_declared
 from orchestrator.controllers.preview import preview
@@ -35,6 +36,7 @@ def create_service(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSo
     _check_kernel_names(spec, known=types_pb2.ServiceSpec())
     stored = with_object_ids(snapshot, spec)
     check_published_ports(snapshot, stored, service_id="")
+    check_writers(snapshot, stored)
     check_dependencies(snapshot, stored, known=())
     service_id, revision_id = ids(), ids()
     return [
@@ -58,6 +60,7 @@ def update_service(
     _check_kernel_names(spec, known=service.spec)
     stored = with_object_ids(snapshot, spec)
     check_published_ports(snapshot, stored, service_id=service.id)
+    check_writers(snapshot, stored)
     check_dependencies(snapshot, stored, known=[each.service for each in service.spec.depends_on])
     current = snapshot.revisions.get(service.revision_id)
     changed = copy_of(service)
@@ -154,6 +157,7 @@ def roll_back_service(
             f'service "{service.spec.name}" cannot return to {which}: {gone} that it used was removed; '
             "update the service to what it should be"
         )
+    check_writers(snapshot, changed.spec)
     changed.revision_id, changed.previous_revision_id = previous.id, service.revision_id
     changed.update_status.CopyFrom(
         types_pb2.UpdateStatus(

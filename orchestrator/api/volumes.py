@@ -12,14 +12,18 @@ from collections.abc import Mapping
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument
 from swarm.names import is_volume_name
-from swarm.specs.templates import expanded, in_slot, values_of
-from swarm.specs.volumes import has_home
+from swarm.specs.templates import expanded, values_of
+from swarm.specs.volumes import has_home, is_single_writer
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.backups import check_secret
 from orchestrator.api.lookup import name_of_task
+from orchestrator.api.single_writers import check_declaration
 from orchestrator.api.usage import check_unused
-from orchestrator.scheduler.homes import home_of, local_volumes
+from orchestrator.scheduler.contents import candidates, conflict_on, on_node
+from orchestrator.scheduler.homes import home_of, homes_of, local_volumes
+from orchestrator.scheduler.volumes import users_of
+from orchestrator.scheduler.ways_out import CHOOSE, volume_named, way_out
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_ended, is_wanted
 from orchestrator.store.tables import node_name
@@ -40,13 +44,16 @@ def name_declared(snapshot: Snapshot, container: types.ContainerSpec) -> None:
 
 
 def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
-    """Checks a new declaration. A volume that a service uses already can only get copies and backups. Raises SwarmError."""
+    """Checks a new declaration. A volume that a service uses already can only get copies, backups and a single writer.
+
+    Raises SwarmError."""
     if not is_volume_name(spec.name):
         raise InvalidArgument(f"name: {spec.name!r} is too short; no task could mount this volume")
     check_secret(snapshot, spec.backups)
+    check_declaration(snapshot, spec)
     if (spec.copies.count or spec.backups.target) and not spec.options:
         check_one_home(snapshot, spec.name)
-    else:
+    elif spec.options or not is_single_writer(spec):
         check_unused(snapshot, f'volume "{spec.name}" exists already: it', lambda task: mounts_volume(task, spec.name))
 
 
@@ -54,6 +61,7 @@ def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpe
     if old.options != new.options or old.driver != new.driver:
         raise InvalidArgument(f'options: those of volume "{old.name}" cannot change; create another volume')
     check_secret(snapshot, new.backups)
+    check_declaration(snapshot, new)
     if new.copies.count or new.backups.target:
         check_one_home(snapshot, new.name)
 
@@ -77,22 +85,6 @@ def check_one_home(snapshot: Snapshot, name: str) -> None:
         raise FailedPrecondition(
             f'the volumes "{name}" on {nodes} are different ones; this works only if a single node has the volume'
         )
-
-
-def homes_of(snapshot: Snapshot, service: types.Service, name: str) -> set[str]:
-    """The nodes where the tasks of a service last used the volume."""
-    volume = snapshot.table(kinds.VOLUME).by_name(name)
-    if volume is not None and volume.home.node_id:
-        return {volume.home.node_id}
-    found = set()
-    for _, tasks in snapshot.tasks.slots(service.id):
-        home = home_of(snapshot, tasks[-1], service.spec.task)
-        names = [
-            in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
-        ]
-        if home is not None and home.volume and name in names:
-            found.add(home.node_id)
-    return found
 
 
 def _volumes_of(task: types.Task, spec: types.ServiceSpec, snapshot: Snapshot) -> set[str]:
@@ -151,3 +143,31 @@ def check_idle(snapshot: Snapshot, node: types.Node, name: str) -> None:
             f'volume "{name}" is used on node "{node_name(node)}" by {", ".join(sorted(map(name_of_task, tasks)))}; '
             f"stop these tasks first, as with `swarmctl service stop {tasks[0].service_name}`"
         )
+
+
+def check_dispensable(snapshot: Snapshot, node: types.Node, name: str) -> None:
+    """Raises InUse if a service would start with the node's volume, or waits because the volume has newer writes."""
+    volume, own = volume_named(snapshot, name), on_node(candidates(snapshot, name), node.id, own=True)
+    if own is None or own.is_empty:
+        return
+    for service in users_of(snapshot, volume):
+        for home in filter(None, map(snapshot.nodes.get, sorted(homes_of(snapshot, service, name)))):
+            conflict = conflict_on(snapshot, name, home)
+            if conflict is not None and own in conflict.rivals:
+                raise InUse(f'volume "{name}" {conflict}{CHOOSE}{way_out(snapshot, volume)}')
+            if (
+                conflict is None
+                and home.id == node.id
+                and (volume.home.node_id or _keeps_slot(snapshot, service, node))
+            ):
+                raise InUse(
+                    f'volume "{name}" on node "{node_name(node)}" has the data of service "{service.spec.name}"; remove '
+                    f"that service first, or replace the data: swarmctl volume restore {name} < ARCHIVE"
+                )
+
+
+def _keeps_slot(snapshot: Snapshot, service: types.Service, node: types.Node) -> bool:
+    """False if the node only has the data of a replica that the service no longer has."""
+    last = [tasks[-1] for _, tasks in snapshot.tasks.slots(service.id)]
+    homes = (home_of(snapshot, task, service.spec.task) for task in list(filter(is_wanted, last)) or last)
+    return any(home is not None and home.node_id == node.id for home in homes)

@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Se
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
+from swarm.contents import Relation, compare
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.host.restic import LOOK_TIMEOUT
 from swarm.names import and_more, is_volume_name, some_of
@@ -25,10 +26,11 @@ from orchestrator.api.backups import backed_up
 from orchestrator.api.listing import Predicate, matching, page
 from orchestrator.api.lookup import find_node, name_of_task
 from orchestrator.api.usage import check_unused
-from orchestrator.api.volumes import check_idle, mounts_volume, services_using, tasks_using
+from orchestrator.api.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
 from orchestrator.controllers.volume_backups import repository
+from orchestrator.scheduler.contents import candidates, on_node
 from orchestrator.scheduler.volumes import NEEDS, copies_of, is_gone, is_lost, report_of
-from orchestrator.store import Snapshot, kinds
+from orchestrator.store import Snapshot, features, kinds
 from orchestrator.store.tables import node_name
 
 if TYPE_CHECKING:
@@ -77,6 +79,8 @@ class NodeVolumes:
             nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
         for node in nodes:
             check_idle(snapshot, node, name)
+            if request.node:
+                check_dispensable(snapshot, node, name)
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
         needed = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} if request.node else ()
         removal = node_pb2.RemoveNodeVolumeRequest(name=name, keep_copy=any(node.id in needed for node in nodes))
@@ -131,8 +135,13 @@ class NodeVolumes:
             )
         if start.restore and not start.staged:
             check_idle(snapshot, node, start.name)
+        if start.HasField("copy_at") and level_of_node(node.description) < features.CONTENTS:
+            raise FailedPrecondition(f'node "{node_name(node)}" runs a version that cannot read its copies; update it')
         if start.backup_id:
-            start.repository.CopyFrom(repository(snapshot, backed_up(snapshot, start.name).spec.backups, start.name))
+            source = backed_up(snapshot, start.backup_of or start.name)
+            start.repository.CopyFrom(repository(snapshot, source.spec.backups, source.spec.name))
+            counts = source.home.node_id in ("", node.id) or source.home.conflict or is_lost(snapshot, source)
+            start.apart = source.spec.name != start.name or not counts
         async with aclosing(
             relayed(self._agent(node).Transfer, first, requests, f'node "{node_name(node)}"')
         ) as answers:
@@ -153,6 +162,8 @@ class NodeVolumes:
         if start.node:
             return find_node(snapshot, start.node)
         volume = snapshot.table(kinds.VOLUME).by_name(start.name)
+        if start.backup_of and not snapshot.nodes.with_volume(start.name) and not (volume and volume.home.node_id):
+            volume = snapshot.table(kinds.VOLUME).by_name(start.backup_of)  # a new volume goes beside the original
         if volume is not None and volume.home.node_id in snapshot.nodes:
             return snapshot.nodes[volume.home.node_id]
         summaries, missing = await self._summaries(snapshot, sizes=False)
@@ -207,6 +218,7 @@ class NodeVolumes:
             for copy in summary.copies:  # the times in the nodes' reports are older
                 if summary.id in copies.get(copy.node_id, ()):
                     copy.contents_at.CopyFrom(copies[copy.node_id][summary.id].contents_at)
+            summary.earlier_copies.sort(key=lambda each: each.contents_at.ToNanoseconds(), reverse=True)
             holders = snapshot.nodes.with_volume(summary.spec.name)
             down = (node for node in holders if node.status.state == types_pb2.NODE_STATE_DOWN)
             summary.down_nodes.extend(sorted(map(node_name, down)))
@@ -250,20 +262,32 @@ def _add_unused_copies(
     """Notes the copies of one node that no volume needs.
 
     A copy may be all that is left of a lost home. So it is superseded only if the home has answered with the volume, and
-    has not taken other contents since the copy was made."""
+    the volume has all writes of the copy."""
     for copy in stored:
+        for at in copy.earlier:
+            _entry(found, copy.name).earlier_copies.add(node_id=node.id, node_name=node_name(node), contents_at=at)
         volume = snapshot.table(kinds.VOLUME).by_name(copy.name) or types_pb2.Volume()
         if node.id in keepers(volume):
             continue
         summary = _entry(found, copy.name)
         is_at_home = any(one.node_id == volume.home.node_id for one in summary.nodes) and not is_lost(snapshot, volume)
-        is_same = not copy.volume_id or (copy.volume_id, copy.generation) == (volume.id, volume.home.generation)
+        is_same = not copy.volume_id or _is_contained(snapshot, volume, node, copy)
         summary.unused_copies.add(
             node_id=node.id,
             node_name=node_name(node),
             size_bytes=copy.size_bytes if copy.HasField("size_bytes") else None,
             superseded=is_at_home and is_same,
         )
+
+
+def _is_contained(
+    snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node, copy: node_pb2.StoredCopy
+) -> bool:
+    found = candidates(snapshot, copy.name)
+    own, reported = on_node(found, volume.home.node_id, own=True), on_node(found, node.id, own=False)
+    if own is not None and reported is not None:
+        return not volume.home.conflict and compare(own.contents, reported.contents) is Relation.OLDER
+    return (copy.volume_id, copy.generation) == (volume.id, volume.home.generation)
 
 
 def _is_used(volume: control_pb2.VolumeSummary) -> bool:

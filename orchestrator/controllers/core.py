@@ -19,7 +19,6 @@ from swarm.v1.types_pb2 import (
     AttachmentRequest,
     Cluster,
     ClusterSpec,
-    HeldVolume,
     Network,
     Node,
     ServiceRevision,
@@ -36,6 +35,7 @@ from orchestrator.controllers.nodes import orphan_tasks
 from orchestrator.controllers.reaper import reap_versions
 from orchestrator.controllers.services import reconcile_service
 from orchestrator.controllers.volume_homes import VolumeHomes
+from orchestrator.scheduler.contents import may_conflict
 from orchestrator.store import (
     Change,
     Create,
@@ -115,8 +115,7 @@ class ControlCore:
             elif change.kind is kinds.NODE:
                 self._census.touch(change.id)
                 self._attachments |= _attachments(change.old) != _attachments(change.new)
-                if _matters(change) or _held_volumes(change.old) != _held_volumes(change.new):
-                    self._volumes_at = 0.0
+                self._touch_contents(snapshot, change)
                 if _matters(change):
                     nodes.add(change.id)
             elif change.kind is kinds.CLUSTER and _settings(change.old) != _settings(change.new):
@@ -130,6 +129,15 @@ class ControlCore:
         else:
             self._touch_slot(task.service_id, slot_key(task))
             self._census.touch(task.node_id)
+
+    def _touch_contents(self, snapshot: Snapshot, change: ObjectChange) -> None:
+        """Touches the volumes of a changed node, and the services whose contents may have got a rival."""
+        old, new = _volume_reports(change.old), _volume_reports(change.new)
+        if _matters(change) or old != new:
+            self._volumes_at = 0.0
+        for name in {name for name, _ in old ^ new}:
+            if may_conflict(snapshot, name):
+                self._touch_services(_users(snapshot, name))
 
     def _touch_nodes(self, snapshot: Snapshot, node_ids: set[str]) -> None:
         """Touches nodes and the services that they affect. Takes all nodes at once, because a thousand may fail together."""
@@ -306,8 +314,13 @@ def _attachments(obj: object) -> Sequence[AttachmentRequest]:
     return obj.description.attachments if isinstance(obj, Node) else ()
 
 
-def _held_volumes(obj: object) -> Sequence[HeldVolume]:
-    return obj.description.volumes if isinstance(obj, Node) else ()
+def _volume_reports(obj: object) -> set[tuple[str, bytes]]:
+    """All that a node says about volumes, each report with the name of its volume."""
+    if not isinstance(obj, Node):
+        return set()
+    description = obj.description
+    reports = description.volumes, description.used_volumes, description.contents
+    return {(each.name, each.SerializeToString()) for kind in reports for each in kind}
 
 
 def _users(snapshot: Snapshot, volume: str) -> Iterable[str]:
@@ -328,6 +341,7 @@ def _traits(obj: object) -> Sequence[object] | None:
     description = obj.description
     return (
         obj.status.state,
+        obj.status.epoch,
         obj.spec.availability,
         obj.role,
         dict(obj.spec.labels),

@@ -15,9 +15,11 @@ from functools import cached_property
 from swarm.clock import timestamp
 from swarm.specs.modes import MAX_REPLICAS, is_job
 from swarm.specs.ports import port_key
+from swarm.specs.templates import in_slot
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     NODE_STATE_DOWN,
+    TASK_STATE_ASSIGNED,
     TASK_STATE_NEW,
     TASK_STATE_PENDING,
     TASK_STATE_RUNNING,
@@ -33,6 +35,8 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.allocator.ports import has_ingress_ports, is_ingress
 from orchestrator.controllers.losses import ReplacementBudget
+from orchestrator.scheduler.contents import conflict_on
+from orchestrator.scheduler.homes import local_volumes
 from orchestrator.scheduler.volumes import has_slot_volumes, volumes_with_home
 from orchestrator.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
@@ -46,7 +50,7 @@ class Place(enum.Enum):
     DRAINING = enum.auto()
     LOST = enum.auto()  # the node is down; the task may still run there
     GONE = enum.auto()  # the node was removed from the swarm
-    DATA_LEAVES = enum.auto()  # a volume of the service moves from the node to another one, and its tasks have to stop
+    DATA_LEAVES = enum.auto()  # the tasks have to stop: a volume leaves the node, or has newer contents elsewhere
 
 
 @dataclass
@@ -124,7 +128,23 @@ class ServiceState:
         found = self._places.get(key)
         if found is None:
             found = self._places[key] = self._place_of(*key)
-        return found
+        if task.status.state < TASK_STATE_ASSIGNED:  # it holds no data yet, and the scheduler checks its volumes
+            return Place.FINE if found is Place.DATA_LEAVES else found
+        return Place.DATA_LEAVES if found in (Place.FINE, Place.DRAINING) and self._is_outdated(task) else found
+
+    def _is_outdated(self, task: Task) -> bool:
+        """Whether the task uses a volume that has newer or diverged contents elsewhere."""
+        revision = (
+            self.revision if task.revision_id == self.revision.id else self.snapshot.revisions.get(task.revision_id)
+        )
+        if revision is None or not revision.spec.task.container.mounts:
+            return False
+        for source in local_volumes(self.snapshot, revision.spec.task, with_fresh=False):
+            name = in_slot(source, task.service_name, task.slot)
+            conflict = conflict_on(self.snapshot, name, self.snapshot.nodes[task.node_id]) if task.node_id else None
+            if conflict is not None and conflict.chosen is not None and conflict.stops_tasks:
+                return True
+        return False
 
     def _place_of(self, node_id: str, slot: int) -> Place:
         if not node_id:

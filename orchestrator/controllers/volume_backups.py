@@ -16,6 +16,7 @@ from swarm.specs.schedules import next_firing
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan, Cluster, Secret, Volume
 
+from orchestrator.scheduler.contents import awaited_node
 from orchestrator.scheduler.volumes import is_lost, report_of, where_lost
 from orchestrator.store import Snapshot, kinds
 
@@ -52,8 +53,10 @@ def obstacle(snapshot: Snapshot, subject: Subject) -> str:
     home = subject.home
     if home.node_id and is_lost(snapshot, subject):
         return f"it {where_lost(snapshot, subject)}"
+    if home.conflict or awaited_node(snapshot) is not None:
+        return "it may not have the newest contents; `swarmctl status` says more"
     held = report_of(snapshot.nodes.get(home.node_id), subject)
-    return "" if home.node_id and held.generation == home.generation else "no task has used it yet"
+    return "" if home.node_id and held.generation >= home.generation else "no container has used it yet"
 
 
 def secret_id(snapshot: Snapshot, plan: BackupPlan) -> str:

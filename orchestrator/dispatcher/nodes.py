@@ -73,19 +73,19 @@ class NodeIntents:
         for node_id in sorted({*self._states, *self._clones}):
             node = snapshot.nodes.get(node_id)
             if node is not None:
-                wanted = self._wanted(node, now)
+                wanted = self._wanted(node, now, snapshot.cluster.restored_epoch if snapshot.cluster else 0)
                 if wanted != node:
                     changes.append(Update(wanted))
         return changes
 
-    def _wanted(self, node: types.Node, now: float) -> types.Node:
+    def _wanted(self, node: types.Node, now: float, restored_epoch: int) -> types.Node:
         wanted = copy_of(node)
         match self._states.get(node.id):
             case Ready(boot_id, description):
                 if node.status.state != types.NODE_STATE_READY or node.status.boot_id != boot_id:
                     wanted.status.message = ""
                 wanted.status.state = types.NODE_STATE_READY
-                wanted.status.boot_id = boot_id
+                wanted.status.boot_id, wanted.status.epoch = boot_id, restored_epoch
                 wanted.description.CopyFrom(description)
                 if not wanted.description.address:
                     wanted.description.address = node.description.address

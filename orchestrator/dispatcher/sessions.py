@@ -22,17 +22,19 @@ from dataclasses import dataclass
 from typing import Any
 
 import grpc
-from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated
+from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated, Unavailable
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.limits import RateLimit, SharedRate
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
+from orchestrator.api.volumes import services_using
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.reports import check_description, check_hello
 from orchestrator.dispatcher.session import NO_MANAGER, Session
 from orchestrator.dispatcher.turns import Turnstile
 from orchestrator.identity.membership import check_move
+from orchestrator.store.aside import aside
 
 log = logging.getLogger(__name__)
 
@@ -88,9 +90,25 @@ class SessionServicer:
             request_deserializer=dispatcher.AgentMessage.FromString,
             response_serializer=bytes,
         )
-        server.add_generic_rpc_handlers(
-            (grpc.method_handlers_generic_handler("swarm.v1.Dispatcher", {"Session": handler}),)
+        users = grpc.unary_unary_rpc_method_handler(
+            self.volume_users,
+            request_deserializer=dispatcher.VolumeUsersRequest.FromString,
+            response_serializer=dispatcher.VolumeUsers.SerializeToString,
         )
+        handlers: dict[str, Any] = {"Session": handler, "ListVolumeUsers": users}
+        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("swarm.v1.Dispatcher", handlers),))
+
+    async def volume_users(self, request: dispatcher.VolumeUsersRequest, context: Any) -> dispatcher.VolumeUsers:
+        """The services that use these volumes, also stopped ones. Raises Unavailable if this replica may be outdated."""
+        if not self._hub.has_leader:
+            raise Unavailable("this manager has no leader")
+        found, names = await aside(self._hub.store_snapshot(), services_using), dict.fromkeys(request.volumes)
+        uses = (
+            dispatcher.VolumeUsers.Use(volume=name, service=each)
+            for name in names
+            for each in sorted(found.get(name, ()))
+        )
+        return dispatcher.VolumeUsers(uses=uses)
 
     async def session(
         self,

@@ -1,16 +1,18 @@
 """Finds the nodes that must know a volume without running a task that uses it.
 
 These are its home, the node that it moves to, the nodes with copies, and every node that reports contents of it. The last
-ones learn that their contents are outdated.
+ones learn that their contents are outdated, or that the volume allows a single writer.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from swarm.specs.volumes import is_single_writer
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.tables import reported_volumes
 
 
 class VolumePlaces:
@@ -43,7 +45,7 @@ class VolumePlaces:
     def _observe_node(self, node: types.Node | None, node_id: str) -> frozenset[str]:
         """Returns the names of the volumes that the node reports now and did not before, or the reverse."""
         before = self._reported.pop(node_id, frozenset())
-        after = frozenset(held.name for held in node.description.volumes) if node is not None else frozenset()
+        after = frozenset(reported_volumes(node)) if node is not None else frozenset()
         if after:
             self._reported[node_id] = after
         for name in before - after:
@@ -55,7 +57,7 @@ class VolumePlaces:
         return before ^ after
 
     def _nodes_of(self, volume: types.Volume) -> frozenset[str]:
-        if not volume.HasField("home"):
+        if not volume.HasField("home") and not is_single_writer(volume.spec):
             return frozenset()
         nodes = {volume.home.node_id, volume.home.next_node_id, *(copy.node_id for copy in volume.copies)}
         return frozenset(nodes | self._holders.get(volume.spec.name, set())) - {""}

@@ -17,20 +17,23 @@ from orchestrator.docker_api.router import Routes
 
 routes = Routes()
 CHANGING = 300.0  # seconds
+UNKNOWN = "?"  # in place of a service
 
 
-async def _volumes(call: Call, *, sizes: bool = False) -> list[control.VolumeOnNode]:
-    found = (await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=sizes))).volumes
-    return sorted(found, key=lambda each: each.spec.name)
+async def _volumes(call: Call, *, sizes: bool = False, services: bool = False) -> list[control.VolumeOnNode]:
+    """`services`: also find out which services use them. If no manager answers, any volume of a task may be in use."""
+    answer = await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=sizes, services=services))
+    for each in answer.volumes:
+        if each.spec.name in answer.unconfirmed:
+            each.services.append(UNKNOWN)
+    return sorted(answer.volumes, key=lambda each: each.spec.name)
 
 
 @routes.add("GET", "/volumes")
 async def list_volumes(call: Call) -> Json:
     filters = call.filters(FILTERS)
-    return {
-        "Volumes": [shown_volume(each) for each in await _volumes(call) if is_wanted(each, filters)],
-        "Warnings": [],
-    }
+    found = await _volumes(call, services="dangling" in filters)
+    return {"Volumes": [shown_volume(each) for each in found if is_wanted(each, filters)], "Warnings": []}
 
 
 @routes.add("GET", "/volumes/{name}")
@@ -57,9 +60,12 @@ async def create(call: Call) -> Json:
 @routes.add("DELETE", "/volumes/{name}", status=204)
 async def remove(call: Call) -> None:
     """The node would wait for tasks that are about to end. Docker's clients expect an answer at once."""
-    for each in await _volumes(call):
-        if each.spec.name == call.name and each.tasks:
-            raise InUse(f"remove {call.name}: volume is in use - [{', '.join(each.tasks)}]")
+    for each in await _volumes(call, services=True):
+        if each.spec.name == call.name and (each.tasks or each.services):
+            users = ", ".join(each.tasks or (f"service {name}" for name in each.services))
+            if not each.tasks and UNKNOWN in each.services:
+                users = "perhaps a stopped service: no manager answers; repeat later, or use swarmctl volume rm"
+            raise InUse(f"remove {call.name}: volume is in use - [{users}]")
     try:
         await call.node.volumes.Remove(node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True), timeout=CHANGING)
     except NotFound as error:
@@ -69,14 +75,14 @@ async def remove(call: Call) -> None:
 
 @routes.add("POST", "/volumes/prune")
 async def prune(call: Call) -> Json:
-    """Without the filter `all`, only volumes that nobody gave a name."""
+    """Without the filter `all`, only volumes that nobody gave a name. Volumes with options always stay."""
     filters = call.filters(("label", "label!", "all"))
     every = call.api < (1, 42) or any(word.lower() in ("1", "true") for word in filters.pop("all", ()))
     removed, space = [], 0
-    for each in await _volumes(call, sizes=True):
-        if each.tasks or not is_wanted(each, filters) or not (every or ANONYMOUS in each.spec.labels):
+    for each in await _volumes(call, sizes=True, services=True):
+        if each.tasks or each.services or not is_wanted(each, filters) or not (every or ANONYMOUS in each.spec.labels):
             continue
-        if is_kept_aside(each.spec.name):
+        if is_kept_aside(each.spec.name) or each.spec.options:
             continue
         with suppress(NotFound, InUse, FailedPrecondition):
             request = node.RemoveNodeVolumeRequest(name=each.spec.name, keep_copy=True)

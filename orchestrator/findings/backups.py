@@ -21,10 +21,10 @@ def backup_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     for subject in subjects(snapshot):
         if not isinstance(subject, Volume):
             type_, name, what, command = "swarm", "", "The swarm's state was", "swarm update --backup-to TARGET"
-        elif subject.home.node_id:
+        elif subject.home.node_id and not subject.home.conflict:
             type_, name, what, command = "volume", subject.spec.name, "was", f"volume backups --now {subject.spec.name}"
         else:
-            continue  # it has no data yet
+            continue  # it has no data yet, or a finding of its own
         due = due_at(snapshot, subject) or seconds_of(subject.meta.updated_at)
         if subject.backup.problem:
             kind, why = "backup-failed", subject.backup.problem

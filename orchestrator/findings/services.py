@@ -17,7 +17,7 @@ from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.restarts import STABLE_AFTER, ended_by_itself, failures_up_to, running_seconds
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.volumes import other_contents
-from orchestrator.scheduler import volumes
+from orchestrator.scheduler import volumes, ways_out
 from orchestrator.scheduler.homes import ANEW, OTHERWISE, local_volumes
 from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run, is_live, is_paused, is_wanted
@@ -29,7 +29,7 @@ STALLED_AFTER = 600.0  # seconds that a starting task may stay in one state
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
 MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is mentioned
 _WAYS_OUT = {
-    volumes.OTHERWISE: "go on elsewhere",
+    ways_out.OTHERWISE: "go on elsewhere",
     OTHERWISE: "go on elsewhere, with an empty or a restored volume",
     ANEW: "begin anew",
 }
@@ -115,8 +115,13 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
 
 def _lacks_data(task: types.Task) -> tuple[str, str] | None:
     """Where the data of a waiting task is, and what to do. None if it waits for something else."""
+    message = task.status.message.removeprefix("no suitable node: ")
+    for separator in (ways_out.CHOOSE, ways_out.TOGETHER):
+        where, found, way = message.partition(separator)
+        if found:
+            return where, separator.removeprefix("; ") + way
     for separator, otherwise in _WAYS_OUT.items():
-        where, found, way = task.status.message.removeprefix("no suitable node: ").partition(separator)
+        where, found, way = message.partition(separator)
         if found:
             return where, f"bring the {'files' if volumes.MISSING in where else 'node'} back. Or {otherwise}: {way}"
     return None

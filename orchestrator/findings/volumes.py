@@ -1,16 +1,21 @@
-"""Volumes whose home is lost, or whose copies are missing, late or in use."""
+"""Volumes whose home is lost, whose contents conflict, or whose copies are missing, late or in use."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from swarm.clock import seconds_of
+from swarm.contents import Relation, compare
 from swarm.leases import TAKEN_AFTER
 from swarm.specs.schedules import show_time
+from swarm.specs.volumes import has_home
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
+from orchestrator.controllers.volume_copies import can_receive
+from orchestrator.controllers.volume_homes import successor_copy
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.scheduler.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes import (
     Copy,
     copies_of,
@@ -20,24 +25,25 @@ from orchestrator.scheduler.volumes import (
     newest_copy,
     report_of,
     to_allow_users,
-    way_out,
     where_lost,
 )
+from orchestrator.scheduler.ways_out import reference, undecided, way_out
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.tables import node_name
 
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
 FIRST_COPY = 30.0  # seconds in which nobody expects a copy from a new home
 MENTIONED_FOR = 86400.0  # seconds for which it is said that a copy took over
+_NODES = "swarmctl node ls shows which nodes are up"
 _RETRIED = "remove the cause; the node tries again by itself"
 
 
 def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
     """`now` is the wall-clock time."""
     for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.spec.name):
-        if not volume.home.node_id:
-            continue
-        if is_lost(snapshot, volume):
-            yield _lost(snapshot, volume)
+        if problem := _without_contents(snapshot, volume):
+            yield problem
+        if problem or not volume.home.node_id:
             continue
         if volume.home.next_node_id:
             yield _moving(snapshot, volume)
@@ -49,10 +55,26 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
             yield from other_contents(snapshot, volume.spec.name, volume.home.node_id)
 
 
+def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
+    """Says that tasks cannot use the volume, because its home is lost or its contents may not be the newest."""
+    name, home = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
+    if volume.home.node_id and is_lost(snapshot, volume):
+        return _lost(snapshot, volume)
+    if home is not None:
+        problem = str(conflict_on(snapshot, name, home) or "")
+    else:
+        problem = undecided(snapshot, volume) if has_home(volume) else ""
+    if not problem:
+        return None
+    advice = f"choose its contents; the others are kept: {way_out(snapshot, volume)}"
+    return finding("volume", name, "contents-conflict", problem, advice, severity=CRITICAL)
+
+
 def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
-    home, copy = snapshot.nodes.get(volume.home.node_id), newest_copy(snapshot, volume)
+    home, copy = snapshot.nodes.get(volume.home.node_id), successor_copy(snapshot, volume)
     where, gone = where_lost(snapshot, volume), is_gone(snapshot, volume)
-    advice = f"bring the {'files' if gone else 'node'} back. Or go on elsewhere: {way_out(snapshot, volume)}"
+    back = "let its host join again" if home is None else f"bring the {'files' if gone else 'node'} back"
+    advice = f"{back}. Or go on elsewhere: {way_out(snapshot, volume)}"
     since = seconds_of(home.status.since) if home is not None and not gone else 0.0
     is_leased = home is None or report_of(home, volume).leased
     goes_on = copy is not None and volume.spec.copies.HasField("failover") and is_leased
@@ -86,16 +108,17 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
     if len(recent if age >= patience else copies) >= wanted or age < FIRST_COPY:
         if not problem or volume.home.next_node_id:
             return None
-        return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", _RETRIED, severity=NOTE)
+        return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", _RETRIED)
     reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
+    is_busy = not reason and all(can_receive(snapshot.nodes.get(copy.node_id)) for copy in volume.copies)
     newest = f", the newest of {_time(copies[0])} on {_name(copies[0])}" if copies else ""
     return finding(
         "volume",
         volume.spec.name,
         "copies-late",
         f"has {len(recent)} of {wanted} recent copies{newest}{reason}",
-        _RETRIED if problem else "swarmctl node ls shows which nodes are up",
-        severity=WARNING if age >= LATE else NOTE,
+        _RETRIED if problem else "a copy is under way; a large volume takes long" if is_busy else _NODES,
+        severity=WARNING if problem or age >= LATE else NOTE,
     )
 
 
@@ -130,7 +153,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         "volume",
         name,
         "copy-in-use",
-        f"went on {contents} on {snapshot.nodes.name_of(volume.home.node_id)}, because its node was lost",
+        f"went on {contents} on {snapshot.nodes.name_of(volume.home.node_id)}, in place of its earlier contents",
         advice,
         since=seconds_of(volume.home.since),
         severity=NOTE,
@@ -138,19 +161,26 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
 
 
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
-    """Names the contents that other nodes have of a volume that is in use on this node."""
-    others = sorted(
-        f"{snapshot.nodes.name_of(node.id)} ({_last_use(node, used)})"
-        for node, used in _elsewhere(snapshot, name, node_id)
-        if not used.empty
-    )
-    if others:
+    """Names the contents that other nodes have of a volume that is in use on this node. Only older ones can go safely."""
+    found = candidates(snapshot, name)
+    ours = on_node(found, node_id, own=True)
+    shown, unique = [], []
+    for node, used in sorted(_elsewhere(snapshot, name, node_id), key=lambda pair: node_name(pair[0])):
+        other = on_node(found, node.id, own=True)
+        is_older = ours is not None and other is not None and compare(ours.contents, other.contents) is Relation.OLDER
+        if not used.empty:
+            what = "older" if is_older else "may have writes of its own"
+            shown.append(f"{node_name(node)} ({what}, {_last_use(node, used)})")
+            unique += [] if is_older else [reference(snapshot, node)]
+    if shown:
         yield finding(
             "volume",
             name,
             "other-contents",
-            f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(others)}",
-            f"if you no longer need them: swarmctl volume rm --node NODE {name}",
+            f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
+            f"to read them: swarmctl volume backup --node {unique[0]} {name} > FILE"
+            if unique
+            else f"if you no longer need them: swarmctl volume rm --node NODE {name}",
             severity=NOTE,
         )
 

@@ -32,6 +32,7 @@ from swarm.ids import IdSource
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.consensus import Member
+from orchestrator.controllers.removed_homes import remember_volumes
 from orchestrator.identity import unlock_key
 from orchestrator.identity.membership import join_changes, join_host_port, require_cluster, split_advertised
 from orchestrator.identity.revocation import revoke
@@ -253,12 +254,16 @@ def cut_changes(snapshot: Snapshot, cut: Cut, now: float) -> list[Change]:
     """
     cluster = copy_of(require_cluster(snapshot))
     cluster.epoch = _next_epoch(cluster.epoch, cut.seen_epoch, now)
+    if features.level_of(cluster) >= features.CONTENTS:
+        cluster.restored_epoch = cluster.epoch
     gone: list[Change] = []
+    volumes: dict[str, Change] = {}  # by name: several of the removed nodes may have a volume
     for node in sorted(snapshot.nodes, key=lambda node: node.number):
         if node.id != cut.node_id and types.NODE_ROLE_MANAGER in (node.role, node.spec.desired_role):
             revoke(cluster, node.id, now, epoch=cluster.epoch)
             gone.append(Remove(kinds.NODE, node.id))
-    return [*_own_node(snapshot, cluster, cut), Update(cluster), *gone]
+            volumes = dict(remember_volumes(snapshot, node, now, given_up=False)) | volumes
+    return [*_own_node(snapshot, cluster, cut), Update(cluster), *gone, *volumes.values()]
 
 
 def _next_epoch(held: int, seen: int, now: float) -> int:

@@ -13,11 +13,12 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
-from swarm.errors import SwarmError
-from swarm.host.restic import DATA_TIMEOUT, Restic
+from swarm.contents import of_latest
+from swarm.errors import Conflict, SwarmError
+from swarm.host.restic import DATA_TIMEOUT, LOOK_TIMEOUT, Restic
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
-from swarm.v1.types_pb2 import Volume
+from swarm.v1.types_pb2 import Contents, Volume
 
 from orchestrator.api.agents import AgentChannel, ask_agent
 from orchestrator.controllers.volume_backups import Subject, due_at, obstacle, repository, secret_id, subjects
@@ -65,6 +66,8 @@ class ScheduledBackups:
             made = await self._back_up(snapshot, subject)
         except (SwarmError, OSError) as error:
             problem = str(error)
+            if isinstance(error, Conflict) and isinstance(subject, Volume):
+                made = await self._latest(snapshot, subject)
             log.warning("the backup of %s failed: %s", subject.spec.name, problem)
 
         def record(newest: Snapshot) -> list[Change]:
@@ -80,12 +83,25 @@ class ScheduledBackups:
             if made is not None:
                 status.contents_at.CopyFrom(made.contents_at)
                 status.stored_in = plan.target
+                status.newest.CopyFrom(of_latest([made]) or Contents(contents_at=made.contents_at))
             return [Update(changed)]
 
         try:
             await self._transactions.update(record)
         except SwarmError as error:
             log.warning("the backup of %s was not recorded and will be repeated: %s", subject.spec.name, error)
+
+    async def _latest(self, snapshot: Snapshot, volume: Volume) -> Backup | None:
+        """The latest backup in the repository. The managers may not know it, as after a snapshot restore."""
+        request = repository(snapshot, volume.spec.backups, volume.spec.name)
+        try:
+            listed = await ask_agent(
+                snapshot.nodes[volume.home.node_id],
+                lambda node: NodeVolumesStub(self._agent_channel(node)).ListBackups(request, timeout=LOOK_TIMEOUT),
+            )
+        except SwarmError:
+            return None  # the next attempt asks again
+        return listed.backups[-1] if listed.backups else None
 
     async def _back_up(self, snapshot: Snapshot, subject: Subject) -> Backup:
         request = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")

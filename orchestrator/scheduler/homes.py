@@ -16,13 +16,13 @@ from typing import NamedTuple
 
 from swarm.specs.templates import expanded, in_slot, values_of
 from swarm.specs.volumes import binds, is_directory
-from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Node, NodeDescription, ServiceSpec, Task, TaskSpec
+from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
 
+from orchestrator.scheduler.contents import conflict_on
 from orchestrator.scheduler.filters import Demand, demand_of
-from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.volumes import MISSING, copies_of, volume_sets, volumes_with_home
 from orchestrator.store import Snapshot, kinds
-from orchestrator.store.states import has_run, is_confirmed_stopped, is_wanted
+from orchestrator.store.states import has_run
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import SlotKey, slot_key
 
@@ -36,7 +36,6 @@ class Home(NamedTuple):
 
     node_id: str
     volume: str = ""  # the volume that binds the slot to the node
-    is_stopping: bool = False  # an earlier task may still write there
 
 
 def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True) -> Iterator[str]:
@@ -61,9 +60,7 @@ def home_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Home | None:
         used = volumes if revision is None else list(local_volumes(snapshot, revision.spec.task))
         volume = next((name for name in volumes if name in used), "")
         if volume:
-            there = [each for each in earlier if each.node_id == other.node_id]
-            is_stopping = any(not is_wanted(each) and not is_confirmed_stopped(each) for each in there)
-            return Home(other.node_id, in_slot(volume, task.service_name, task.slot), is_stopping)
+            return Home(other.node_id, in_slot(volume, task.service_name, task.slot))
     for volume in volumes if task.slot and not task.node_id else ():
         if left := _left_behind(snapshot, task, spec, volume):
             return left
@@ -71,31 +68,74 @@ def home_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Home | None:
 
 
 def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Home | None:
-    """A node that has the volume although no service uses it there. Slot 1 gets the one that a task used last.
+    """A node that has the volume although no service uses it there. Slot 1 gets the best one.
 
-    Volumes that were made by hand come after those of tasks, and empty ones come last."""
+    Outdated volumes come last, before them empty ones and those that no task has used. Of unrelated volumes, the one that was
+    used last comes first."""
     service = snapshot.services.get(task.service_id)
     name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
     place, holders = 0 if ".Task.Slot" in source else task.slot - 1, snapshot.nodes.with_volume(name)
     if place >= len(holders):
         return None
     constraints = demand_of(spec).constraints
+    outdated = {node.id for node in holders if conflict_on(snapshot, name, node)}
 
-    def rank(node: Node) -> tuple[bool, bool, bool, int, str]:
+    def rank(node: Node) -> tuple[bool, bool, bool, bool, int, str]:
         used = next(used for used in node.description.used_volumes if used.name == name)
         is_allowed = all(each.allows(node) for each in constraints)
-        return is_allowed, not used.empty, not used.by_hand, used.used_at.ToNanoseconds(), node.id
+        return (
+            is_allowed,
+            node.id not in outdated,
+            not used.empty,
+            not used.by_hand,
+            used.used_at.ToNanoseconds(),
+            node.id,
+        )
 
-    node, is_stopping = sorted(holders, key=rank, reverse=True)[place], False
-    for other in snapshot.tasks.on_node(node.id):
+    node = sorted(holders, key=rank, reverse=True)[place]
+    return None if is_taken(snapshot, task, source, node.id) else Home(node.id, name)
+
+
+def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
+    """Whether the node's volume belongs to another slot or service than the task's. `source`: its name in the spec."""
+    for other in snapshot.tasks.on_node(node_id) if "{{" not in source else ():
         revision, owner = snapshot.revisions.get(other.revision_id), snapshot.services.get(other.service_id)
-        if revision is None or source not in local_volumes(snapshot, revision.spec.task):
-            continue
-        if owner is None or owner.removing:
-            is_stopping |= not is_confirmed_stopped(other)
-        elif name == source and has_run(other):
-            return None  # it belongs to another slot or service
-    return Home(node.id, name, is_stopping)
+        is_other = (other.service_id, other.slot) != (task.service_id, task.slot)
+        counts = is_other and owner is not None and not owner.removing and has_run(other)
+        if counts and revision is not None and source in local_volumes(snapshot, revision.spec.task):
+            return True
+    return False
+
+
+def has_one_place(service: Service, name: str) -> bool:
+    """Whether the service uses the volume of this name in a single slot."""
+    mounts = service.spec.task.container.mounts
+    is_per_slot = any(".Task.Slot" in each.source for each in mounts) and all(each.source != name for each in mounts)
+    return service.spec.mode.HasField("replicated") and (is_per_slot or service.spec.mode.replicated.replicas <= 1)
+
+
+def is_only_user(snapshot: Snapshot, task: Task, source: str) -> bool:
+    """Whether no other task of the service mounts a volume of the same name. `source`: its name in the spec."""
+    service = snapshot.services.get(task.service_id)
+    return service is not None and has_one_place(service, in_slot(source, task.service_name, task.slot))
+
+
+def homes_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
+    """The nodes where the tasks of a service last used the volume."""
+    volume = snapshot.table(kinds.VOLUME).by_name(name)
+    if volume is not None and volume.home.node_id:
+        return {volume.home.node_id}
+    found = set()
+    for _, tasks in snapshot.tasks.slots(service.id):
+        home = home_of(snapshot, tasks[-1], service.spec.task)
+        names = [
+            in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
+        ]
+        if home is not None and home.volume and name in names:
+            holders = {node.id for node in snapshot.nodes.with_volume(name)}
+            # The slot may have gone on with its other volumes, or wait for that.
+            found |= holders if len(holders) == 1 and home.volume != name else {home.node_id}
+    return found
 
 
 def data_on(snapshot: Snapshot, node_id: str) -> Mapping[str, str]:
@@ -125,10 +165,10 @@ def _earlier(snapshot: Snapshot, task: Task) -> Sequence[Task]:
     return [other for key in keys or [slot_key(task)] for other in snapshot.tasks.in_slot(task.service_id, key)]
 
 
-def is_sent_away(found: NodeTally, demand: Demand) -> bool:
+def is_sent_away(node: Node, demand: Demand) -> bool:
     """Whether a constraint names the node, or another one. So somebody has decided where the task goes on."""
     return any(
-        constraint.key in ("node.id", "node.hostname") and not constraint.allows(found.node)
+        constraint.key in ("node.id", "node.hostname") and not constraint.allows(node)
         for constraint in demand.constraints
     )
 

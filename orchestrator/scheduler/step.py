@@ -10,6 +10,8 @@ services that use the same volumes.
 
 Volumes with copies or backups have one home for all tasks (`volumes`). The first task that gets a node makes that the home.
 
+Whatever chose the node, a task waits for the task that it replaces (`writers`) and for the current contents (`admission`).
+
 A sidecar of a service goes to a node with a task of that service. Sidecars are placed last, so their partners have nodes.
 """
 
@@ -29,7 +31,6 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_COMPLETE,
     TASK_STATE_PENDING,
     TASK_STATE_READY,
-    TASK_STATE_RUNNING,
     TASK_STATE_SHUTDOWN,
     Service,
     ServiceRevision,
@@ -37,13 +38,17 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
+from orchestrator.scheduler.admission import admit
 from orchestrator.scheduler.census import Census
 from orchestrator.scheduler.companions import Companions, companions
+from orchestrator.scheduler.contents import awaited_node
 from orchestrator.scheduler.filters import Refusals, demand_of, explain, explain_one
-from orchestrator.scheduler.homes import home_of, is_sent_away, waits_for, why_missing
+from orchestrator.scheduler.homes import home_of, is_sent_away, local_volumes, waits_for, why_missing
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.spread import Seeker, avoided_nodes, failing_node
-from orchestrator.scheduler.volumes import NEEDS, begin, volumes_with_home, waits_at_home, why_not_at_home
+from orchestrator.scheduler.volumes import NEEDS, begin, volumes_with_home
+from orchestrator.scheduler.ways_out import waits_at_home, why_no_home, why_not_at_home
+from orchestrator.scheduler.writers import OldWriters
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
 from orchestrator.store.states import is_live
@@ -109,25 +114,43 @@ class _Group:
         if not spec.container.mounts:
             yield from self._place_all(tasks)
             return
-        self.demand = replace(demand, version=max(demand.version, NEEDS))
+        self.demand, writers = replace(demand, version=max(demand.version, NEEDS)), OldWriters(self.snapshot)
+        awaited = awaited_node(self.snapshot) if any(local_volumes(self.snapshot, spec, with_fresh=False)) else None
+        unheard = "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
         for task in tasks:  # one by one, because the first may choose the home of the others
             found = volumes_with_home(self.snapshot, spec, task.service_name, task.slot)
-            if volumes := [self.new_homes.get(volume.id, volume) for volume in found]:
+            volumes = [self.new_homes.get(volume.id, volume) for volume in found]
+            if message := unheard or writers.why_wait(task, spec) or why_no_home(self.snapshot, volumes):
+                yield from waiting_because(self.now, task, message)
+            elif volumes:
                 yield from self._place_at_home(task, volumes)
             else:
                 others.append(task)
         self.demand = demand
-        yield from self._place_all(others)
+        yield from self._admitted(others, self._place_all(others))
+
+    def _admitted(self, tasks: Sequence[Task], changes: Iterable[Change]) -> Iterable[Change]:
+        """Passes on the changes, except assignments to nodes where the tasks must not use their volumes."""
+        waiting = {task.id: task for task in tasks}
+        for change in changes:
+            if isinstance(change, Update) and isinstance(assigned := change.object, Task):
+                verdict = admit(self.snapshot, assigned, self.revision.spec.task, self.snapshot.nodes[assigned.node_id])
+                if verdict.refusal:
+                    self.census.touch(assigned.node_id)  # its tally has counted the task
+                    yield from waiting_because(self.now, waiting[assigned.id], verdict.refusal)
+                    continue
+                assigned.supersedes.extend(verdict.supersedes)
+            yield change
 
     def _place_at_home(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
         placed = [volume for volume in volumes if volume.home.node_id]
-        changes = list(self._return_to(placed, task) if placed else self._place_all([task]))
+        changes = list(self._admitted([task], self._return_to(placed, task) if placed else self._place_all([task])))
         assigned = (each.object for each in changes if isinstance(each, Update))
         node_id = next((obj.node_id for obj in assigned if isinstance(obj, Task)), "")
         for volume in volumes:
             if node_id and not volume.home.node_id:
                 self.new_homes[volume.id] = copy_of(volume)
-                begin(self.new_homes[volume.id], node_id, self.now)
+                begin(self.snapshot, self.new_homes[volume.id], node_id, self.now, keeps_own=True)
         return changes
 
     def _return_to(self, volumes: Sequence[Volume], task: Task) -> Iterable[Change]:
@@ -193,19 +216,12 @@ class _Group:
         if home is None:
             return None
         found, refusals = self.tallies[home.node_id], Refusals()
-        if (
-            home.is_stopping
-            and task.desired_state == TASK_STATE_RUNNING
-            and found.node.status.state == NODE_STATE_READY
-        ):
-            # The node was lost and is back. Two tasks must not write to one volume at the same time.
-            return list(waiting_because(self.now, task, f"waits for its old task on {node_name(found.node)} to stop"))
-        if not is_sent_away(found, self.demand) and (message := self._why_missing(task, found)):
+        if not is_sent_away(found.node, self.demand) and (message := self._why_missing(task, found)):
             return list(waiting_because(self.now, task, message))
         assigned = self._assign_to(task, found, refusals, has_data=True)
         if assigned is not None:
             return [assigned]
-        if not home.volume or is_sent_away(found, self.demand):
+        if not home.volume or is_sent_away(found.node, self.demand):
             return None
         (reason,) = refusals.counts
         service = self.snapshot.services.get(task.service_id) or self.revision

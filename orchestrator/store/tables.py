@@ -170,6 +170,14 @@ class NodeTable(Table[Node]):
         """The nodes that report a volume of this name."""
         return self._find("volume", name)
 
+    def with_contents(self, name: str) -> tuple[Node, ...]:
+        """The nodes that report a volume of this name, or a copy of it."""
+        return self._find("contents", name)
+
+    def with_history(self, name: str) -> tuple[Node, ...]:
+        """The nodes whose contents of this name had a home, or superseded others."""
+        return self._find("history", name)
+
     def name_of(self, node_id: str) -> str:
         """The node's name, or its id if there is no such node any more."""
         node = self.get(node_id)
@@ -185,7 +193,22 @@ class NodeTable(Table[Node]):
         if obj.attachments or obj.description.attachments:
             keys.append(("attachments", True))
         keys += [("volume", name) for name in {used.name for used in obj.description.used_volumes}]
+        keys += [("contents", name) for name in reported_volumes(obj)]
+        related = (each for each in obj.description.contents if each.volume_id or each.version.superseded)
+        keys += [
+            ("history", name) for name in {each.name for kind in (related, obj.description.volumes) for each in kind}
+        ]
         return keys
+
+
+def reported_volumes(node: Node) -> set[str]:
+    """The names of the volumes of which the node reports any contents."""
+    description = node.description
+    return {
+        each.name
+        for reports in (description.used_volumes, description.volumes, description.contents)
+        for each in reports
+    }
 
 
 class ServiceTable(Table[Service]):

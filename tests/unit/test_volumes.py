@@ -389,3 +389,35 @@ def test_a_volume_that_cannot_be_made_on_a_full_disk_leaves_no_file(swarm: Swarm
     with pytest.raises(ResourceExhausted):
         swarm.api.run(swarm.nodes["w1"].create(types.VolumeSpec(name="data")))
     assert not spec.is_symlink()
+
+
+def test_a_volume_with_a_single_writer_refuses_a_second_one_and_others_warn(swarm: Swarm) -> None:
+    def create(name: str, volume: str, *flags: str, options: str = "") -> Result:
+        mount = f"type=volume,source={volume},target=/data{options}"
+        return swarm.run(
+            "service", "create", "-d", "--no-resolve-image", "--name", name, "--mount", mount, *flags, "web"
+        )
+
+    assert swarm.run("volume", "create", "--single-writer", "rows").code == 0
+    assert "but there are several replicas" in create("db", "rows", "--replicas", "2").errors
+    assert "start-first" in create("db", "rows", "--update-order", "start-first").errors
+    assert (create("db", "rows").code, create("reader", "rows", options=",readonly").code) == (0, 0)
+    assert 'but service "db" writes to it' in create("second", "rows").errors
+    assert "allows a single writer" in swarm.run("service", "scale", "-d", "db=2").errors
+    assert swarm.run("volume", "update", "--no-single-writer", "rows").code == 0
+    scaled = swarm.run("service", "scale", "-d", "db=2")
+    assert scaled.code == 0 and "each node has its own volume rows" in scaled.errors
+    assert "cannot have a single writer" in swarm.run("volume", "update", "--single-writer", "rows").errors
+    warned = create("shop", "carts", "--update-order", "start-first")
+    assert warned.code == 0 and "two tasks may write to the volume carts at once" in warned.errors
+    assert (
+        "allows a single"
+        in create("cache", "pages", "--replicas", "2", options=",volume-label=swarm.single-writer=true").errors
+    )
+
+
+def test_no_prune_removes_a_volume_with_options(swarm: Swarm) -> None:
+    swarm.run("volume", "create", "-o", "type=tmpfs", "-o", "device=tmpfs", "fast")
+    swarm.make("w1", "plain")
+    assert swarm.run("volume", "prune", "--all", "--force").code == 0
+    assert swarm.names() == ["fast"]

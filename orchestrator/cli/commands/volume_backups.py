@@ -14,6 +14,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any
 
 import typer
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.names import some_of
 from swarm.rpc.messages import unpacked
 from swarm.specs.volumes import binds, has_lost
 from swarm.v1 import control_pb2 as control
@@ -42,7 +43,14 @@ PIECE_BYTES = 256 << 10
 _VOLUMES = PlainCommands("volume")
 
 
-def backup(context: typer.Context, volume: Name, node: Node = "") -> None:
+def backup(
+    context: typer.Context,
+    volume: Name,
+    node: Node = "",
+    at: Annotated[
+        str, typer.Option("--at", metavar="TIME", help="Write the newest copy up to this time or age, not the volume")
+    ] = "",
+) -> None:
     """Write a volume to stdout as a tar archive. Tasks may use it.
 
     The archive shows one moment. Containers are frozen only while the last differences are copied.
@@ -50,6 +58,11 @@ def backup(context: typer.Context, volume: Name, node: Node = "") -> None:
     if sys.stdout.isatty():
         raise InvalidArgument("the archive does not go to a terminal; write `swarmctl volume backup NAME > FILE`")
     start = control.VolumeTransfer(start=control.VolumeTransfer.Start(name=volume, node=node))
+    if at:
+        copy = _copy_at(summary_of(session(context).control(), volume), at, node, volume)
+        start.start.node = copy.node_id
+        start.start.copy_at.CopyFrom(copy.contents_at)
+        output.note(f"Reading the copy of {_exact(copy)} on {copy.node_name}")
     size = 0
     try:
         for answer in _transfer(context, iter([start])):
@@ -65,6 +78,22 @@ def backup(context: typer.Context, volume: Name, node: Node = "") -> None:
             output.note("The archive is incomplete; delete it and make another.")
         raise
     raise InternalError(f"the archive broke off after {size} bytes; make it again")
+
+
+def _copy_at(summary: control.VolumeSummary, at: str, node: str, volume: str) -> control.VolumeCopyOnNode:
+    """The newest copy up to this time, also among the earlier ones. Raises InvalidArgument, NotFound."""
+    until = moment(at, "--at", time.time())
+    copies = [each for each in (*summary.copies, *summary.earlier_copies) if node in ("", each.node_id, each.node_name)]
+    copies.sort(key=lambda each: each.contents_at.ToNanoseconds(), reverse=True)
+    for copy in copies:
+        if until is None or copy.contents_at.seconds <= until.seconds:
+            return copy
+    known = f"; there are copies of {some_of(list(map(_exact, copies)))}" if copies else ""
+    raise NotFound(f'volume "{volume}" has no copy for --at {at}{known}')
+
+
+def _exact(copy: control.VolumeCopyOnNode) -> str:
+    return f"{copy.contents_at.ToDatetime():%Y-%m-%dT%H:%M:%SZ}"
 
 
 @dataclass
@@ -130,6 +159,12 @@ def restore(
         str,
         typer.Option("--at", metavar="TIME|ID|latest", help="Use the newest scheduled backup up to this time or age"),
     ] = "",
+    source: Annotated[
+        str,
+        typer.Option(
+            "--from", metavar="VOLUME", help="Use a scheduled backup of this other volume; default --at latest"
+        ),
+    ] = "",
     restart: Annotated[
         bool, typer.Option("--restart", help="Stop the volume's services for the exchange, and start them again")
     ] = False,
@@ -141,11 +176,12 @@ def restore(
 
     The volume stays as it is, and its services run, until all files have arrived.
     """
+    at = at or ("latest" if source else "")
     if not at and sys.stdin.isatty():
         raise InvalidArgument("the archive does not come from a terminal; write `swarmctl volume restore NAME < FILE`")
     managers = session(context).control()
     summary = summary_of(managers, volume)
-    start = control.VolumeTransfer.Start(name=volume, node=node, restore=True)
+    start = control.VolumeTransfer.Start(name=volume, node=node, restore=True, backup_of=source)
     start.staged = bool(at or restart or summary.home.node_id)
     node_id = _node(managers, node).id if node else summary.home.node_id
     counts = summary.home.node_id in ("", node_id) or _is_lost(managers, _VOLUMES.get(managers, summary.id))
@@ -156,7 +192,7 @@ def restore(
     if summary.home.node_id not in ("", node_id) and not force:
         confirm_off(managers, summary.id)
     if at:
-        chosen = _chosen(_backups(managers, volume, node), at, volume)
+        chosen = _chosen(_backups(managers, source or volume, node), at, source or volume)
         start.backup_id = chosen.id
         output.note(f"Fetching the backup of {chosen.contents_at.ToJsonString()}")
     later: queue.SimpleQueue[control.VolumeTransfer | None] = queue.SimpleQueue()
@@ -236,8 +272,9 @@ def _node(managers: Caller[ControlStub], reference: str) -> types.Node:
 
 
 def _is_lost(managers: Caller[ControlStub], volume: types.Volume) -> bool:
+    """Also true if the home's contents conflict with others."""
     try:
-        return has_lost(_node(managers, volume.home.node_id), volume)
+        return volume.home.conflict or has_lost(_node(managers, volume.home.node_id), volume)
     except NotFound:
         return True
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import sys
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound
 from swarm.leases import TAKEN_AFTER
+from swarm.names import SINGLE_WRITER_LABEL
 from swarm.rpc.messages import unpacked
 from swarm.specs.quantities import duration
 from swarm.specs.schedules import show_time
@@ -40,7 +41,7 @@ _VOLUMES = PlainCommands("volume")
 
 @dataclass
 class CopyFlags:
-    """The flags for copies of a volume on other nodes."""
+    """The flags for copies of a volume on other nodes, and for its writers."""
 
     copies: Annotated[
         int | None, typer.Option("--copies", metavar="N", min=0, max=MAX_COPIES, help="Keep copies on N other nodes")
@@ -65,6 +66,16 @@ class CopyFlags:
     after: Annotated[
         str | None, typer.Option("--after", metavar="COMMAND", help="Run this in the containers after a copy")
     ] = None
+    single_writer: Annotated[
+        bool | None,
+        typer.Option("--single-writer/--no-single-writer", help="Refuse a second container that may write to it"),
+    ] = None
+
+    def set_writers(self, spec: types.VolumeSpec) -> None:
+        if self.single_writer:
+            spec.labels[SINGLE_WRITER_LABEL] = "true"
+        elif self.single_writer is not None:
+            spec.labels.pop(SINGLE_WRITER_LABEL, None)
 
 
 @dataclass
@@ -109,6 +120,7 @@ def update(
         change_labels(spec, options)
         set_copies(spec, options)
         options.set_backups(spec)
+        options.set_writers(spec)
 
     def update_one(name: str) -> None:
         try:
@@ -127,21 +139,23 @@ def update(
 def promote(
     context: typer.Context,
     volume: Annotated[str, typer.Argument(metavar="VOLUME", help="Name", autocompletion=_names)],
+    *,
     node: Annotated[
         str,
         typer.Option(
             "--node",
             metavar="NODE",
-            help="Use the copy of this node; default: the newest",
+            help="Use the copy or else the volume of this node; default: the newest copy",
             autocompletion=completion.names_of("node"),
         ),
     ] = "",
+    own: Annotated[bool, typer.Option("--own", help="Use the node's own volume, although it has a copy")] = False,
     empty: Annotated[bool, typer.Option("--empty", help="Begin with an empty volume on the node")] = False,
     force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask whether the lost node is off")] = False,
 ) -> None:
-    """Go on with a copy of a volume whose node is lost.
+    """Choose the contents of a volume whose node is lost, or whose contents conflict.
 
-    What the node has written since then is missing. If the node comes back, it keeps its old contents.
+    `swarmctl status` lists the candidates. Writes that only the others have are missing, but their nodes keep them.
     The other volumes of its services go on with their copies on the same node.
 
     Without --failover, a node that is only cut off goes on writing. So you must confirm that it is off.
@@ -149,12 +163,13 @@ def promote(
     managers = session(context).control()
     if not force:
         confirm_off(managers, volume)
-    home = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty)).home
+    home = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)).home
     name = managers.call(
         lambda stub: stub.GetNode, control.GetRequest(reference=home.node_id)
     ).node.description.hostname
     at = seconds_of(home.contents_at)
-    output.line(f"{volume} goes on on {name}, " + (f"with its contents of {show_time(at, '')}" if at else "empty"))
+    contents = f"with its contents of {show_time(at, '')}" if at else "empty"
+    output.line(f"{volume} goes on on {name}, {'with the contents of that node' if home.keeps_own else contents}")
 
 
 def confirm_off(managers: Caller[ControlStub], reference: str) -> None:
@@ -179,6 +194,8 @@ def confirm_off(managers: Caller[ControlStub], reference: str) -> None:
 def promoted(managers: Caller[ControlStub], request: control.PromoteVolumeRequest) -> types.Volume:
     """Gives a volume another home, and waits until it has it. Raises SwarmError."""
     before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
+    if not before.home.promoted_node_id:  # the volume had no home, so there is nothing to wait for
+        return cast("types.Volume", before)
     if before.home.HasField("leaving_since"):
         output.note(f"Waiting up to {TAKEN_AFTER:.0f}s, until the lost node has certainly stopped its tasks")
     ends = time.monotonic() + PROMOTED_WITHIN

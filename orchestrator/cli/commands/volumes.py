@@ -11,6 +11,7 @@ import typer
 from swarm.errors import AlreadyExists, NotFound
 from swarm.names import is_kept_aside
 from swarm.specs.fields import assignments
+from swarm.specs.volumes import is_single_writer
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
@@ -81,13 +82,17 @@ def create(
     spec = types.VolumeSpec(driver=options.driver, options=assignments(options.opt or (), "--opt"))
     set_copies(spec, options)
     options.set_backups(spec)
+    options.set_writers(spec)
     try:
         _VOLUMES.new(context, name, options, spec)
     except AlreadyExists:  # as in Docker, it is no error if the volume is the same
         found = _VOLUMES.get(session(context).control(), name)
         if (found.spec.driver, dict(found.spec.options)) != (spec.driver, dict(spec.options)):
             raise
-        if any(spec.HasField(key) and getattr(spec, key) != getattr(found.spec, key) for key in ("copies", "backups")):
+        differs = any(
+            spec.HasField(key) and getattr(spec, key) != getattr(found.spec, key) for key in ("copies", "backups")
+        )
+        if differs or is_single_writer(spec) > is_single_writer(found.spec):
             raise AlreadyExists(f'volume "{name}" exists already; `swarmctl volume update` changes it') from None
     output.line(name)
 
@@ -221,9 +226,10 @@ def prune(
 def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
     """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all.
 
-    Contents that were kept aside may exist nowhere else. They are left out, with a note."""
+    Contents that were kept aside may exist nowhere else. They are left out, with a note. So are volumes with options, as in
+    Docker: the next container would get an empty directory in place of the share."""
     dangling = [*wanted, control.Filter(key="dangling", value="true")]
-    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
+    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False) if not volume.spec.options]
     names = [name for name in names if every or name.startswith(ANONYMOUS)]
     for name in filter(is_kept_aside, names):
         output.note(f"{name} has contents that were kept aside, and stays; `swarmctl volume rm {name}` removes it.")

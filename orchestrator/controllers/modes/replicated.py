@@ -2,7 +2,8 @@
 
 New slots get the lowest free numbers. A slot whose task still stops is not free. But a service with data waits for it, because
 another slot would not find that data. Scaling down first stops tasks that do not run, then tasks on the nodes with the most
-tasks of the service, then the highest slot numbers.
+tasks of the service, then the highest slot numbers. A service with volumes always stops the highest slots, because the
+lowest have its oldest data.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from swarm.v1.types_pb2 import Service
 
 from orchestrator.controllers.modes.mode import Arrangement, Mode
 from orchestrator.controllers.service_view import ServiceView, Slot, stop
+from orchestrator.scheduler.homes import local_volumes
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.states import is_ended, is_healthy
 
@@ -30,7 +32,10 @@ class Replicated(Mode):
         claimed = [slot for slot in slots if slot.current]
         surplus = len(claimed) + len(view.resting) - self.desired(view.snapshot, view.service)
         if surplus > 0:
-            victims = victims_first([*claimed, *view.slots(view.resting)])[:surplus]
+            victims = victims_first([*claimed, *view.slots(view.resting)])
+            if any(local_volumes(view.snapshot, view.revision.spec.task, with_fresh=False)):
+                victims.sort(key=lambda slot: -slot.current[0].slot)
+            victims = victims[:surplus]
             keys = {slot.key for slot in victims}
             changes = [stop(task) for slot in victims for task in slot.current]
             return Arrangement(changes, [slot for slot in claimed if slot.key not in keys])

@@ -13,8 +13,9 @@ from orchestrator.api import moving, volumes
 from orchestrator.controllers.volume_copies import choose_copies
 from orchestrator.controllers.volume_homes import decide_home
 from orchestrator.findings.volumes import volume_findings
+from orchestrator.scheduler.admission import admit
 from orchestrator.scheduler.homes import home_of
-from orchestrator.scheduler.volumes import way_out, why_not_at_home
+from orchestrator.scheduler.ways_out import way_out, why_not_at_home
 from orchestrator.store import Change, Create, Snapshot, Update, features, kinds
 
 
@@ -65,7 +66,8 @@ def move(snapshot: Snapshot, what: str = "db", where: str = "w2") -> tuple[list[
 
 
 def promote(snapshot: Snapshot, where: str = "", *, empty: bool = False) -> str:
-    (change,) = moving.promote(snapshot, control.PromoteVolumeRequest(reference="data", node=where, empty=empty))
+    request = control.PromoteVolumeRequest(reference="data", node=where, empty=empty)
+    (change,) = moving.promote(snapshot, request, 2000.0, ids=lambda: "new")
     assert isinstance(change, Update) and isinstance(change.object, types.Volume)
     return change.object.home.promoted_node_id
 
@@ -199,8 +201,9 @@ def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
     db, lost, data = service(), node(1, down=True), volume("n2")
     db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="wal", target="/wal")
     lost.description.used_volumes.add(name="wal")
-    snapshot = world(lost, node(2), db, task(1, "n1"), data)
-    assert "its volume wal is on w1, but data is on w2" in why_not_at_home(snapshot, task(1, ""), [data])
+    for history in ([task(1, "n1")], []):  # a service that was created again has none
+        verdict = admit(world(lost, node(2), db, *history, data), task(1, ""), db.spec.task, node(2))
+        assert "its volume wal is on w1, but its other data is on w2" in verdict.refusal
 
 
 @pytest.mark.parametrize("ahead", ["n2", "n3", ""])
@@ -260,7 +263,9 @@ def test_the_volumes_of_a_service_are_promoted_together_or_not_at_all() -> None:
         promote(world(home, other, db, volume()))
     log.id = log.spec.name = "log"
     other.description.volumes.add(name="log", generation=1, contents_at=timestamp(1000))
-    changes = moving.promote(world(home, other, db, volume(), log), control.PromoteVolumeRequest(reference="data"))
+    changes = moving.promote(
+        world(home, other, db, volume(), log), control.PromoteVolumeRequest(reference="data"), 2000.0, ids=lambda: "new"
+    )
     assert [(each.object.id, each.object.home.promoted_node_id) for each in changes] == [("v", "n2"), ("log", "n2")]
     home.status.state = types.NODE_STATE_READY
     (note,) = volume_findings(world(home, other, db, volume()), 1010)

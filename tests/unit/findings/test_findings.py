@@ -264,7 +264,9 @@ def test_other_contents_of_a_volume_are_named_also_if_the_service_never_used_the
         each.description.used_volumes.add(name="rows", used_at=timestamp(NOW - DAY), empty=each.id == "m1")
     state = swarm(*nodes, service(volume="rows"), task("t1", types.TASK_STATE_RUNNING, on="m3", ran=500))
     (found,) = all_findings(state, managers("m1", "m2", "m3"), NOW)
-    assert found.severity == "note" and found.problem.startswith("is in use on m3; other contents are on m2 (last used")
+    assert found.severity == "note"
+    assert found.problem.startswith("is in use on m3; other contents are on m2 (may have writes of its own, last used")
+    assert "volume rm" not in found.advice
 
 
 def test_old_contents_that_were_given_up_are_no_problem() -> None:

@@ -52,7 +52,7 @@ def test_a_lost_home_is_critical_and_the_way_out_is_named() -> None:
     (lost,) = found(node("w1", down=True), node("w2"), volume(failover=True))
     assert lost.severity == "critical" and "no node has a copy" in lost.advice
     (lost,) = found(node("w1", down=True), node("w2", down=True, copied=90), volume())
-    assert lost.advice.endswith("(w2 is down, but has a copy of 2023-11-14 22:11 UTC)")
+    assert lost.advice.endswith("(a node that is down has the copy of 2023-11-14 22:11 UTC on w2)")
 
 
 def test_a_failover_is_announced_if_the_lost_node_had_a_lease() -> None:
@@ -93,10 +93,10 @@ def test_the_advice_knows_whether_the_lost_node_is_back() -> None:
         lost = node("w3", down=down)
         lost.description.used_volumes.add(name="rows")
         copy, other = found(node("w1"), node("w2", copied=90), lost, used)
-        assert ("w3 (down)" if down else "w3 (last used") in other.problem
+        assert f"w3 (may have writes of its own, {'down' if down else 'last used'}" in other.problem
         assert "backup --node w3 rows" in copy.advice and ("when it is back" in copy.advice) == down
 
 
 def test_a_failed_copy_is_told_before_copies_are_late() -> None:
     (failed,) = found(node("w1", problem="the command ended with 3"), node("w2", copied=20), volume())
-    assert failed.note and failed.problem == "was not copied: the command ended with 3"
+    assert failed.severity == "warning" and failed.problem == "was not copied: the command ended with 3"

@@ -1,0 +1,207 @@
+"""All contents of a volume that the managers know, and whether tasks may use those of a node.
+
+The one rule: nothing uses, copies or backs up contents while newer or diverged ones are known (`swarm.contents`). The knowledge
+comes from the nodes' reports, also those of nodes that are down, and from the latest backup.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from swarm import contents as versions
+from swarm.clock import seconds_of
+from swarm.contents import Relation, Source
+from swarm.errors import FailedPrecondition
+from swarm.specs.schedules import show_time
+from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Contents, Node, Term, UsedVolume, Volume
+
+from orchestrator.store import Snapshot, kinds
+from orchestrator.store.tables import node_name
+
+
+@dataclass(frozen=True)
+class Candidate:
+    """One set of contents. Without a node, it is the latest backup."""
+
+    contents: Contents
+    node: Node | None = None
+    used: UsedVolume | None = None  # of a node's own volume
+
+    @property
+    def node_id(self) -> str:
+        return "" if self.node is None else self.node.id
+
+    @property
+    def is_own(self) -> bool:
+        """Whether it is a node's volume, and no copy or backup."""
+        return self.node is not None and not self.contents.HasField("contents_at")
+
+    @property
+    def is_empty(self) -> bool:
+        return self.used is not None and self.used.empty
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether no task has used it."""
+        return self.used is not None and self.used.by_hand
+
+    @property
+    def is_reachable(self) -> bool:
+        return self.node is None or self.node.status.state == NODE_STATE_READY
+
+    def __str__(self) -> str:
+        """What and where it is, with its date."""
+        at = show_time(seconds_of(self.contents.contents_at), "")
+        if self.node is None:
+            return f"the backup of {at}"
+        if not self.is_own:
+            return f"the copy of {at} on {node_name(self.node)}"
+        if self.node.status.state == NODE_STATE_DOWN:  # its last report may be months older than its last write
+            return (
+                f"the volume on {node_name(self.node)}, down since {show_time(seconds_of(self.node.status.since), '')}"
+            )
+        since = f", last used {show_time(seconds_of(self.used.used_at), '')}" if self.used is not None else ""
+        return f"the volume on {node_name(self.node)}{since}"
+
+
+def candidates(snapshot: Snapshot, name: str) -> list[Candidate]:
+    """All known contents of the volume, sorted by node. The backup comes last."""
+    nodes = sorted(snapshot.nodes.with_contents(name), key=lambda node: node.id)
+    found = [each for node in nodes for each in reported_by(node, name)]
+    volume = snapshot.table(kinds.VOLUME).by_name(name)
+    if volume is not None and volume.spec.backups.target and volume.backup.HasField("contents_at"):
+        backup = volume.backup
+        if backup.stored_in in ("", volume.spec.backups.target):
+            found.append(
+                Candidate(backup.newest if backup.HasField("newest") else Contents(contents_at=backup.contents_at))
+            )
+    return found
+
+
+def reported_by(node: Node, name: str) -> Iterator[Candidate]:
+    """The node's own volume and its copy. Agents before feature level 5 report no versions."""
+    description = node.description
+    used = next((each for each in description.used_volumes if each.name == name), None)
+    by_kind = {} if used is None else {False: Contents(name=name)}  # by whether it is a copy
+    for held in description.volumes:
+        if held.name == name:
+            at = held.contents_at if held.HasField("contents_at") else None
+            by_kind[at is not None] = Contents(
+                name=name, volume_id=held.volume_id, generation=held.generation, contents_at=at
+            )
+    by_kind |= {each.HasField("contents_at"): each for each in description.contents if each.name == name}
+    return (Candidate(each, node, None if is_copy else used) for is_copy, each in sorted(by_kind.items()))
+
+
+def on_node(found: Sequence[Candidate], node_id: str, *, own: bool) -> Candidate | None:
+    """The node's own volume, or its copy."""
+    return next((each for each in found if each.node_id == node_id and each.is_own == own), None)
+
+
+def rivals(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
+    """The candidates that forbid to use `ours`."""
+    return [
+        each
+        for each in found
+        if each.contents is not ours and not each.is_empty and versions.is_rival(ours, each.contents)
+    ]
+
+
+def is_current(candidate: Candidate, found: Sequence[Candidate]) -> bool:
+    """Whether nothing is known that has writes which the candidate should have."""
+    return not rivals(candidate.contents, found) and not versions.is_left_behind(candidate.contents)
+
+
+def best_first(found: Sequence[Candidate]) -> list[Candidate]:
+    """Sorts candidates by how many others they contain or supersede."""
+
+    def beaten(one: Candidate) -> tuple[int, float]:
+        relations = [versions.compare(one.contents, other.contents) for other in found if other is not one]
+        at = one.contents.contents_at if one.used is None else one.used.used_at
+        return relations.count(Relation.OLDER) + relations.count(Relation.SUPERSEDED), seconds_of(at)
+
+    return sorted(found, key=beaten, reverse=True)
+
+
+def terms_of(found: Sequence[Candidate]) -> list[Term]:
+    """What a decision between these candidates gives up."""
+    return [term for each in found for term in (each.contents.version.term, each.contents.successor.term)]
+
+
+# ---------------------------------------------------------------------------------------------------------- conflicts
+
+
+@dataclass(frozen=True)
+class Conflict:
+    """Why the contents of a node must not be used."""
+
+    node_name: str
+    ours: Contents
+    chosen: Candidate | None  # None: the node would start with an empty volume
+    rivals: Sequence[Candidate]
+
+    @property
+    def stops_tasks(self) -> bool:
+        """False if all rivals may be copies of what running tasks write, and only their node's report is late."""
+
+        def may_be_ours(other: Candidate) -> bool:
+            branches = {each.id for each in other.contents.version.branches}
+            is_same_term = other.contents.version.term == self.ours.version.term
+            return (
+                not other.is_own and is_same_term and all(tip.id in branches for tip in self.ours.version.branches[-1:])
+            )
+
+        return versions.is_left_behind(self.ours) or not all(map(may_be_ours, self.rivals))
+
+    def __str__(self) -> str:
+        """Completes a sentence that begins with the volume."""
+        if not self.rivals:
+            successor = self.ours.successor
+            since = show_time(seconds_of(successor.since), "")
+            return f"on {self.node_name} is outdated: it went on on {successor.node_name} at {since}"
+        others = " and ".join(f"{each} ({versions.compare(self.ours, each.contents).value})" for each in self.rivals)
+        return f"on {self.node_name} lacks writes of {others}"
+
+
+def may_conflict(snapshot: Snapshot, name: str) -> bool:
+    """Whether any contents of the volume are related to others. A quick check for volumes that thousands of nodes have."""
+    volume = snapshot.table(kinds.VOLUME).by_name(name)
+    return bool(snapshot.nodes.with_history(name)) or (volume is not None and volume.backup.HasField("newest"))
+
+
+def conflict_on(snapshot: Snapshot, name: str, node: Node) -> Conflict | None:
+    """Why tasks must not use the volume on this node. None if they may."""
+    if not may_conflict(snapshot, name):
+        return None
+    found, volume = candidates(snapshot, name), snapshot.table(kinds.VOLUME).by_name(name)
+    is_home = volume is not None and volume.home.node_id == node.id
+    chosen = taken_up(volume, found) if volume is not None and is_home else on_node(found, node.id, own=True)
+    ours = Contents()
+    if chosen is not None:
+        ours.CopyFrom(chosen.contents)
+    if volume is not None and is_home:
+        if chosen is None or versions.has_version(ours):
+            epoch = snapshot.cluster.epoch if snapshot.cluster is not None else 0
+            ours.version.CopyFrom(versions.at_home(ours.version, volume, epoch))
+        ours.volume_id, ours.generation = volume.id, max(ours.generation, volume.home.generation)
+        ours.ClearField("contents_at")
+    better = rivals(ours, [each for each in found if each is not chosen])
+    return Conflict(node_name(node), ours, chosen, better) if better or versions.is_left_behind(ours) else None
+
+
+def taken_up(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
+    """The contents that the volume's home uses, or is about to use. None: an empty volume."""
+    own, copy = (on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
+    with suppress(FailedPrecondition):  # the agent says that its copy is gone
+        source = versions.choose(volume, own.contents if own else None, copy.contents if copy else None)
+        return own if source is Source.OWN or volume.home.filled else copy if source is Source.COPY else None
+    return None
+
+
+def awaited_node(snapshot: Snapshot) -> Node | None:
+    """A node that counts as ready, but has not reported its volumes since a recovery or a snapshot restore."""
+    epoch = snapshot.cluster.restored_epoch if snapshot.cluster is not None else 0
+    ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_READY)] if epoch else []
+    return min((node for node in ready if node.status.epoch != epoch), key=node_name, default=None)
