@@ -1,0 +1,162 @@
+"""A host's disk and what its agent does with it. Files are sets of writes; the decisions are the agent's own functions."""
+
+from __future__ import annotations
+
+import copy
+import random
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from swarm import contents
+from swarm.clock import timestamp
+from swarm.contents import Source
+from swarm.errors import FailedPrecondition
+from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolume, Volume
+
+from agent.volumes.copies import About, copied_to
+from agent.volumes.generations import at_home, is_succeeded, must_keep
+from agent.volumes.history import History
+
+Files = frozenset[int]
+
+
+@dataclass
+class Disk:
+    volumes: dict[str, Files] = field(default_factory=dict)
+    notes: dict[str, About] = field(default_factory=dict)
+    copies: dict[str, tuple[About, Files]] = field(default_factory=dict)
+    used_at: dict[str, float] = field(default_factory=dict)
+
+
+class Notes(History):
+    """The agent's notes, in memory."""
+
+    def __init__(self, disk: Disk, rng: random.Random) -> None:
+        super().__init__(Path(), lambda: rng.getrandbits(63) + 1)
+        self._disk = disk
+
+    def read(self, name):
+        return copy.deepcopy(self._disk.notes.get(name))
+
+    def forget(self, name):
+        self._disk.notes.pop(name, None)
+
+    def _write(self, name, about):
+        self._disk.notes[name] = copy.deepcopy(about)
+
+
+class Host:
+    """`is_old`: its agent is of feature level 4, and knows only generations."""
+
+    def __init__(self, name: str, rng: random.Random, *, is_old: bool) -> None:
+        self.name, self.rng, self.is_old = name, rng, is_old
+        self.disk, self.image = Disk(), Disk()
+        self.expected: set[str] = set()  # these notes are on another disk
+        self.restart()
+
+    def restart(self) -> None:
+        self.history = Notes(self.disk, self.rng)
+        for name in () if self.is_old else self.disk.volumes:
+            self.history.ensure(name)
+
+    def take_image(self) -> Disk:
+        self.image = copy.deepcopy(self.disk)
+        return self.image
+
+    def boot_from(self, disk: Disk) -> None:
+        self.disk = copy.deepcopy(disk)
+        self.restart()
+
+    def remove(self, name: str) -> None:
+        self.disk.volumes.pop(name, None)
+        self.history.forget(name)
+        self.expected.discard(name)
+
+    # ------------------------------------------------------------------------------------------------------ as a home
+
+    def is_home(self, volume: Volume) -> bool:
+        note = self.disk.notes.get(volume.spec.name, About())
+        is_current = note.volume_id == volume.id and note.generation >= volume.home.generation
+        return is_current and volume.spec.name in self.disk.volumes
+
+    def take_up(self, volume: Volume, epoch: int, now: float) -> None:
+        """Raises FailedPrecondition."""
+        name, disk = volume.spec.name, self.disk
+        own, kept = disk.notes.get(name), disk.copies.get(name)
+        was_put_back = (own is None or not own.volume_id) and disk.volumes.get(name)
+        if volume.home.filled and not (self.is_home(volume) or was_put_back):
+            raise FailedPrecondition("the volume is missing")
+        asked = copy.deepcopy(volume)
+        asked.home.keeps_own &= not self.is_old
+        source = Source.OWN if volume.home.filled else contents.choose(asked, own, kept and kept[0])
+        taken = own if source is Source.OWN and own is not None and name in disk.volumes else About()
+        if source is not Source.OWN:
+            self.remove(name)
+            disk.copies.pop(name, None)
+        if source is Source.COPY:
+            taken, disk.volumes[name], disk.used_at[name] = kept[0], kept[1], now
+        if not self.is_old:
+            disk.notes[name] = at_home(taken, volume, epoch, is_copy=source is Source.COPY)
+            if name in disk.volumes and not disk.notes[name].version.branches:
+                self.history.before_writes(name)
+        elif not self.is_home(volume):
+            disk.notes[name] = About(volume=name, volume_id=volume.id, generation=volume.home.generation)
+
+    def provide(self, name: str, now: float) -> None:
+        """Raises FailedPrecondition."""
+        if name not in self.disk.volumes and name in self.expected:
+            raise FailedPrecondition("the volume is missing")
+        self.disk.volumes.setdefault(name, frozenset())
+        self.disk.used_at[name] = now
+        self.expected.add(name)
+        if not self.is_old:
+            self.history.before_writes(name)
+
+    def label(self, volume: Volume, *, in_use: bool) -> About:
+        name = volume.spec.name
+        label = (
+            About(volume=name, volume_id=volume.id) if self.is_old else self.history.before_copy(name, in_use=in_use)
+        )
+        label.generation = volume.home.generation
+        return label
+
+    # ----------------------------------------------------------------------------------------------- as another node
+
+    def receive(self, volume: Volume, label: About, files: Files) -> Files:
+        """Returns the writes that were overwritten. Raises Conflict."""
+        about, old = self.disk.copies.get(volume.spec.name, (None, frozenset()))
+        is_kept = about is not None and not self.is_old and must_keep(about, label, volume)
+        self.disk.copies[volume.spec.name] = label, files
+        return frozenset() if is_kept else old - files
+
+    def hear_of_home(self, volume: Volume, epoch: int) -> None:
+        note, current = self.disk.notes.get(volume.spec.name), at_home(About(), volume, epoch)
+        if note is not None and not self.is_old and not note.HasField("successor") and is_succeeded(note, current):
+            since = volume.home.since
+            note.successor.CopyFrom(Successor(node_name=volume.home.node_id, term=current.version.term, since=since))
+
+    def describe(self, description: NodeDescription, node_id: str, declared: list[Volume], used: set[str]) -> None:
+        for reports in ("volumes", "used_volumes", "missing_volumes", "contents"):
+            description.ClearField(reports)
+        disk, by_name = self.disk, {volume.spec.name: volume for volume in declared}
+        description.feature_level = 4 if self.is_old else 5
+        description.missing_volumes.extend(sorted(self.expected - disk.volumes.keys()))
+        held = {}
+        for name, (about, _) in sorted(disk.copies.items()):
+            held[name] = HeldVolume(name=name, volume_id=about.volume_id, generation=about.generation)
+            held[name].contents_at.CopyFrom(about.contents_at)
+            if about.HasField("left_at"):
+                held[name].settled.CopyFrom(about.left_at)
+            description.contents.extend([] if self.is_old else [contents.summary(name, about)])
+        for name, files in sorted(disk.volumes.items()):
+            is_empty, at = not files and name not in used, timestamp(disk.used_at[name])
+            description.used_volumes.append(UsedVolume(name=name, used_at=at, empty=is_empty))
+            note, volume = disk.notes.get(name), by_name.get(name, Volume())
+            if note is not None and not self.is_old:
+                description.contents.append(self.history.reported(name, note, in_use=name in used))
+            is_copied_here = node_id in copied_to(volume) and not self.is_old
+            had_home = note is not None and note.volume_id
+            if had_home and (name not in held or (held[name].generation <= note.generation and not is_copied_here)):
+                held[name] = HeldVolume(name=name, volume_id=note.volume_id, generation=note.generation)
+                held[name].leased = volume.home.node_id == node_id and volume.spec.copies.HasField("failover")
+        description.volumes.extend(held.values())

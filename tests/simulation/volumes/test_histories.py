@@ -1,0 +1,150 @@
+"""Long histories of mishaps, and the short ones that once lost data. Planted defects show that the model sees them."""
+
+from __future__ import annotations
+
+import importlib
+
+import pytest
+from swarm import contents
+
+from orchestrator.scheduler import contents as known_contents
+from orchestrator.scheduler.admission import Verdict
+from orchestrator.scheduler.writers import OldWriters
+from tests.simulation.volumes.histories import Operator, live
+from tests.simulation.volumes.world import VolumeWorld
+
+
+@pytest.mark.parametrize("seed", [*range(32), 80, 406])
+def test_no_history_loses_a_write_silently(seed: int) -> None:
+    assert live(seed).starts
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_the_same_while_agents_are_upgraded(seed: int) -> None:
+    assert live(seed, old_agents=3).starts
+
+
+def running_on(node_id: str, **volumes: set[str]) -> tuple[VolumeWorld, Operator]:
+    """The service has written on n1 and then on another node."""
+    world = VolumeWorld(1, volumes)
+    operator = Operator(world)
+    world.run(30)
+    operator.move(node_id)
+    world.run(90)
+    assert set(world.containers().values()) == {node_id}
+    return world, operator
+
+
+def waits(world: VolumeWorld) -> str:
+    """What `status` says about the service that does not run."""
+    world.run(120)
+    assert not world.containers()
+    return " ".join(f"{each.problem} → {each.advice}" for each in world.findings() if each.severity == "critical")
+
+
+def restore_after_a_move(*, is_down: bool = False) -> None:
+    world = VolumeWorld(1, {"data": set()})
+    operator = Operator(world)
+    world.run(30)
+    saved = world.save()
+    operator.move("n3")
+    world.run(90)
+    if is_down:
+        world.crash("n3")
+    world.restore(saved)
+    said = waits(world)
+    assert "is outdated: it went on on n3" in said if is_down else "swarmctl volume promote --node n3 data" in said
+    operator.recover()
+    assert set(world.containers().values()) == {"n3"}
+
+
+def older_disk() -> None:
+    world, operator = running_on("n3", data={"copies"})
+    image = world.hosts["n3"].take_image()
+    world.run(60)
+    world.crash("n3")
+    world.hosts["n3"].boot_from(image)
+    world.heal("n3")
+    assert "on n3 lacks writes of the copy of" in waits(world)
+    operator.recover()
+    assert not world.given_up["data"] & world.files(*world.containers().values(), "data")
+
+
+def node_removed_after_a_move() -> None:
+    world, operator = running_on("n3", data={"backups"})
+    world.crash("n3")
+    world.run(10)
+    operator.remove_node()
+    said = waits(world)
+    assert "volume restore --at latest" in said and "volume promote --node n1 data" in said
+    operator.recover()
+
+
+def manager_removed_by_a_restore() -> None:
+    world = VolumeWorld(1, {"data": set()}, first="n2")
+    world.run(30)
+    world.restore(world.save())
+    assert "is on n2, which is gone" in waits(world)
+    world.join("n2")
+    world.run(30)
+    assert [world.hosts[node_id].name for node_id in world.containers().values()] == ["n2"]
+
+
+def partition_heals() -> None:
+    world, _ = running_on("n3", data={"copies"})
+    world.cut("n3")
+    world.run(10)
+    world.heal("n3")
+    world.run(60)
+    assert set(world.containers().values()) == {"n3"}
+
+
+def redeploy_after_a_failover() -> None:
+    world = VolumeWorld(1, {"data": {"copies", "failover"}, "logs": set()}, first="n3")
+    world.run(60)
+    world.crash("n3")
+    world.run(120)
+    Operator(world).redeploy()
+    assert "its volume logs is on n3" in waits(world)
+
+
+def test_a_restore_after_a_move_waits_also_if_the_newer_node_is_down() -> None:
+    restore_after_a_move(is_down=True)
+
+
+@pytest.mark.parametrize(
+    "story",
+    [
+        restore_after_a_move,
+        redeploy_after_a_failover,
+        older_disk,
+        node_removed_after_a_move,
+        manager_removed_by_a_restore,
+        partition_heals,
+    ],
+)
+def test_a_second_mishap_loses_nothing(story) -> None:
+    story()
+
+
+DEFECTS = {
+    "no admission": (importlib.import_module("orchestrator.scheduler.step"), "admit", lambda *_: Verdict()),
+    "no versions": (contents, "compare", lambda *_: contents.Relation.OLDER),
+    "no conflicts": (known_contents, "may_conflict", lambda *_: False),
+    "no wait": (OldWriters, "why_wait", lambda *_: ""),
+}
+
+
+@pytest.mark.parametrize(
+    ("story", "defect", "noticed"),
+    [
+        (restore_after_a_move, "no conflicts", "data lacks .* known writes"),
+        (redeploy_after_a_failover, "no admission", "logs lacks .* known writes"),
+        (older_disk, "no versions", "data lacks .* known writes"),
+        (partition_heals, "no wait", "two containers write"),
+    ],
+)
+def test_the_model_notices_a_planted_defect(story, defect, noticed, monkeypatch) -> None:
+    monkeypatch.setattr(*DEFECTS[defect])
+    with pytest.raises(AssertionError, match=noticed):
+        story()
