@@ -232,7 +232,7 @@ class TaskWorker:
         self._host.counters.oom_kills[self.service] += state.out_of_memory
         last_line = await self._last_line() if state.exit_code else ""
         exit_code = state.exit_code if state.exit_code is not None else -1
-        self.tell(events.Exited(exit_code, last_line, state.out_of_memory, state.reason))
+        self.tell(events.Exited(exit_code, last_line, state.out_of_memory, state.reason, state.before_boot))
 
     async def _watch_partner(self) -> None:
         if self._spec is not None and (name := partner_of(self._spec.task)):

@@ -65,6 +65,7 @@ class FakeContainer:
     exit_code: int | None = None
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     signals: list[int] = field(default_factory=list)
+    before_boot: bool = False
 
 
 class FakeRuntime:
@@ -120,7 +121,7 @@ class FakeRuntime:
 
     def _state(self, container_id: str) -> ContainerState:
         container = self.held[container_id]
-        return ContainerState(container_id, container.phase, 4711, container.exit_code)
+        return ContainerState(container_id, container.phase, 4711, container.exit_code, before_boot=container.before_boot)
 
     async def state(self, container_id: str) -> ContainerState | None:
         return self._state(container_id) if container_id in self.held else None

@@ -429,6 +429,18 @@ async def test_a_container_that_a_reboot_took_is_reported(agents: Agents) -> Non
     assert "did the host restart" in status.error
 
 
+async def test_a_task_that_exits_when_its_host_shuts_down_has_not_finished(agents: Agents) -> None:
+    host, tasks = agents.host, await agents.start()
+    tasks.apply(world(make_task()))
+    await host.sink.until("t1", RUNNING)
+    await agents.kill()
+    host.runtime.end("t1", 0)
+    host.runtime.held["t1"].before_boot = True
+    tasks = await agents.start()
+    tasks.apply(world(make_task()))
+    assert (await host.sink.until("t1", types.TASK_STATE_SHUTDOWN)).error == "the host restarted"
+
+
 async def test_a_preparation_that_was_interrupted_goes_on(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     host.images.pulling = asyncio.Event()
