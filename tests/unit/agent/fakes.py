@@ -121,7 +121,9 @@ class FakeRuntime:
 
     def _state(self, container_id: str) -> ContainerState:
         container = self.held[container_id]
-        return ContainerState(container_id, container.phase, 4711, container.exit_code, before_boot=container.before_boot)
+        return ContainerState(
+            container_id, container.phase, 4711, container.exit_code, before_boot=container.before_boot
+        )
 
     async def state(self, container_id: str) -> ContainerState | None:
         return self._state(container_id) if container_id in self.held else None
