@@ -15,7 +15,7 @@ from swarm.errors import InvalidArgument
 from swarm.host.signals import parse_signal
 from swarm.names import HOST_NETWORK
 from swarm.specs.file_paths import files_of
-from swarm.specs.log_drivers import file_count, file_limit
+from swarm.specs.log_drivers import compresses, file_count, file_limit
 from swarm.v1 import types_pb2 as types
 
 from agent.images.interface import ImageConfig
@@ -255,6 +255,7 @@ def container_settings(
         log_path=places.log,
         log_limit=file_limit(spec.log),
         log_files=file_count(spec.log),
+        log_compress=compresses(spec.log),
         groups=tuple(container.groups),
         mounts=mounts_of(container_id, container, image, places),
         nano_cpus=limits.nano_cpus,

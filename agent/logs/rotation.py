@@ -2,7 +2,7 @@
 
 conmon cannot rotate. It can only replace its file with an empty one, at a size limit or on request. Hard links keep the
 replaced files (`files`). `Rotation` makes these links ahead of time, asks for a new file when the current one is full, and
-deletes the oldest output.
+deletes the oldest output. It may also compress the closed files. The limits count uncompressed bytes, as in Docker.
 
 conmon's own limit is at least MONITOR_LIMIT, so that it cannot go through the links faster than we make them. A file that
 grew beyond its size in a burst is shortened later. Without the agent the disk use stays bounded: two files of conmon's limit
@@ -16,12 +16,14 @@ import contextlib
 import json
 import logging
 import os
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
+from itertools import takewhile
 from pathlib import Path
 
 from swarm.errors import InternalError
 
-from agent.logs.files import NumberedFile, numbered, numbered_files, status_of
+from agent.logs import compressed
+from agent.logs.files import NumberedFile, draft, numbered, numbered_files, status_of
 from agent.runtime import logs
 from agent.runtime.inotify import SharedWatch
 
@@ -31,7 +33,7 @@ MONITOR_LIMIT = 16 << 20  # bytes
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.05, 0.5  # seconds between two checks of a growing file
 _FAST_OUTPUT = 16 << 20  # bytes a second; the pause is the time in which this would fill the file
 _NEW_FILE = b"2 0 0\n"  # conmon's control message
-_PIECE = 1 << 20
+LAST_COMPRESSION = 1.0  # seconds by which compression may delay the report of an exit; the rest stays plain
 
 
 @dataclass(frozen=True)
@@ -41,6 +43,7 @@ class Rotation:
     path: Path
     limit: int
     files: int
+    compress: bool = False
 
     @property
     def size(self) -> int:
@@ -55,14 +58,14 @@ class Rotation:
         return self.path.with_name(f"{self.path.name}.tmp")
 
     def save(self, file: Path) -> None:
-        file.write_text(json.dumps({"path": str(self.path), "limit": self.limit, "files": self.files}))
+        file.write_text(json.dumps({**asdict(self), "path": str(self.path)}))
 
     @staticmethod
     def load(file: Path) -> Rotation | None:
         """None if the container keeps no log, or if an older version started its monitor. Raises InternalError."""
         try:
             stored = json.loads(file.read_text())
-            return Rotation(Path(stored["path"]), stored["limit"], stored["files"])
+            return Rotation(Path(stored["path"]), stored["limit"], stored["files"], stored.get("compress", False))
         except (FileNotFoundError, ValueError):
             return None
         except OSError as error:
@@ -80,8 +83,11 @@ class Rotation:
                 number = max(numbers.values(), default=0) + 2
                 os.link(self._next, numbered(self.path, number))
             if self.path.stat().st_ino not in numbers:
+                current = numbered(self.path, number - 1)
                 with contextlib.suppress(FileExistsError):
-                    os.link(self.path, numbered(self.path, number - 1))
+                    os.link(self.path, current)
+                if current.samefile(numbered(self.path, number)):  # with two numbers, its lines would be kept twice
+                    current.unlink()
 
     async def run(self, control: Path, watch: SharedWatch) -> None:
         """Rotates until it is cancelled. `control` is the monitor's control pipe."""
@@ -100,6 +106,8 @@ class Rotation:
                         asked_for = current.st_ino
                     elif current.st_ino != asked_for:
                         asked_for = 0  # the file system reuses inodes
+                    if await self._compress_one():
+                        continue
                     await changed.wait()
                 if small:
                     pause = (self.size - current.st_size) / _FAST_OUTPUT
@@ -115,41 +123,81 @@ class Rotation:
                 self.link()
                 self._next.rename(self.path)
             await self._trim()
-        except OSError as error:
+            async with asyncio.timeout(LAST_COMPRESSION):
+                while await self._compress_one():
+                    pass
+        except OSError as error:  # includes TimeoutError
             log.debug("%s cannot be rotated: %s", self.path, error)
+
+    def _closed_files(self) -> list[NumberedFile]:
+        """The files that the monitor no longer writes to, oldest first."""
+        in_use = {status.st_ino for path in (self._next, self.path) if (status := status_of(path))}
+        return list(takewhile(lambda file: file.inode not in in_use, numbered_files(self.path)))
 
     async def _trim(self) -> None:
         """Deletes the oldest output, so that the current file has room to fill."""
-        in_use = {status.st_ino for path in (self._next, self.path) if (status := status_of(path))}
-        files = numbered_files(self.path)
-        first_in_use = min((file.number for file in files if file.inode in in_use), default=None)
-        closed = [file for file in files if first_in_use is None or file.number < first_in_use]
+        closed = self._closed_files()
         room = self.limit - self.size
         if sum(file.size for file in closed) > room:
             logs.open_ahead(self.path)
         for file in reversed(closed):
             if room <= 0 or not file.size:
-                file.path.unlink(missing_ok=True)
+                file.delete()
             elif file.size > room:
-                await _shorten(file, room)
+                try:
+                    await self._rewrite(file, room, compress=file.is_compressed)
+                except OSError:  # the disk has no room for the shorter file
+                    file.delete()
             room -= file.size
 
+    async def _compress_one(self) -> bool:
+        """Compresses the newest closed file that is plain. Returns whether it did."""
+        plain = [file for file in self._closed_files() if not file.is_compressed] if self.compress else []
+        if not plain:
+            return False
+        try:
+            await self._rewrite(plain[-1], plain[-1].size, compress=True)
+        except OSError as error:
+            log.debug("%s stays uncompressed for now: %s", plain[-1].path, error)
+            return False
+        return True
 
-async def _shorten(file: NumberedFile, size: int) -> None:
-    """Replaces a file with the whole lines in its last `size` bytes. Deletes it if the disk has no room for them."""
-    shorter = file.path.with_suffix(".shorter")
-    try:
-        with file.path.open("rb") as source, open(shorter, "wb", opener=_private) as target:  # noqa: ASYNC230 – in pieces
-            source.seek(file.size - size)
-            logs.skip_to_line(source)
-            while piece := source.read(_PIECE):
-                target.write(piece)
-                await asyncio.sleep(0)
-        shorter.rename(file.path)
-    except OSError:
-        file.path.unlink(missing_ok=True)
-    finally:
-        shorter.unlink(missing_ok=True)
+    async def _rewrite(self, file: NumberedFile, size: int, *, compress: bool) -> None:
+        """Replaces a closed file with the whole lines in its last `size` bytes. Raises OSError.
+
+        The file stays until its replacement is on disk, so a crash loses nothing."""
+        new = draft(self.path)
+        try:
+            with file.open() as source, open(new, "wb", opener=_private) as target:  # noqa: ASYNC230 – in blocks
+                if size < file.size:
+                    source.seek(file.size - size)
+                    logs.skip_to_line(source)
+                size = file.size - source.tell()
+                while block := source.read(compressed.BLOCK):
+                    target.write(await asyncio.to_thread(compressed.member, block, size) if compress else block)
+                    await asyncio.sleep(0)
+                    self._keep_linked()
+                target.flush()
+                status = os.fstat(source.fileno())
+                os.utime(target.fileno(), ns=(status.st_atime_ns, status.st_mtime_ns))
+                synced = asyncio.ensure_future(asyncio.to_thread(os.fsync, target.fileno()))
+                try:
+                    while not (await asyncio.wait([synced], timeout=SHORTEST_PAUSE))[0]:
+                        self._keep_linked()
+                    synced.result()
+                finally:
+                    synced.cancel()
+            logs.open_ahead(self.path)  # a reader that opened the file before it had a number learns the number
+            new.rename(file.compressed_path if compress else file.path)
+            if compress:
+                file.path.unlink(missing_ok=True)
+        finally:
+            new.unlink(missing_ok=True)
+
+    def _keep_linked(self) -> None:
+        """The monitor may start several files while one is rewritten."""
+        if not self._next.exists():
+            self.link()
 
 
 def _private(path: str, flags: int) -> int:

@@ -31,6 +31,7 @@ log = logging.getLogger(__name__)
 LOOK_PERIOD = 0.25  # seconds between checks for new output
 SEND_TIMEOUT = 15.0
 RETRIES = Backoff(first=0.2, maximum=10.0)
+_PLACE_WIDTH = 48  # characters; enough for two 64-bit numbers
 
 
 class Destination(Protocol):
@@ -128,7 +129,12 @@ def _read_place(path: Path) -> tuple[Place, int]:
 
 def _write_place(path: Path, place: Place, at_ns: int) -> None:
     try:
-        path.write_text(json.dumps(place))
+        if not path.exists():
+            path.touch()
+        with path.open(
+            "r+"
+        ) as file:  # not emptied first: after a crash at that moment, the whole log would be sent again
+            file.write(json.dumps(place).ljust(_PLACE_WIDTH))
         os.utime(path, ns=(at_ns, at_ns))  # older versions accept no third number in the file
     except OSError as error:  # the disk is full, or the task was removed
         log.debug("%s cannot be written: %s", path, error)

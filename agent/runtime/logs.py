@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator
 from datetime import datetime
 from functools import lru_cache
-from itertools import accumulate, takewhile
+from itertools import accumulate, dropwhile, takewhile
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -124,7 +124,7 @@ def _lines_until(records: list[bytes], until_ns: int | None) -> int:
     return count
 
 
-def tail_offset(stream: BinaryIO, lines: int, until_ns: int | None = None) -> tuple[int, int]:
+async def tail_offset(stream: BinaryIO, lines: int, until_ns: int | None = None) -> tuple[int, int]:
     """Returns an offset from which at least the last `lines` whole lines up to `until_ns` can be read, and the number of
     lines from there.
 
@@ -142,6 +142,8 @@ def tail_offset(stream: BinaryIO, lines: int, until_ns: int | None = None) -> tu
         # One extra line makes sure that the first wanted line has all its pieces.
         if found > lines and position > 0:
             return position + len(first) + 1, found
+        if position:
+            await asyncio.sleep(0)
     return 0, found + _lines_until([behind], until_ns)
 
 
@@ -153,13 +155,31 @@ def skip_to_line(stream: BinaryIO) -> None:
         pass
 
 
+def _size_of(stream: BinaryIO) -> int:
+    """The uncompressed size."""
+    position = stream.tell()
+    size = stream.seek(0, os.SEEK_END)
+    stream.seek(position)
+    return size
+
+
 def _time_at(file: NumberedFile, offset: int) -> int | None:
     """The time of the first record that starts at `offset` or later."""
-    with contextlib.suppress(FileNotFoundError), file.path.open("rb") as stream:
+    with contextlib.suppress(FileNotFoundError), file.open() as stream:
         if offset:
             stream.seek(offset - 1)
             stream.readline()
         return next((at for record in stream if (at := _time_of(record)) is not None), None)
+    return None
+
+
+def _time_before(file: NumberedFile, offset: int) -> int | None:
+    """The time of the record that ends at `offset`. None if none ends there."""
+    with contextlib.suppress(FileNotFoundError), file.open() as stream:
+        start = stream.seek(max(0, offset - CHUNK))
+        *records, rest = stream.read(offset - start).split(b"\n")
+        if records and not rest and stream.tell() == offset:
+            return _time_of(records[-1])
     return None
 
 
@@ -214,9 +234,9 @@ async def _follow(
         ) from error
     with watch or contextlib.nullcontext(), LogFile(path) as file:
         if tail is not None:
-            newest, later = file.tail(tail, until_ns, ended is not None and ended.is_set())
+            newest, later = await file.tail(tail, until_ns, ended is not None and ended.is_set())
             yield newest
-            if later:
+            if later or not follow:
                 return
         elif since_ns is not None:
             file.skip_to_time(since_ns)
@@ -260,6 +280,7 @@ class LogFile:
         self._streams: deque[BinaryIO] = deque()  # the first one is being read
         self._number = 0  # files up to this number were opened or skipped
         self._joiner, self._rest = Joiner(), b""
+        self._skip_before_ns = 0
         self.place = Place(0, 0)  # behind the last returned line
 
     def __enter__(self) -> LogFile:
@@ -293,12 +314,12 @@ class LogFile:
                 if len(self._streams) > FILES_AHEAD or ahead > BYTES_AHEAD:
                     return
                 with contextlib.suppress(FileNotFoundError):
-                    stream = file.path.open("rb")
+                    stream = file.open()
                     if not file.number and os.fstat(stream.fileno()).st_ino != file.inode:  # it was just replaced
                         stream.close()
                         return
                     self._streams.append(stream)
-                    ahead += file.size
+                    ahead += os.fstat(stream.fileno()).st_size
             self._number = max(self._number, file.number)
 
     def _start_at(self, files: list[NumberedFile], index: int, offset: int) -> None:
@@ -307,21 +328,25 @@ class LogFile:
         while self._streams:
             self._streams.pop().close()
         self.open_newer()
-        if self._streams and os.fstat(self._streams[0].fileno()).st_ino == files[index].inode:
-            self._streams[0].seek(offset)
+        wanted = files[index]
+        for file in self._files() if self._streams else ():
+            # Compression changes the inode and keeps the offsets.
+            same = file.inode == wanted.inode or (file.number, file.size) == (wanted.number, wanted.size)
+            if same and file.inode == os.fstat(self._streams[0].fileno()).st_ino:
+                self._streams[0].seek(offset)
 
-    def _next_chunk(self) -> bytes:
+    def _next_chunk(self, size: int) -> bytes:
         while True:
-            if self._streams and (data := self._streams[0].read(CHUNK)):
+            if self._streams and (data := self._streams[0].read(size)):
                 return data
             self.open_newer()
             if not self._streams:
                 return b""
             # The monitor may have written more before it started the next file.
             stream = self._streams[0]
-            if data := stream.read(CHUNK):
+            if data := stream.read(size):
                 return data
-            if os.fstat(stream.fileno()).st_size < stream.tell():  # an operator has emptied it
+            if _size_of(stream) < stream.tell():  # an operator has emptied it
                 stream.seek(0)
             elif len(self._streams) > 1:
                 self._streams.popleft().close()
@@ -331,25 +356,32 @@ class LogFile:
 
     def next_lines(self) -> list[LogLine] | None:
         """Returns the lines of the next chunk, or None at the end of the log."""
-        data = self._next_chunk()
-        if not data:
-            return None
+        data = self._next_chunk(CHUNK)
+        return self._lines_in(data) if data else None
+
+    def _lines_in(self, data: bytes) -> list[LogLine]:
         *complete, last = (self._rest + data).split(b"\n")
         self._rest = last if len(last) < 4 * MAX_LINE else b""  # the monitor never writes records this long
         lines = [line for record in complete if (line := self._joiner.feed(record)) is not None]
+        if self._skip_before_ns and (lines := list(dropwhile(lambda line: line.at_ns < self._skip_before_ns, lines))):
+            self._skip_before_ns = 0
         if self._joiner.idle:
             stream = self._streams[0]
             self.place = Place(os.fstat(stream.fileno()).st_ino, stream.tell() - len(self._rest))
         return lines
 
     def resume(self, place: Place, saved_ns: int) -> None:
-        """Continues at a `place` that was saved at the time `saved_ns`, if its file still exists."""
+        """Continues at a `place` behind a line of the time `saved_ns`. If rotation has replaced its file, at that time."""
         files = self._files()
         for index, file in enumerate(files):
-            # A later file may have got the inode of a deleted one.
-            if file.inode == place.inode and file.size >= place.offset and (_time_at(file, 0) or 0) <= saved_ns:
+            # A later or a shortened file may have got the inode of a deleted one.
+            if file.inode == place.inode and (at := _time_before(file, place.offset)) is not None and at <= saved_ns:
                 self._start_at(files, index, place.offset)
                 self.place = place
+                return
+        if files and files[0].number:  # a log without rotation has only later lines
+            self.skip_to_time(saved_ns)
+            self._skip_before_ns = saved_ns
 
     def skip_to_time(self, since_ns: int) -> None:
         """Skips most lines before a time, by binary search."""
@@ -374,22 +406,28 @@ class LogFile:
         """Returns the incomplete last lines. Call it only after the container has ended."""
         return self._joiner.unfinished()
 
-    def tail(self, count: int, until_ns: int | None = None, ended: bool = False) -> tuple[list[LogLine], bool]:
+    async def tail(self, count: int, until_ns: int | None = None, ended: bool = False) -> tuple[list[LogLine], bool]:
         """Returns the last `count` whole lines up to `until_ns`, and whether the log has later ones."""
-        files, missing = self._files(), count
+        files, missing, skipped = self._files(), count, 0
         for index in reversed(range(len(files))):
-            with contextlib.suppress(FileNotFoundError), files[index].path.open("rb") as stream:
-                offset, found = tail_offset(stream, missing, until_ns)
+            with contextlib.suppress(FileNotFoundError), files[index].open() as stream:
+                offset, found = await tail_offset(stream, missing, until_ns)
                 missing -= found
                 if missing < 0:
+                    skipped = max((file.number for file in files[:index]), default=0)
                     self._start_at(files, index, offset)
                     break
         newest: deque[LogLine] = deque(maxlen=max(0, count))
-        while (lines := self.next_lines()) is not None:
-            for line in lines:
+        # Later output is not part of the tail. A container may write faster than we read.
+        left = sum(file.size for file in self._files() if not 0 < file.number <= skipped)
+        left -= self._streams[0].tell() if self._streams else 0
+        while left > 0 and (data := self._next_chunk(min(left, CHUNK))):
+            left -= len(data)
+            for line in self._lines_in(data):
                 if until_ns is not None and line.at_ns > until_ns:
                     return list(newest), True
                 newest.append(line)
+            await asyncio.sleep(0)
         if ended:
             newest.extend(self.unfinished())
         return list(newest), False
@@ -416,12 +454,8 @@ async def _set(event: asyncio.Event) -> None:
 
 async def last_line(path: Path) -> str:
     """Returns the last line that is not empty, or "". It becomes part of a failed task's message."""
-    return _last_line(path)
-
-
-def _last_line(path: Path) -> str:
     with LogFile(path) as file:
-        lines, _ = file.tail(10, ended=True)
+        lines, _ = await file.tail(10, ended=True)
     for line in reversed(lines):
         text = line.line.decode(errors="replace").strip()
         if text:

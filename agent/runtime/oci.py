@@ -123,7 +123,7 @@ class OciRuntime(Observation):
                 raise NotFound(
                     f"{mount['source']} does not exist on this host; it was to be mounted at {mount['destination']}"
                 )
-        rotation = Rotation(settings.log_path, settings.log_limit, settings.log_files)
+        rotation = Rotation(settings.log_path, settings.log_limit, settings.log_files, settings.log_compress)
         try:
             for directory in (files.bundle, files.run, settings.log_path.parent):
                 directory.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -88,7 +88,9 @@ class Bench:
                 break
             await asyncio.sleep(0.05)
         return (
-            groups + [path for path in files if not re.search(r"/(log(\.\d+|\.tmp)?|crun)$", path)] + self.processes()
+            groups
+            + [path for path in files if not re.search(r"/(log(\.\d+(\.gz)?|\.tmp)?|crun)$", path)]
+            + self.processes()
         )
 
     def processes(self) -> list[str]:

@@ -456,10 +456,11 @@ async def test_a_read_only_mount_covers_the_file_systems_below_it(bench: Bench) 
     assert writable == ["/x/own"]
 
 
-async def test_a_log_rotates_and_a_follower_loses_no_line(bench: Bench) -> None:
+@pytest.mark.parametrize("compress", [False, True])
+async def test_a_log_rotates_and_a_follower_loses_no_line(bench: Bench, compress: bool) -> None:
     """The first burst comes while no agent runs. The container waits for a file before each further one."""
     script = "for n in 0 1 2 3; do seq ${n}0001 $((n + 1))0000; until [ -e /tmp/$n ]; do sleep 0.02; done; done"
-    settings = replace(bench.settings("c", "sh", "-c", script), log_limit=300_000, log_files=3)
+    settings = replace(bench.settings("c", "sh", "-c", script), log_limit=300_000, log_files=3, log_compress=compress)
     log = settings.log_path
     await bench.run(settings)
     async with asyncio.timeout(60), contextlib.aclosing(printed(log, follow=True)) as follower:
@@ -474,6 +475,7 @@ async def test_a_log_rotates_and_a_follower_loses_no_line(bench: Bench) -> None:
         await waiting
         followed += [int((await anext(follower)).line) for _ in range(30_000)]
     assert followed == list(range(1, 40_001))
+    assert any(log.parent.glob("log.*.gz")) == compress
 
 
 async def test_a_log_is_within_its_limit_when_a_burst_ends_the_container(bench: Bench) -> None:

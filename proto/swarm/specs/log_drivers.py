@@ -20,6 +20,7 @@ DEFAULT_SIZE = 64 << 20  # bytes of one task's log
 DEFAULT_FILES = 4
 SMALLEST_SIZE = 4096
 MAX_OPTIONS = 64
+MAX_PATTERN_BYTES = 256 << 10  # memory for RE2 to compile and match one regular expression
 TAG_PLACEHOLDERS = (".ID", ".FullID", ".Name", ".ImageName", ".DaemonName")  # besides those of services
 
 FACILITIES = (
@@ -48,6 +49,21 @@ def _files(value: str, where: str) -> None:
 def _tag(value: str, where: str) -> None:
     check_text(where, value)
     expanded(value, Values({**SAMPLE.plain, **dict.fromkeys(TAG_PLACEHOLDERS, "1")}, missing_label="1"))
+
+
+def _pattern(value: str, where: str) -> Callable[[str], object]:
+    """Returns the search for a regular expression. RE2 has the syntax of Docker's and needs linear time."""
+    import re2  # imported here to keep `--help` fast
+
+    check_text(where, value)
+    options = re2.Options()
+    options.log_errors, options.never_capture, options.max_mem = False, True, MAX_PATTERN_BYTES
+    try:
+        search: Callable[[str], object] = re2.compile(value, options).search
+    except re2.error as error:
+        reason = error.args[0].decode(errors="replace")[:200]
+        raise InvalidArgument(f"{where} {value[:80]!r} is not a regular expression in RE2 syntax: {reason}") from error
+    return search
 
 
 def _one_of(*words: str) -> Check:
@@ -91,12 +107,12 @@ def server_address(value: str, schemes: Sequence[str], where: str) -> tuple[str,
 FLUENTD_SCHEMES = ("tcp", "unix")
 SYSLOG_SCHEMES = ("udp", "tcp", "tcp+tls", "unix", "unixgram")
 
-_ATTRIBUTES: Mapping[str, Check] = {"labels": _text, "env": _text}
+_ATTRIBUTES: Mapping[str, Check] = {"labels": _text, "labels-regex": _pattern, "env": _text, "env-regex": _pattern}
 _FILE: Mapping[str, Check] = {
     "max-size": _size,
     "max-file": _files,
-    "compress": truth,  # the files stay plain; max-size counts uncompressed bytes in Docker too
-    "mode": _one_of("blocking", "non-blocking"),  # the same here, because no line waits for a server
+    "compress": truth,
+    "mode": _one_of("blocking", "non-blocking"),  # the same here: the kernel buffers the writes to the file
     "max-buffer-size": byte_count,
     "tag": _tag,
     **_ATTRIBUTES,
@@ -149,15 +165,21 @@ def file_count(log: types.LogDriver) -> int:
     return files if files > 1 else DEFAULT_FILES
 
 
+def compresses(log: types.LogDriver) -> bool:
+    """Whether the node compresses rotated files. As in Docker, that is the default of the driver `local`."""
+    return truth(log.options["compress"], "compress") if "compress" in log.options else log.name == "local"
+
+
 def attributes(options: Mapping[str, str], labels: Mapping[str, str], environment: Iterable[str]) -> dict[str, str]:
-    """The labels and variables of a container that the options `labels` and `env` select."""
+    """The labels and variables of a container that the options `labels`, `env` and their `-regex` forms select."""
     variables = dict(entry.partition("=")[::2] for entry in environment)
-    return {
-        key: source[key]
-        for option, source in (("labels", labels), ("env", variables))
-        for key in options.get(option, "").split(",")
-        if key in source
-    }
+    chosen = {}
+    for option, source in (("labels", labels), ("env", variables)):
+        keys = options.get(option, "").split(",")
+        if pattern := options.get(f"{option}-regex"):
+            keys += filter(_pattern(pattern, f"{option}-regex"), sorted(source))
+        chosen.update({key: source[key] for key in keys if key in source})
+    return chosen
 
 
 def details(
@@ -205,6 +227,10 @@ class LogDriver(Setting):
                 there = f"it knows {', '.join(known)}" if known else "it knows none"
                 raise refuse("task.log.options", f"the log driver {name} does not know {key!r}; {there}")
             known[key](value, f"task.log.options: {key}")
+        if "max-buffer-size" in options and options.get("mode") != "non-blocking":
+            raise refuse(
+                "task.log.options", "max-buffer-size is only supported with mode=non-blocking; add that option"
+            )
 
     def show(self, spec: types.ServiceSpec, names: Mapping[str, str]) -> Iterable[str]:
         log = spec.task.log

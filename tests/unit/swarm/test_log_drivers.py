@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from swarm.errors import InvalidArgument
-from swarm.specs.log_drivers import DEFAULT_SIZE, OPTIONS, details, file_count, file_limit
+from swarm.specs.log_drivers import DEFAULT_SIZE, OPTIONS, attributes, compresses, details, file_count, file_limit
 from swarm.specs.services import check_service_spec, new_spec
 from swarm.specs.setting import Surroundings
 from swarm.v1 import types_pb2 as types
@@ -19,7 +19,8 @@ def check(driver: str, *options: str) -> None:
     [
         ("json-file", ["max-size=10m", "max-file=3"]),
         ("json-file", ["compress=true", "tag={{.Name}}", "labels=team", "env=ZONE", "mode=non-blocking"]),
-        ("local", ["compress=false", "mode=blocking", "max-buffer-size=4m"]),
+        ("local", ["compress=false", "mode=blocking", "labels-regex=^com[.]", "env-regex=(?i)zone"]),
+        ("local", ["mode=non-blocking", "max-buffer-size=4m"]),
         ("none", []),
         ("syslog", ["syslog-address=tcp+tls://logs.corp:6514", "syslog-format=rfc5424", "syslog-facility=local7"]),
         ("syslog", ["syslog-address=unixgram:///dev/log", "tag={{.Name}}/{{.Task.Slot}}"]),
@@ -39,6 +40,12 @@ def test_options_that_drivers_know(driver: str, options: list[str]) -> None:
         ("none", ["tag=x"], "does not know 'tag'; it knows none"),
         ("json-file", ["max-size=big"], "max-size 'big' is not a size"),
         ("json-file", ["max-file=0"], "at least one file"),
+        ("json-file", ["compress=gzip"], "neither true nor false"),
+        ("json-file", ["mode=fast"], "write blocking or non-blocking"),
+        ("json-file", ["max-buffer-size=4m"], "only supported with mode=non-blocking"),
+        ("json-file", ["mode=non-blocking", "max-buffer-size=-1"], "is not a size"),
+        ("json-file", ["labels-regex=(a"], "is not a regular expression"),
+        ("fluentd", ["env-regex=((a{99}){9}.{999})" + r"\pL{999}"], "is not a regular expression"),
         ("syslog", ["syslog-address=http://x"], "write udp://HOST:PORT"),
         ("syslog", ["syslog-facility=mine"], "is not a facility"),
         ("journald", ["tag={{.Nonsense}}"], "is no placeholder"),
@@ -61,6 +68,19 @@ def test_a_node_keeps_as_much_as_the_files_of_a_driver_may_take() -> None:
 @pytest.mark.parametrize(("options", "count"), [({}, 4), ({"max-file": "1"}, 4), ({"cache-max-file": "3"}, 3)])
 def test_a_log_always_has_several_files(options: dict[str, str], count: int) -> None:
     assert file_count(types.LogDriver(options=options)) == count
+
+
+def test_only_the_driver_local_compresses_by_default() -> None:
+    assert [name for name in OPTIONS if compresses(types.LogDriver(name=name))] == ["local"]
+    assert compresses(types.LogDriver(options={"compress": "true"}))
+    assert not compresses(types.LogDriver(name="local", options={"compress": "false"}))
+
+
+def test_regular_expressions_are_searched_in_the_keys() -> None:
+    options = {"labels": "team", "labels-regex": "example", "env-regex": "^Z"}
+    labels = {"team": "a", "com.example.tier": "b", "other": "example"}
+    assert attributes(options, labels, ["ZONE=1", "SIZE=Z"]) == {"team": "a", "com.example.tier": "b", "ZONE": "1"}
+    assert attributes({"env-regex": ""}, labels, ["TOKEN=1"]) == {}
 
 
 def test_details_are_what_the_options_select() -> None:
