@@ -26,10 +26,11 @@ from orchestrator.api.backups import backed_up
 from orchestrator.api.listing import Predicate, matching, page
 from orchestrator.api.lookup import find_node, name_of_task
 from orchestrator.api.usage import check_unused
-from orchestrator.api.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
+from orchestrator.api.volumes import check_dispensable, check_idle, services_using, tasks_using
 from orchestrator.controllers.volume_backups import repository
 from orchestrator.scheduler.contents import candidates, on_node
-from orchestrator.scheduler.volumes import NEEDS, copies_of, is_gone, is_lost, report_of
+from orchestrator.scheduler.volumes import NEEDS, copies_of, is_gone, is_lost, report_of, users_of
+from orchestrator.scheduler.ways_out import volume_named
 from orchestrator.store import Snapshot, features, kinds
 from orchestrator.store.tables import node_name
 
@@ -75,7 +76,8 @@ class NodeVolumes:
         if request.node:
             nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
         else:
-            check_unused(snapshot, f'volume "{name}"', lambda task: mounts_volume(task, name))
+            using = [service.spec.task for service in users_of(snapshot, volume_named(snapshot, name))]
+            check_unused(snapshot, f'volume "{name}"', lambda task: task in using)
             nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
         for node in nodes:
             check_idle(snapshot, node, name)

@@ -98,9 +98,8 @@ def lab(session_lab: TestLab) -> Iterator[TestLab]:
         if network["spec"]["name"] not in ("default", "ingress"):
             session_lab.swarmctl("network", "rm", network["spec"]["name"])
     session_lab.swarmctl("volume", "prune", "--all", "--force")
-    specs = [volume["spec"] for volume in session_lab.json("volume", "ls")]
-    if spared := [spec["name"] for spec in specs if ".before-" in spec["name"] or spec["options"]]:
-        session_lab.swarmctl("volume", "rm", *spared)
+    if kept_aside := session_lab.swarmctl("volume", "ls", "--quiet", "--filter", "name=.before-").split():
+        session_lab.swarmctl("volume", "rm", *kept_aside)
     for name, node in session_lab.nodes().items():
         if node["spec"]["availability"] not in (None, "active"):
             session_lab.swarmctl("node", "update", "--availability", "active", name)

@@ -6,7 +6,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests.support.lab import TestLab, eventually
+from tests.cluster.test_attachable_networks import docker
+from tests.support.lab import SWARMCTL, TestLab, eventually
 
 
 def start(lab: TestLab, name: str, host: str) -> None:
@@ -75,7 +76,7 @@ def test_a_disk_from_an_older_image_waits_for_a_choice_and_the_copy_survives(lab
     lab.swarmctl("exec", "ledger", "sh", "-c", "echo gone > /data/rows")
     copied(lab, "ledger", "gone")
     oldest = eventually(lambda: lab.json("volume", "inspect", "ledger")[0]["earlier_copies"])[-1]["contents_at"]
-    lab.shell(f"swarmctl volume backup --at {oldest} ledger | swarmctl volume restore --restart ledger")
+    lab.shell(f"volume backup --at {oldest} ledger | {SWARMCTL} volume restore --restart ledger")
     assert rows(lab, "ledger") == ["monday", "tuesday"]
 
 
@@ -83,10 +84,12 @@ def test_dockers_commands_spare_the_volume_of_a_stopped_service(lab: TestLab) ->
     start(lab, "idle", "w2")
     write(lab, "idle", "precious")
     lab.swarmctl("service", "stop", "idle")
-    docker = f'eval "$(swarmctl lab env --name {lab.name} w2)"; docker volume'
-    assert "idle" not in lab.shell(f"{docker} ls --quiet --filter dangling=true")
-    assert "idle" not in lab.shell(f"{docker} prune --force")
-    assert "volume is in use - [service idle]" in lab.shell(f"{docker} rm idle 2>&1 || true")
+    assert "idle" not in docker(lab, "w2", "volume", "ls", "--quiet", "--filter", "dangling=true")
+    docker(lab, "w2", "volume", "create", "-o", "type=tmpfs", "-o", "device=tmpfs", "share")
+    docker(lab, "w2", "volume", "create", "junk")
+    docker(lab, "w2", "volume", "prune", "--force")
+    assert docker(lab, "w2", "volume", "ls", "--quiet").split() == ["idle", "share"]
+    assert "volume is in use - [service idle]" in docker(lab, "w2", "volume", "rm", "idle", exit_code=1)
     assert 'has the data of service "idle"' in lab.refused("volume", "rm", "--node", "w2", "idle")[1]
     lab.swarmctl("service", "start", "idle")
     assert rows(lab, "idle") == ["precious"]
@@ -125,7 +128,7 @@ def test_a_snapshot_from_before_a_move_brings_back_neither_old_data_nor_an_old_b
 
     problem(lab, "is outdated")
     assert not lab.running("db")
-    assert "newest contents" in lab.refused("volume", "backups", "--now", "db")[1]
+    assert "contents" in lab.refused("volume", "backups", "--now", "db")[1]
     lab.swarmctl("volume", "restore", "--from", "db", "check")
     assert (lab.host("m1").state_directory / "volumes/check/rows").read_text().split() == ["monday", "tuesday"]
     lab.start("w1")
@@ -133,3 +136,22 @@ def test_a_snapshot_from_before_a_move_brings_back_neither_old_data_nor_an_old_b
     lab.swarmctl("volume", "promote", "--node", "w1", "db")
     assert rows(lab, "db") == ["monday", "tuesday"]
     eventually(lambda: lab.run("volume", "backups", "--now", "db").returncode == 0, timeout=60)
+
+    # The managers forget the volume, but the repository knows what its backups are.
+    lab.swarmctl("service", "rm", "--volumes", "db")
+    lab.swarmctl("volume", "create", "--backup-to", str(target), "--backup-secret", "vault", "db")
+    lab.swarmctl(
+        "service",
+        "create",
+        "--detach",
+        "--name",
+        "db",
+        "--stop-signal",
+        "KILL",
+        "--mount",
+        "source=db,target=/data",
+        "web",
+    )
+    problem(lab, "lacks writes of the backup")
+    lab.swarmctl("volume", "restore", "--at", "latest", "--restart", "--node", "m1", "db")
+    assert rows(lab, "db") == ["monday", "tuesday"]

@@ -414,10 +414,3 @@ def test_a_volume_with_a_single_writer_refuses_a_second_one_and_others_warn(swar
         "allows a single"
         in create("cache", "pages", "--replicas", "2", options=",volume-label=swarm.single-writer=true").errors
     )
-
-
-def test_no_prune_removes_a_volume_with_options(swarm: Swarm) -> None:
-    swarm.run("volume", "create", "-o", "type=tmpfs", "-o", "device=tmpfs", "fast")
-    swarm.make("w1", "plain")
-    assert swarm.run("volume", "prune", "--all", "--force").code == 0
-    assert swarm.names() == ["fast"]

@@ -127,7 +127,9 @@ def _back_up_now(managers: Caller[ControlStub], name: str) -> None:
     output.waiting(f"Backing up {name}; this goes on if you interrupt the command")
     while volume.backup.served < number:
         if not volume.spec.backups.target or _is_lost(managers, volume):
-            raise FailedPrecondition(f'volume "{name}" lost its node or its target; `swarmctl status` says more')
+            raise FailedPrecondition(
+                f'volume "{name}" lost its node or its target, or has newer contents elsewhere; `swarmctl status` says more'
+            )
         time.sleep(PAUSE)
         volume = _VOLUMES.get(managers, volume.id)
     if volume.backup.problem:

@@ -226,10 +226,9 @@ def prune(
 def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
     """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all.
 
-    Contents that were kept aside may exist nowhere else. They are left out, with a note. So are volumes with options, as in
-    Docker: the next container would get an empty directory in place of the share."""
+    Contents that were kept aside may exist nowhere else. They are left out, with a note."""
     dangling = [*wanted, control.Filter(key="dangling", value="true")]
-    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False) if not volume.spec.options]
+    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
     names = [name for name in names if every or name.startswith(ANONYMOUS)]
     for name in filter(is_kept_aside, names):
         output.note(f"{name} has contents that were kept aside, and stays; `swarmctl volume rm {name}` removes it.")

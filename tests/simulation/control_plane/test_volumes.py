@@ -293,3 +293,13 @@ def test_only_the_task_whose_volume_is_missing_waits(is_global: bool) -> None:
     report_missing(world, first.node_id)
     world.run(60)
     assert len(world.serving(db)) == 3
+
+
+def test_scaling_down_keeps_the_first_replica_even_if_it_has_just_crashed() -> None:
+    world, db, home = a_database()
+    world.scale(db, 2)
+    world.run(10)
+    world.container_ends(world.agents[home], world.serving(db)[0].id)
+    world.scale(db, 1)
+    world.run(60)
+    assert homes(world, db) == {1: home}

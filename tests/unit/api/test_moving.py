@@ -293,3 +293,13 @@ def test_a_home_that_no_longer_has_the_contents_is_lost() -> None:
     data.home.promoted_node_id = "n2"
     decide_home(snapshot, data, 9000.0, 0.0)
     assert (data.home.node_id, data.home.generation, data.home.filled) == ("n2", 2, False)
+
+
+@pytest.mark.parametrize(("grace", "is_given_up"), [(0, True), (120, False)])
+def test_a_move_waits_for_the_stop_grace_period(grace: int, is_given_up: bool) -> None:
+    home, db, data = node(1), service(), volume()
+    home.description.volumes.add(name="data", generation=1, problem="the volume data is used on this node")
+    db.spec.task.container.stop_grace_period.seconds = grace
+    data.home.next_node_id, data.home.leaving_since.seconds = "n2", 1955
+    decide_home(world(home, node(2), db), data, 2000, 45)
+    assert (not data.home.next_node_id) == is_given_up

@@ -278,3 +278,13 @@ async def test_pruning_images_passes_on_the_labels_to_spare(api: Any, host: Any)
     host.images.Prune = AsyncMock(return_value=node.PruneImagesResponse())
     assert (await ask(api, "POST", "/images/prune", filters='{"label!": ["keep"]}')).status == 200
     assert list(host.images.Prune.call_args.args[0].without_labels) == ["keep"]
+
+
+async def test_volumes_of_tasks_stay_while_no_manager_says_who_uses_them(api: Any, host: Any) -> None:
+    listed = [control.VolumeOnNode(spec=types.VolumeSpec(name=name)) for name in ("data", "junk")]
+    host.volumes.List = AsyncMock(return_value=node.ListNodeVolumesResponse(volumes=listed, unconfirmed=["data"]))
+    host.volumes.Remove = AsyncMock(return_value=node.RemoveNodeVolumeResponse())
+    pruned = await ask(api, "POST", "/volumes/prune", filters='{"all": ["true"]}')
+    assert pruned.json["VolumesDeleted"] == ["junk"]
+    refused = await ask(api, "DELETE", "/volumes/data")
+    assert refused.status == 409 and "no manager answers" in refused.json["message"]
