@@ -43,6 +43,7 @@ from orchestrator.scheduler.contents import (
     awaited_node,
     candidates,
     conflict_on,
+    has_unknown_backups,
     is_current,
     on_node,
 )
@@ -70,7 +71,7 @@ class VolumeHomes:
         changes: list[Change] = []
         wakes: list[float | None] = []
         for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id):
-            if has_home(volume):
+            if has_home(volume) and not has_unknown_backups(snapshot, volume):
                 changed = copy_of(volume)
                 waited = self._waited(volume, steady)
                 wakes += [decide_home(snapshot, changed, now, waited), _renew_copies(snapshot, changed, now)]

@@ -15,18 +15,20 @@ from pathlib import Path
 from swarm.clock import Clock, timestamp
 from swarm.contents import of_latest
 from swarm.errors import Conflict, SwarmError
-from swarm.host.restic import DATA_TIMEOUT, LOOK_TIMEOUT, Restic
+from swarm.host.restic import DATA_TIMEOUT, Restic
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
-from swarm.v1.types_pb2 import Contents, Volume
+from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupStatus, Cluster, Contents, Volume
 
 from orchestrator.api.agents import AgentChannel, ask_agent
 from orchestrator.controllers.volume_backups import Subject, due_at, obstacle, repository, secret_id, subjects
+from orchestrator.scheduler.contents import awaited_node, has_unknown_backups
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 
 log = logging.getLogger(__name__)
 
 PERIOD = 2.0  # seconds between two looks at the plans
+CHECK_TIMEOUT = 20.0  # seconds for a look at a repository; tasks may wait for it
 
 
 class ScheduledBackups:
@@ -53,6 +55,9 @@ class ScheduledBackups:
             while True:
                 running = {id_: task for id_, task in running.items() if not task.done()}
                 snapshot, now = self._store.snapshot(), self._clock.wall()
+                for volume in snapshot.table(kinds.VOLUME) if awaited_node(snapshot) is None else ():
+                    if volume.id not in running and has_unknown_backups(snapshot, volume):
+                        running[volume.id] = group.create_task(self._check(snapshot, volume))
                 due = [each for each in subjects(snapshot) if due_at(snapshot, each) <= now]
                 for subject in sorted(due, key=lambda each: each.backup.attempted_at.seconds):
                     ids = (subject.id, subject.home.node_id) if isinstance(subject, Volume) else (subject.id,)
@@ -80,10 +85,7 @@ class ScheduledBackups:
             status.attempted_at.CopyFrom(timestamp(self._clock.wall()))
             status.problem, status.served = problem, subject.backup.requested
             status.secret_id = secret_id(snapshot, plan)
-            if made is not None:
-                status.contents_at.CopyFrom(made.contents_at)
-                status.stored_in = plan.target
-                status.newest.CopyFrom(of_latest([made]) or Contents(contents_at=made.contents_at))
+            _note_latest(status, made, plan)
             return [Update(changed)]
 
         try:
@@ -91,16 +93,39 @@ class ScheduledBackups:
         except SwarmError as error:
             log.warning("the backup of %s was not recorded and will be repeated: %s", subject.spec.name, error)
 
-    async def _latest(self, snapshot: Snapshot, volume: Volume) -> Backup | None:
-        """The latest backup in the repository. The managers may not know it, as after a snapshot restore."""
-        request = repository(snapshot, volume.spec.backups, volume.spec.name)
+    async def _check(self, snapshot: Snapshot, volume: Volume) -> None:
+        """Records the latest backup of a volume. If its repository does not answer, the first attempt finds it."""
+        latest = await self._latest(snapshot, volume)
+
+        def record(newest: Snapshot) -> list[Change]:
+            current = newest.table(kinds.VOLUME).get(volume.id)
+            if current is None:
+                return []
+            changed = copy_of(current)
+            changed.backup.checked_epoch = (snapshot.cluster or Cluster()).epoch
+            _note_latest(changed.backup, latest, volume.spec.backups)
+            return [Update(changed)]
+
         try:
-            listed = await ask_agent(
-                snapshot.nodes[volume.home.node_id],
-                lambda node: NodeVolumesStub(self._agent_channel(node)).ListBackups(request, timeout=LOOK_TIMEOUT),
+            await self._transactions.update(record)
+        except SwarmError as error:
+            log.warning("the backups of %s will be looked at again: %s", volume.spec.name, error)
+
+    async def _latest(self, snapshot: Snapshot, volume: Volume) -> Backup | None:
+        """The latest backup in the repository, as the volume's node or else a manager's sees it. None if it sees none."""
+        nodes = snapshot.nodes
+        able = (nodes.get(volume.home.node_id), *nodes.with_volume(volume.spec.name), *nodes.managers())
+        node = next((each for each in able if each is not None and each.status.state == NODE_STATE_READY), None)
+        if node is None:
+            return None
+        try:
+            request, agent = (
+                repository(snapshot, volume.spec.backups, volume.spec.name),
+                NodeVolumesStub(self._agent_channel(node)),
             )
+            listed = await ask_agent(node, lambda _: agent.ListBackups(request, timeout=CHECK_TIMEOUT))
         except SwarmError:
-            return None  # the next attempt asks again
+            return None
         return listed.backups[-1] if listed.backups else None
 
     async def _back_up(self, snapshot: Snapshot, subject: Subject) -> Backup:
@@ -117,3 +142,10 @@ class ScheduledBackups:
             made = await restic.back_up(path, self._clock.wall())
         await restic.remove_old()
         return made
+
+
+def _note_latest(status: BackupStatus, latest: Backup | None, plan: BackupPlan) -> None:
+    if latest is not None:
+        status.contents_at.CopyFrom(latest.contents_at)
+        status.stored_in = plan.target
+        status.newest.CopyFrom(of_latest([latest]) or Contents(contents_at=latest.contents_at))

@@ -205,3 +205,11 @@ def awaited_node(snapshot: Snapshot) -> Node | None:
     epoch = snapshot.cluster.restored_epoch if snapshot.cluster is not None else 0
     ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(NODE_STATE_READY)] if epoch else []
     return min((node for node in ready if node.status.epoch != epoch), key=node_name, default=None)
+
+
+def has_unknown_backups(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether the managers have yet to look at the repository of a new volume, or of any after a recovery or restore."""
+    cluster = snapshot.cluster
+    if cluster is None or not volume.spec.backups.target or volume.backup.checked_epoch == cluster.epoch:
+        return False
+    return bool(cluster.restored_epoch) or not volume.home.generation

@@ -47,7 +47,7 @@ from orchestrator.scheduler.homes import home_of, is_sent_away, local_volumes, w
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.spread import Seeker, avoided_nodes, failing_node
 from orchestrator.scheduler.volumes import NEEDS, begin, volumes_with_home
-from orchestrator.scheduler.ways_out import waits_at_home, why_no_home, why_not_at_home
+from orchestrator.scheduler.ways_out import waits_at_home, why_not_at_home, why_undecided
 from orchestrator.scheduler.writers import OldWriters
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
@@ -120,7 +120,7 @@ class _Group:
         for task in tasks:  # one by one, because the first may choose the home of the others
             found = volumes_with_home(self.snapshot, spec, task.service_name, task.slot)
             volumes = [self.new_homes.get(volume.id, volume) for volume in found]
-            if message := unheard or writers.why_wait(task, spec) or why_no_home(self.snapshot, volumes):
+            if message := unheard or writers.why_wait(task, spec) or why_undecided(self.snapshot, volumes):
                 yield from waiting_because(self.now, task, message)
             elif volumes:
                 yield from self._place_at_home(task, volumes)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from swarm.specs.volumes import has_home
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Task, Volume, VolumeSpec
 
-from orchestrator.scheduler.contents import Candidate, Conflict, best_first, candidates, on_node
+from orchestrator.scheduler.contents import Candidate, Conflict, best_first, candidates, has_unknown_backups, on_node
 from orchestrator.scheduler.volumes import (
     default_copy,
     has_slot_volumes,
@@ -41,6 +41,8 @@ def way_out(snapshot: Snapshot, volume: Volume) -> str:
         )
     elif better:
         ways[0] = f"{ways[0].removesuffix(')')}{better})"
+    if found and not volume.home.node_id and all(each.node is None for each in found):
+        ways.append(f"swarmctl volume promote --empty --node NODE {name} (starts empty; the backups stay)")
     return ", or: ".join(ways[:MAX_WAYS])
 
 
@@ -73,9 +75,11 @@ def waits_for_choice(snapshot: Snapshot, name: str, conflict: Conflict) -> str:
     return f"no suitable node: its volume {name} {conflict}{CHOOSE}{way_out(snapshot, volume_named(snapshot, name))}"
 
 
-def why_no_home(snapshot: Snapshot, volumes: Sequence[Volume]) -> str:
-    """Why a task must not choose the first home of its volumes: contents are known. Empty if it may."""
+def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> str:
+    """Why a task waits although no node is to blame: backups are unknown, or a volume has contents but no home."""
     for volume in volumes:
+        if has_unknown_backups(snapshot, volume):
+            return f"waits until the managers have looked at the backups of its volume {volume.spec.name}"
         if has_home(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
             return f"no suitable node: its volume {volume.spec.name} {problem}{CHOOSE}{way_out(snapshot, volume)}"
     return ""

@@ -152,6 +152,7 @@ def test_a_snapshot_from_before_a_move_brings_back_neither_old_data_nor_an_old_b
         "source=db,target=/data",
         "web",
     )
-    problem(lab, "lacks writes of the backup")
+    problem(lab, "there is the backup of")
+    assert not lab.tasks("db")[0].node, "the task must not start empty"
     lab.swarmctl("volume", "restore", "--at", "latest", "--restart", "--node", "m1", "db")
     assert rows(lab, "db") == ["monday", "tuesday"]

@@ -42,6 +42,7 @@ from orchestrator.dispatcher.nodes import NodeIntents, Ready
 from orchestrator.findings.services import service_findings
 from orchestrator.findings.volumes import volume_findings
 from orchestrator.manager.offline import Cut, cut_changes
+from orchestrator.scheduler.contents import has_unknown_backups
 from orchestrator.store import Create, Store, Update, copy_of, kinds
 from orchestrator.store.changes import to_action
 from tests.simulation.control_plane.deliveries import NoLoop
@@ -70,7 +71,7 @@ class VolumeWorld(World):
         self.log: list[bytes] = []
         self.hosts: dict[str, Host] = {}
         self.names = sorted(volumes)
-        self.known: dict[tuple[str, str], Files] = {}  # by node, or "backup", and volume
+        self.known: dict[tuple[str, str], Files] = {}  # by node, or "removed", and volume
         self.given_up: defaultdict[str, set[int]] = defaultdict(set)
         self.doomed: set[str] = set()  # containers whose further writes are given up
         self.stopping: set[str] = set()
@@ -133,10 +134,10 @@ class VolumeWorld(World):
         return self.hosts[node_id].disk.volumes.get(name, frozenset())
 
     def needed(self, name: str, but: str = "") -> set[int]:
-        """The writes that the managers know to exist, and that nobody gave up."""
-        places = [*self.snapshot.nodes.ids(), "backup", "removed"]
+        """The writes that the latest backup has or the managers know to exist, and that nobody gave up."""
+        places = [*self.snapshot.nodes.ids(), "removed"]
         found = (self.known.get((place, name), ()) for place in places if place != but)
-        return set().union(*found) - self.given_up[name]
+        return set(self.latest.get(name, (None, ()))[1]).union(*found) - self.given_up[name]
 
     # ------------------------------------------------------------------------------------------------------- the log
 
@@ -306,6 +307,9 @@ class VolumeWorld(World):
                 self.hosts[node_id].disk.volumes[name] |= {write}
                 self.given_up[name] |= {write} if task_id in self.doomed else set()
         for volume in self.declared():
+            if has_unknown_backups(self.snapshot, volume):
+                self._note_latest(copy_of(volume))
+        for volume in self.declared():
             if volume.home.node_id in self.up() and self.hosts[volume.home.node_id].is_home(volume):
                 if number % COPY_EVERY == 0 or volume.home.next_node_id:
                     self._copy(volume)
@@ -342,12 +346,16 @@ class VolumeWorld(World):
         if not (contents.has_version(about) and contents.has_version(label) and contents.is_rival(label, about)):
             lost = files - self.files(node_id, name) - self.given_up[name]
             assert not lost, f"an older state of {name} becomes the latest backup"
-            about, files = self.latest[name] = label, self.files(node_id, name)
-        volume.backup.contents_at.CopyFrom(about.contents_at)
-        volume.backup.newest.CopyFrom(
-            contents.summary(name, about) if contents.has_version(about) else Contents(contents_at=about.contents_at)
-        )
-        self.known["backup", name] = files
+            self.latest[name] = label, self.files(node_id, name)
+        self._note_latest(copy_of(self.snapshot.table(kinds.VOLUME)[volume.id]))
+
+    def _note_latest(self, volume: Volume) -> None:
+        name, volume.backup.checked_epoch = volume.spec.name, self.epoch
+        if name in self.latest:
+            about = self.latest[name][0]
+            volume.backup.contents_at.CopyFrom(about.contents_at)
+            unknown = Contents(contents_at=about.contents_at)
+            volume.backup.newest.CopyFrom(contents.summary(name, about) if contents.has_version(about) else unknown)
         self.commit("backups", [Update(volume)])
 
     def check_advice(self) -> None:
