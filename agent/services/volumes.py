@@ -23,7 +23,7 @@ from agent.volumes import archive
 from agent.volumes.earlier_copies import earlier_copy, moments
 from agent.volumes.freezing import Freezer
 from agent.volumes.generations import name_aside, take_up
-from agent.volumes.snapshots import CONTENT, snapshot
+from agent.volumes.snapshots import CONTENT, next_label, snapshot
 from agent.volumes.store import VolumeStore, is_empty, is_named
 
 PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the tasks
@@ -63,10 +63,14 @@ class NodeVolumesService(NodeVolumesServicer):
     async def _add_services(self, answer: node.ListNodeVolumesResponse) -> None:
         named = {each.spec.name: each for each in answer.volumes if is_named(each.spec.name)}
         try:
-            for use in (await self._users(list(named))).uses if named else ():
-                named[use.volume].services.append(use.service)
+            users = await self._users(list(named)) if named else dispatcher.VolumeUsers()
         except SwarmError:
             answer.unconfirmed.extend(filter(self._volumes.has_served_tasks, named))
+            return
+        for use in users.uses:
+            named[use.volume].services.append(use.service)
+        for name in users.newest:
+            named[name].newest = True
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
         size = await self._volumes.remove(_checked(request.name), keep_copy=request.keep_copy)
@@ -94,8 +98,7 @@ class NodeVolumesService(NodeVolumesServicer):
         await restic.prepare()
         volumes, latest = self._volumes, contents.of_latest(await restic.backups())
         volumes.local(name)
-        label = await asyncio.to_thread(lambda: volumes.history.before_copy(name, in_use=bool(volumes.users(name))))
-        volumes.changed()
+        label = await next_label(volumes, name, self._freezer)
         if latest is not None and contents.is_rival(label, latest):
             volumes.history.fork(name)
             raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")

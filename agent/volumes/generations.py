@@ -98,7 +98,7 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
     Raises OSError."""
     current = at_home(About(), volume, store.epoch())
     with store.history.changing(volume.spec.name) as about:
-        if is_succeeded(about, current) and not about.HasField("successor"):
+        if is_succeeded(about, current):
             about.successor.CopyFrom(
                 types.Successor(node_name=node_name, term=current.version.term, since=volume.home.since)
             )
@@ -106,9 +106,8 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
 
 def is_succeeded(own: About, current: About) -> bool:
     """Whether the decision for the `current` contents has given up those of this node."""
-    if contents.has_version(own):
-        return contents.supersedes(current.version, own.version.term)
-    return contents.compare(current, own) is Relation.SUPERSEDED
+    is_earlier = own.volume_id == current.volume_id and own.generation < current.generation
+    return is_earlier or (contents.has_version(own) and contents.supersedes(current.version, own.version.term))
 
 
 def _check_still_here(store: VolumeStore, volume: types.Volume, own: About | None) -> None:

@@ -27,6 +27,7 @@ from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
 from agent.volumes.freezing import Freezer
 from agent.volumes.generations import note_successor, take_up
+from agent.volumes.snapshots import next_label
 from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
@@ -308,10 +309,8 @@ class Homes:
 
     async def _label(self, volume: types.Volume) -> About:
         """What the copies of the next round are. Raises OSError."""
-        store, name = self._store, volume.spec.name
-        label = await asyncio.to_thread(lambda: store.history.before_copy(name, in_use=bool(store.users(name))))
+        label = await next_label(self._store, volume.spec.name, self._freezer)
         label.generation = volume.home.generation
-        self.changed()
         return label
 
     async def _pace(self, volume: types.Volume, progress: Progress, size: int) -> None:

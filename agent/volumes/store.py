@@ -120,6 +120,10 @@ class VolumeStore:
         declared = self.declared(name)
         return is_single_writer(*specs, self._spec(name) if declared is None else declared.spec)
 
+    def has_provided(self, container_id: str) -> bool:
+        """Whether the container got its volumes from this process."""
+        return container_id in self._provided
+
     def has_served_tasks(self, name: str) -> bool:
         return is_named(name) and self._used_file(name).exists()
 

@@ -8,22 +8,24 @@ uses the name.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument
 from swarm.names import is_volume_name
 from swarm.specs.templates import expanded, values_of
 from swarm.specs.volumes import has_home, is_single_writer
 from swarm.v1 import types_pb2 as types
+from swarm.v1.dispatcher_pb2 import VolumeUsers
 
 from orchestrator.api.backups import check_secret
 from orchestrator.api.lookup import name_of_task
 from orchestrator.api.single_writers import check_declaration
 from orchestrator.api.usage import check_unused
-from orchestrator.scheduler.contents import candidates, conflict_on, on_node
+from orchestrator.scheduler.contents import candidates, conflict_on, may_conflict, on_node, rivals
 from orchestrator.scheduler.homes import home_of, homes_of, local_volumes
 from orchestrator.scheduler.volumes import users_of
 from orchestrator.scheduler.ways_out import CHOOSE, volume_named, way_out
+from orchestrator.scheduler.writers import volume_names
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_ended, is_wanted
 from orchestrator.store.tables import node_name
@@ -155,19 +157,30 @@ def check_dispensable(snapshot: Snapshot, node: types.Node, name: str) -> None:
             conflict = conflict_on(snapshot, name, home)
             if conflict is not None and own in conflict.rivals:
                 raise InUse(f'volume "{name}" {conflict}{CHOOSE}{way_out(snapshot, volume)}')
-            if (
-                conflict is None
-                and home.id == node.id
-                and (volume.home.node_id or _keeps_slot(snapshot, service, node))
-            ):
+            if conflict is None and home.id == node.id and _keeps_slot(snapshot, service, volume, node):
                 raise InUse(
                     f'volume "{name}" on node "{node_name(node)}" has the data of service "{service.spec.name}"; remove '
                     f"that service first, or replace the data: swarmctl volume restore {name} < ARCHIVE"
                 )
 
 
-def _keeps_slot(snapshot: Snapshot, service: types.Service, node: types.Node) -> bool:
+def _keeps_slot(snapshot: Snapshot, service: types.Service, volume: types.Volume, node: types.Node) -> bool:
     """False if the node only has the data of a replica that the service no longer has."""
-    last = [tasks[-1] for _, tasks in snapshot.tasks.slots(service.id)]
-    homes = (home_of(snapshot, task, service.spec.task) for task in list(filter(is_wanted, last)) or last)
-    return any(home is not None and home.node_id == node.id for home in homes)
+    spec, last = service.spec, [tasks[-1] for _, tasks in snapshot.tasks.slots(service.id)]
+    kept = list(filter(is_wanted, last)) or last
+    using = [task for task in kept if volume.spec.name in volume_names(spec.task, spec.name, task.slot)]
+    if volume.home.node_id:
+        return bool(using) or mounts_volume(spec.task, volume.spec.name)
+    return any((home := home_of(snapshot, task, spec.task)) and home.node_id == node.id for task in using)
+
+
+def volume_users(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> VolumeUsers:
+    """Why a node must keep its volumes of these names, if Docker's clients ask it to remove them."""
+    answer, services = VolumeUsers(), services_using(snapshot)
+    for name in dict.fromkeys(names):
+        answer.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))
+        found = candidates(snapshot, name) if may_conflict(snapshot, name) else []
+        own = on_node(found, node_id, own=True)
+        if own is not None and any(rivals(each.contents, [own]) for each in found if each.node is not None):
+            answer.newest.append(name)
+    return answer

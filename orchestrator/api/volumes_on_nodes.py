@@ -26,13 +26,12 @@ from orchestrator.api.backups import backed_up
 from orchestrator.api.listing import Predicate, matching, page
 from orchestrator.api.lookup import find_node, name_of_task
 from orchestrator.api.usage import check_unused
-from orchestrator.api.volumes import check_dispensable, check_idle, services_using, tasks_using
+from orchestrator.api.volumes import check_dispensable, check_idle, mounts_volume, services_using, tasks_using
 from orchestrator.controllers.volume_backups import repository
 from orchestrator.scheduler.contents import candidates, on_node
-from orchestrator.scheduler.volumes import NEEDS, copies_of, is_gone, is_lost, report_of, users_of
-from orchestrator.scheduler.ways_out import volume_named
+from orchestrator.scheduler.volumes import NEEDS, copies_of, is_gone, is_lost, report_of
 from orchestrator.store import Snapshot, features, kinds
-from orchestrator.store.tables import node_name
+from orchestrator.store.tables import node_name, reported_volumes
 
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import NodeVolumesAsyncStub
@@ -76,12 +75,11 @@ class NodeVolumes:
         if request.node:
             nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
         else:
-            using = [service.spec.task for service in users_of(snapshot, volume_named(snapshot, name))]
-            check_unused(snapshot, f'volume "{name}"', lambda task: task in using)
+            check_unused(snapshot, f'volume "{name}"', lambda task: mounts_volume(task, name))
             nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
         for node in nodes:
             check_idle(snapshot, node, name)
-            if request.node:
+            if request.node or name in reported_volumes(node):
                 check_dispensable(snapshot, node, name)
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
         needed = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} if request.node else ()

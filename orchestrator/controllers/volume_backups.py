@@ -37,6 +37,8 @@ def due_at(snapshot: Snapshot, subject: Subject) -> float:
     if (status.plan, status.secret_id, status.served) != (plan, secret_id(snapshot, plan), status.requested):
         return 0.0
     last = seconds_of(status.attempted_at)
+    if status.problem and isinstance(subject, Volume) and seconds_of(subject.home.since) > last:
+        return 0.0  # the failure concerned other contents
     planned = _planned(plan.schedule or SCHEDULE, last)
     return min(planned, last + RETRY) if status.problem else planned
 

@@ -19,6 +19,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import grpc
@@ -28,7 +29,7 @@ from swarm.rpc.limits import RateLimit, SharedRate
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from orchestrator.api.volumes import services_using
+from orchestrator.api.volumes import volume_users
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.reports import check_description, check_hello
 from orchestrator.dispatcher.session import NO_MANAGER, Session
@@ -102,13 +103,8 @@ class SessionServicer:
         """The services that use these volumes, also stopped ones. Raises Unavailable if this replica may be outdated."""
         if not self._hub.has_leader:
             raise Unavailable("this manager has no leader")
-        found, names = await aside(self._hub.store_snapshot(), services_using), dict.fromkeys(request.volumes)
-        uses = (
-            dispatcher.VolumeUsers.Use(volume=name, service=each)
-            for name in names
-            for each in sorted(found.get(name, ()))
-        )
-        return dispatcher.VolumeUsers(uses=uses)
+        users = partial(volume_users, node_id=current_peer().name, names=request.volumes)
+        return await aside(self._hub.store_snapshot(), users)
 
     async def session(
         self,

@@ -66,6 +66,10 @@ async def remove(call: Call) -> None:
             if not each.tasks and UNKNOWN in each.services:
                 users = "perhaps a stopped service: no manager answers; repeat later, or use swarmctl volume rm"
             raise InUse(f"remove {call.name}: volume is in use - [{users}]")
+        if each.spec.name == call.name and each.newest:
+            raise InUse(
+                f"remove {call.name}: other nodes would keep older contents; use swarmctl volume rm {call.name}"
+            )
     try:
         await call.node.volumes.Remove(node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True), timeout=CHANGING)
     except NotFound as error:
@@ -82,7 +86,7 @@ async def prune(call: Call) -> Json:
     for each in await _volumes(call, sizes=True, services=True):
         if each.tasks or each.services or not is_wanted(each, filters) or not (every or ANONYMOUS in each.spec.labels):
             continue
-        if is_kept_aside(each.spec.name) or each.spec.options:
+        if is_kept_aside(each.spec.name) or each.spec.options or each.newest:
             continue
         with suppress(NotFound, InUse, FailedPrecondition):
             request = node.RemoveNodeVolumeRequest(name=each.spec.name, keep_copy=True)

@@ -164,14 +164,16 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
     """Names the contents that other nodes have of a volume that is in use on this node. Only older ones can go safely."""
     found = candidates(snapshot, name)
     ours = on_node(found, node_id, own=True)
-    shown, unique = [], []
+    shown: list[str] = []
+    older: list[str] = []
+    unique: list[str] = []
     for node, used in sorted(_elsewhere(snapshot, name, node_id), key=lambda pair: node_name(pair[0])):
         other = on_node(found, node.id, own=True)
         is_older = ours is not None and other is not None and compare(ours.contents, other.contents) is Relation.OLDER
         if not used.empty:
             what = "older" if is_older else "may have writes of its own"
             shown.append(f"{node_name(node)} ({what}, {_last_use(node, used)})")
-            unique += [] if is_older else [reference(snapshot, node)]
+            (older if is_older else unique).append(reference(snapshot, node))
     if shown:
         yield finding(
             "volume",
@@ -180,7 +182,7 @@ def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Find
             f"is in use on {snapshot.nodes.name_of(node_id)}; other contents are on {', '.join(shown)}",
             f"to read them: swarmctl volume backup --node {unique[0]} {name} > FILE"
             if unique
-            else f"if you no longer need them: swarmctl volume rm --node NODE {name}",
+            else f"if you no longer need them: swarmctl volume rm --node {older[0] if len(older) == 1 else 'NODE'} {name}",
             severity=NOTE,
         )
 

@@ -115,12 +115,13 @@ def is_current(candidate: Candidate, found: Sequence[Candidate]) -> bool:
 
 
 def best_first(found: Sequence[Candidate]) -> list[Candidate]:
-    """Sorts candidates by how many others they contain or supersede."""
+    """Sorts candidates by how many others they contain or supersede, then by how far they got."""
 
-    def beaten(one: Candidate) -> tuple[int, float]:
+    def beaten(one: Candidate) -> tuple[int, int, float]:
         relations = [versions.compare(one.contents, other.contents) for other in found if other is not one]
         at = one.contents.contents_at if one.used is None else one.used.used_at
-        return relations.count(Relation.OLDER) + relations.count(Relation.SUPERSEDED), seconds_of(at)
+        position = max((branch.position for branch in one.contents.version.branches), default=0)
+        return relations.count(Relation.OLDER) + relations.count(Relation.SUPERSEDED), position, seconds_of(at)
 
     return sorted(found, key=beaten, reverse=True)
 
@@ -160,7 +161,8 @@ class Conflict:
         if not self.rivals:
             successor = self.ours.successor
             since = show_time(seconds_of(successor.since), "")
-            return f"on {self.node_name} is outdated: it went on on {successor.node_name} at {since}"
+            taken = f"{successor.node_name} took it over at {since}"
+            return f"on {self.node_name} is outdated: {taken}, so bring that node back if you can"
         others = " and ".join(f"{each} ({versions.compare(self.ours, each.contents).value})" for each in self.rivals)
         return f"on {self.node_name} lacks writes of {others}"
 

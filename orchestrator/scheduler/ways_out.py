@@ -7,7 +7,15 @@ from collections.abc import Iterator, Sequence
 from swarm.specs.volumes import has_home
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Task, Volume, VolumeSpec
 
-from orchestrator.scheduler.contents import Candidate, Conflict, best_first, candidates, has_unknown_backups, on_node
+from orchestrator.scheduler.contents import (
+    Candidate,
+    Conflict,
+    best_first,
+    candidates,
+    conflict_on,
+    has_unknown_backups,
+    on_node,
+)
 from orchestrator.scheduler.volumes import (
     default_copy,
     has_slot_volumes,
@@ -99,18 +107,24 @@ def why_not_at_home(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -
     homes = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in homes.items()]
     if len(homes) > 1:
-        if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
-            return waits_at_home(snapshot, task, lost, "is not ready")
-        return (
-            f"no suitable node: its volumes are on different nodes ({', '.join(where)}){TOGETHER}"
-            f"swarmctl service move {to_move(snapshot, task)} NODE"
-        )
+        return _why_apart(snapshot, task, volumes, where)
     if task.node_id and task.node_id not in homes:
         return f"no suitable node: it belongs to another node than its volume ({where[0]})"
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
     if moving is not None and moving.home.HasField("leaving_since"):
         return f"waits for its volume {moving.spec.name}, which moves to {snapshot.nodes.name_of(moving.home.next_node_id)}"
     return ""
+
+
+def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where: Sequence[str]) -> str:
+    """The status of a task whose volumes have different homes. Lost and conflicting ones cannot move, so they come first."""
+    if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
+        return waits_at_home(snapshot, task, lost, "is not ready")
+    for volume in volumes:
+        if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
+            return waits_for_choice(snapshot, volume.spec.name, conflict)
+    reason = f"no suitable node: its volumes are on different nodes ({', '.join(where)})"
+    return f"{reason}{TOGETHER}swarmctl service move {to_move(snapshot, task)} NODE"
 
 
 def waits_at_home(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> str:

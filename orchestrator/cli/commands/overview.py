@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import textwrap
 import time
@@ -87,7 +88,10 @@ def finding_lines(finding: overview.Finding, columns: int) -> Iterator[str]:
     text = " ".join(filter(None, (finding.name and f"{finding.type} {finding.name}", finding.problem, for_long)))
     yield from textwrap.wrap(text, columns, initial_indent=f"{mark} ", subsequent_indent="  ", break_on_hyphens=False)
     if finding.advice:
-        advice = wrapped(finding.advice, columns - 5)
+        ways = re.split(
+            r"(?<=, or:) |(?<=:) (?=swarmctl volume promote .*, or: )", finding.advice
+        )  # each starts a line
+        advice = [line for way in ways for line in wrapped(way, columns - 5)]
         yield from (f"  {'→ ' if number == 0 else '  '}{line}" for number, line in enumerate(advice))
 
 

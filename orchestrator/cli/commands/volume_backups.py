@@ -14,7 +14,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any
 
 import typer
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
-from swarm.names import some_of
+from swarm.names import is_volume_name, some_of
 from swarm.rpc.messages import unpacked
 from swarm.specs.volumes import binds, has_lost
 from swarm.v1 import control_pb2 as control
@@ -82,13 +82,17 @@ def backup(
 
 def _copy_at(summary: control.VolumeSummary, at: str, node: str, volume: str) -> control.VolumeCopyOnNode:
     """The newest copy up to this time, also among the earlier ones. Raises InvalidArgument, NotFound."""
-    until = moment(at, "--at", time.time())
+    if not summary.spec.name:
+        raise NotFound(f'volume "{volume}" was not found; `swarmctl volume ls` lists what is there')
+    until = None if at == "latest" else moment(at, "--at", time.time())
     copies = [each for each in (*summary.copies, *summary.earlier_copies) if node in ("", each.node_id, each.node_name)]
     copies.sort(key=lambda each: each.contents_at.ToNanoseconds(), reverse=True)
     for copy in copies:
         if until is None or copy.contents_at.seconds <= until.seconds:
             return copy
     known = f"; there are copies of {some_of(list(map(_exact, copies)))}" if copies else ""
+    if summary.spec.backups.target:
+        known += f"; to read a scheduled backup: swarmctl volume restore --from {volume} --at {at} NEW-VOLUME"
     raise NotFound(f'volume "{volume}" has no copy for --at {at}{known}')
 
 
@@ -178,6 +182,10 @@ def restore(
 
     The volume stays as it is, and its services run, until all files have arrived.
     """
+    if not is_volume_name(volume):
+        raise InvalidArgument(
+            f"{volume[:80]!r} is not the name of a volume: two or more letters, digits, '_', '.', '-'"
+        )
     at = at or ("latest" if source else "")
     if not at and sys.stdin.isatty():
         raise InvalidArgument("the archive does not come from a terminal; write `swarmctl volume restore NAME < FILE`")

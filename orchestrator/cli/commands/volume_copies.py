@@ -196,8 +196,8 @@ def promoted(managers: Caller[ControlStub], request: control.PromoteVolumeReques
     before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
     if not before.home.promoted_node_id:  # the volume had no home, so there is nothing to wait for
         return cast("types.Volume", before)
-    if before.home.HasField("leaving_since"):
-        output.note(f"Waiting up to {TAKEN_AFTER:.0f}s, until the lost node has certainly stopped its tasks")
+    if before.home.HasField("leaving_since") or before.spec.copies.HasField("failover"):
+        output.note(f"Waiting up to {TAKEN_AFTER:.0f}s, until the old node has certainly stopped its tasks")
     ends = time.monotonic() + PROMOTED_WITHIN
     while True:
         volume: types.Volume = _VOLUMES.get(managers, before.id)

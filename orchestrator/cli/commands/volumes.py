@@ -145,7 +145,7 @@ def _is_in_use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> boo
 
 def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
     if _is_in_use(node, volume):
-        return " (in use)"
+        return " (in conflict)" if volume.home.conflict else " (in use)"
     return f" (used {words.ago(output.since(node.used_at))})" if node.HasField("used_at") else ""
 
 

@@ -131,7 +131,7 @@ class Host:
 
     def hear_of_home(self, volume: Volume, epoch: int) -> None:
         note, current = self.disk.notes.get(volume.spec.name), at_home(About(), volume, epoch)
-        if note is not None and not self.is_old and not note.HasField("successor") and is_succeeded(note, current):
+        if note is not None and not self.is_old and is_succeeded(note, current):
             since = volume.home.since
             note.successor.CopyFrom(Successor(node_name=volume.home.node_id, term=current.version.term, since=since))
 

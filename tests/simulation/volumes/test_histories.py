@@ -7,6 +7,7 @@ import importlib
 import pytest
 from swarm import contents
 
+from orchestrator.api.volumes import volume_users
 from orchestrator.scheduler import contents as known_contents
 from orchestrator.scheduler.admission import Verdict
 from orchestrator.scheduler.writers import OldWriters
@@ -53,7 +54,7 @@ def restore_after_a_move(*, is_down: bool = False) -> None:
         world.crash("n3")
     world.restore(saved)
     said = waits(world)
-    assert "is outdated: it went on on n3" in said if is_down else "swarmctl volume promote --node n3 data" in said
+    assert "is outdated: n3 took it over" in said if is_down else "swarmctl volume promote --node n3 data" in said
     operator.recover()
     assert set(world.containers().values()) == {"n3"}
 
@@ -106,6 +107,30 @@ def redeploy_after_a_failover() -> None:
     world.run(120)
     Operator(world).redeploy()
     assert "its volume logs is on n3" in waits(world)
+
+
+def test_a_choice_also_gives_up_the_contents_of_a_node_that_is_down() -> None:
+    world = VolumeWorld(1, {"data": set()})
+    operator = Operator(world)
+    world.run(30)
+    saved = world.save()
+    operator.move("n3")
+    world.run(90)
+    world.restore(world.save())  # the newer contents get another term
+    world.run(30)
+    world.crash("n3")
+    world.restore(saved)
+    assert "is outdated" in waits(world) and operator.follow_advice(first=True)
+    world.heal("n3")
+    world.run(60)
+    assert set(world.containers().values()) == {"n1"}
+
+
+def test_dockers_clients_may_remove_the_leftover_of_a_move_but_not_the_newest_contents() -> None:
+    world, _ = running_on("n3", data=set())
+    world.remove_service(world.db.id)
+    world.run(30)
+    assert [list(volume_users(world.snapshot, node_id, ["data"]).newest) for node_id in ("n1", "n3")] == [[], ["data"]]
 
 
 def test_a_restore_after_a_move_waits_also_if_the_newer_node_is_down() -> None:

@@ -303,3 +303,13 @@ def test_a_move_waits_for_the_stop_grace_period(grace: int, is_given_up: bool) -
     data.home.next_node_id, data.home.leaving_since.seconds = "n2", 1955
     decide_home(world(home, node(2), db), data, 2000, 45)
     assert (not data.home.next_node_id) == is_given_up
+
+
+def test_the_volume_of_a_slot_can_be_removed_only_if_the_service_has_given_up_the_slot() -> None:
+    db, holder, gone = service(volume="data-{{.Task.Slot}}"), node(1), task(2, "n1")
+    gone.desired_state = types.TASK_STATE_SHUTDOWN
+    holder.description.used_volumes.extend(types.UsedVolume(name=f"data-{slot}") for slot in (1, 2))
+    snapshot = world(holder, db, task(1, "n1"), gone)
+    volumes.check_dispensable(snapshot, holder, "data-2")
+    with pytest.raises(InUse, match='has the data of service "db"'):
+        volumes.check_dispensable(snapshot, holder, "data-1")
