@@ -128,6 +128,27 @@ def fill(level: int, program: Program, lab: TestLab, directory: Path) -> None:
     run("service update --quiet --env-add V=2 web")
     for volume in volumes_on_hosts(lab):
         (volume / "rows").write_text(str(volume))
+    if level >= 4:
+        run("volume create --copies 1 --every 5s orders")
+        run(
+            "service create --quiet --name db --update-monitor 0s --stop-signal KILL --mount source=orders,target=/data tiny"
+        )
+        (first,) = lab.running("db")
+        (lab.host(first.node).state_directory / "volumes/orders/rows").write_text("moved")
+        run("service move db", "m1" if first.node == "w1" else "w1")
+
+
+def check_copies(lab: TestLab) -> None:
+    """A volume that the release has moved and copied gets a version. Its leftover is no rival, and it can go back there."""
+    (task,) = lab.running("db")
+    places = {host.name: host.state_directory / "volumes" for host in lab.layout.hosts}
+    (left,) = [name for name, place in places.items() if (place / "orders").exists() and name != task.node]
+    assert (places[task.node] / "orders/rows").read_text() == "moved"
+    (places[task.node] / "orders/rows").write_text("upgraded")
+    copies = [place / ".copies/orders/complete/content/rows" for place in places.values()]
+    eventually(lambda: any(copy.exists() and copy.read_text() == "upgraded" for copy in copies), timeout=60)
+    lab.swarmctl("service", "move", "db", left)
+    assert lab.inside(lab.wait_running("db", 1)[0].id, "/bin/busybox", "cat", "/data/rows") == "upgraded"
 
 
 def volumes_on_hosts(lab: TestLab) -> list[Path]:
@@ -209,6 +230,8 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
         check_old_client(program, lab, tmp_path)
     else:
         check_volumes(lab)
+    if level >= 4:
+        check_copies(lab)
     check_old_manager(program, lab)
 
 
