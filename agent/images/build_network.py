@@ -15,7 +15,6 @@ import contextlib
 import ipaddress
 import random
 import socket
-import threading
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -128,7 +127,7 @@ class BuildNetworks:
 
     @contextlib.contextmanager
     def _resolving(self, path: Path, scratch: Path) -> Iterator[None]:
-        """Runs a resolver for the namespace at `path`, on a thread."""
+        """Runs a resolver for the namespace at `path`."""
         from agent.network.resolver import Resolver  # with dnslib 1 MB, and most hosts never build
 
         with contextlib.closing(Resolver(scratch, self._resolv_conf, random.Random())) as resolver:
@@ -136,13 +135,7 @@ class BuildNetworks:
             failed = resolver.update({"containers": {path.name: description}})
             if failed:
                 raise InternalError(f"the resolver of a build cannot listen: {failed[path.name]}")
-            thread = threading.Thread(target=resolver.loop.run, name="resolver", daemon=True)
-            thread.start()
-            try:
-                yield
-            finally:
-                resolver.loop.stop()
-                thread.join()
+            yield
 
     def _free_number(self, interfaces: set[str]) -> int:
         """Returns a number that no build on this host uses, including builds of other `swarmd` processes."""

@@ -6,7 +6,6 @@ the user names are asked from the container's namespace, because their addresses
 
 The agent sends the list of containers and the names of their networks over a Unix socket (resolver_wire). The resolver
 saves them to disk and loads them when it restarts. Keep the imports few: this process runs on every host all the time.
-For this reason it has its own event loop (resolver_loop).
 
 Only `swarmd` starts it, with pairs of an option and its value:
 
@@ -17,11 +16,7 @@ Only `swarmd` starts it, with pairs of an option and its value:
 
 from __future__ import annotations
 
-if __name__ == "__main__":
-    from swarm.host import footprint
-
-    footprint.begin_without_asyncio()
-
+import asyncio
 import contextlib
 import fcntl
 import ipaddress
@@ -32,12 +27,12 @@ import random
 import signal
 import socket
 import sys
-import time
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
-from swarm.host import logs
+from swarm.host import footprint, logs
 
 from agent.network.dns_answers import (
     NetworkNames,
@@ -51,7 +46,7 @@ from agent.network.dns_answers import (
 )
 from agent.network.namespaces import NamespaceThreads
 from agent.network.resolver_demand import Demand
-from agent.network.resolver_loop import Connection, Loop, serve_connections, serve_datagrams
+from agent.network.resolver_sockets import Clients
 from agent.network.resolver_upstream import HostResolvers, OpenSocket, forward, is_asked_from_host, read_dns, write_dns
 from agent.network.resolver_wire import (
     PID,
@@ -60,9 +55,9 @@ from agent.network.resolver_wire import (
     STATE,
     VERSION,
     Message,
-    encoded,
     read_message,
     socket_path,
+    write_message,
 )
 
 MAX_OUTSTANDING = 1000  # concurrent questions to upstream servers
@@ -86,16 +81,14 @@ class Container:
         self._outstanding = 0
         self._streams = 0
         self._listeners = (
-            serve_datagrams(resolver.loop, datagrams, self._answer_datagram),
-            serve_connections(resolver.loop, stream, self._answer_stream),
+            resolver.clients.serve_datagrams(datagrams, self._answer_datagram),
+            resolver.clients.serve_connections(stream, self._answer_stream),
         )
-        for listener in self._listeners:
-            resolver.loop.start(listener)
 
     def close(self) -> None:
         """Closes the sockets, which would otherwise keep the namespace alive."""
         for listener in self._listeners:
-            self._resolver.loop.cancel(listener)
+            listener.close()
 
     async def _answer_datagram(self, query: bytes, client: Any) -> None:
         may_wait = self._outstanding < MAX_CONTAINER_OUTSTANDING
@@ -117,21 +110,21 @@ class Container:
             self._outstanding -= 1
             self._resolver.outstanding -= 1
 
-    async def _answer_stream(self, connection: Connection) -> None:
+    async def _answer_stream(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self._streams >= MAX_CONTAINER_STREAMS:
             return
         self._streams += 1
         try:
             while True:
-                connection.deadline = time.monotonic() + IDLE_SECONDS
-                query = await read_dns(connection)
-                connection.deadline = None
+                async with asyncio.timeout(IDLE_SECONDS):
+                    query = await read_dns(reader)
                 reply = self._resolver.answer(self.description, query, stream=True)
                 if reply is None:
                     reply = await self._resolver.upstream(self.description, query, stream=True)
                 if not reply:
                     return
-                await write_dns(connection, reply)
+                await write_dns(writer, reply)
+                await asyncio.sleep(0)  # else a client that sends without a pause would starve the others
         except (OSError, EOFError):
             return  # the client left or was idle
         finally:
@@ -162,10 +155,15 @@ def _open_inside(
 
 
 class Resolver:
-    """The known networks and containers, and the connection with the agent. It answers while its `loop` runs."""
+    """The known networks and containers, and the connection with the agent. It answers on the running asyncio loop."""
+
+    # A swarmd of feature level 4 imports this class at its first build, perhaps from upgraded files. It calls
+    # `loop.run` on a thread and `loop.stop` afterwards. Remove this when upgrades from that level end.
+    loop = SimpleNamespace(run=lambda: None, stop=lambda: None)
 
     def __init__(self, run_dir: Path, resolv_conf: Path, rng: random.Random) -> None:
-        self.loop = Loop()
+        self.clients = Clients()
+        self.stopping = asyncio.Event()  # the process should end
         self.outstanding = 0  # questions over UDP that wait for `upstream`
         self._run_dir = run_dir
         self._rng = rng
@@ -303,10 +301,10 @@ class Resolver:
 
     # ----------------------------------------------------------------------------------------------------- conversation
 
-    async def converse(self, connection: Connection) -> None:
+    async def converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serves one connection from the agent."""
         try:
-            while (message := await read_message(connection)) is not None:
+            while (message := await read_message(reader)) is not None:
                 operation = message.get("op")
                 reply: Message = {"ok": True, "version": VERSION, "pid": os.getpid()}
                 if operation == "update":
@@ -314,16 +312,18 @@ class Resolver:
                 elif operation == "asked":
                     reply["services"] = await self._demand.take()
                 elif operation == "stop":
-                    self.loop.stop()
+                    self.stopping.set()
                 elif operation != "ping":
                     reply = {"ok": False, "error": f"unknown operation {operation!r}"}
-                await connection.write(encoded(reply))
+                await write_message(writer, reply)
         except (OSError, ValueError, KeyError, TypeError) as error:
             log.warning("the agent's connection ended: %s", error)
 
     def close(self) -> None:
         """Ends all connections and sockets."""
-        self.loop.close()
+        while self._containers:
+            self._containers.popitem()[1].close()
+        self.clients.cancel()
         self._threads.close()
 
 
@@ -332,7 +332,7 @@ def _network_names(record: Message) -> NetworkNames:
     return NetworkNames(record["name"], subnet, record["names"], record["reverse"], large, sampled)
 
 
-def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -> int:
+async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -> int:
     """Runs until a signal or the agent's `stop`. A second process for the same run directory exits at once."""
     run_dir.mkdir(parents=True, exist_ok=True)
     with (run_dir / PID).open("a+") as pid_file:
@@ -345,19 +345,17 @@ def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -> int:
         pid_file.write(f"{os.getpid()}\n")
         pid_file.flush()
         resolver = Resolver(run_dir, resolv_conf, random.Random())
-        loop = resolver.loop
         for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda *_: loop.stop())
+            asyncio.get_running_loop().add_signal_handler(number, resolver.stopping.set)
         resolver.restore()
         path = socket_path(run_dir)
-        loop.start(serve_connections(loop, _listen_for_agent(path), resolver.converse))
+        listener = resolver.clients.serve_connections(_listen_for_agent(path), resolver.converse)
         if ready_fd is not None:
             with contextlib.suppress(BrokenPipeError):  # the parent process has gone
                 os.write(ready_fd, b"ready\n")
             os.close(ready_fd)
-        loop.run()
-        for number in (signal.SIGTERM, signal.SIGINT):  # a closed loop cannot be stopped
-            signal.signal(number, signal.SIG_IGN)
+        await resolver.stopping.wait()
+        listener.close()
         resolver.close()
         path.unlink(missing_ok=True)
         return 0
@@ -373,10 +371,11 @@ def _listen_for_agent(path: Path) -> socket.socket:
 
 
 def main() -> None:
-    options = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=True))  # argparse would take 400 kB
+    options = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=True))
     ready_fd = int(options["--ready-fd"]) if "--ready-fd" in options else None
+    footprint.bound_heaps()
     logs.set_up()
-    sys.exit(serve(Path(options["--run-dir"]), Path(options["--resolv-conf"]), ready_fd))
+    sys.exit(asyncio.run(serve(Path(options["--run-dir"]), Path(options["--resolv-conf"]), ready_fd)))
 
 
 if __name__ == "__main__":

@@ -6,12 +6,11 @@ wait. The resolver then answers with the tasks that it knows.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import time
 from collections.abc import Set
-
-from agent.network.resolver_loop import Event
 
 PATIENCE = 2.0  # seconds; clients repeat a question after 2.5 s or more
 AGAIN = 600.0  # seconds after which questions wait again for a service that never came
@@ -27,14 +26,14 @@ class Demand:
         self.sampled: Set[str] = frozenset()  # services with endpoints that this host does not know
         self._asked: set[str] = set()
         self._deadlines: dict[str, float] = {}
-        self._urgent = False  # a question began to wait since the last `take`
-        self._became_urgent = Event()
-        self._updated = Event()
+        self._urgent = asyncio.Event()  # a question began to wait since the last `take`
+        self._updated = asyncio.Event()
 
     def update(self, sampled: Set[str]) -> None:
         self.sampled = sampled
         self._deadlines = {key: deadline for key, deadline in self._deadlines.items() if key in sampled}
-        self._updated.notify()
+        self._updated.set()  # wakes the questions that wait now
+        self._updated.clear()
 
     def ask(self, services: Set[str]) -> float:
         """Notes a question about these services. Returns the seconds that it may wait for them."""
@@ -43,8 +42,7 @@ class Demand:
         for key in services & self.sampled:
             if key not in self._deadlines or now > self._deadlines[key] + AGAIN:
                 self._deadlines[key] = now + PATIENCE
-                self._urgent = True
-                self._became_urgent.notify()
+                self._urgent.set()
             latest = max(latest, self._deadlines[key])
         return latest - now
 
@@ -52,15 +50,16 @@ class Demand:
         """Waits until these services are whole, or their time is over."""
         try:
             while seconds := self.ask(services):
-                await self._updated.wait(seconds)
+                async with asyncio.timeout(seconds):
+                    await self._updated.wait()
         except TimeoutError:
             log.warning("no manager sent all tasks of %s; answers have only some", ", ".join(sorted(services)))
 
     async def take(self) -> list[str]:
         """The services that were asked for since the last call. Returns early if a question waits."""
-        if not self._urgent:
-            with contextlib.suppress(TimeoutError):
-                await self._became_urgent.wait(PERIOD)
-        self._urgent = False
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(PERIOD):
+                await self._urgent.wait()
+        self._urgent.clear()
         asked, self._asked = self._asked, set()
         return sorted(asked)

@@ -6,15 +6,15 @@ over TCP, or over UDP if TCP fails.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import ipaddress
 import socket
-import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from agent.network.resolver_loop import Connection
+from agent.network.resolver_sockets import DATAGRAM_BYTES, streams
 from agent.network.resolver_wire import RESOLVER_ADDRESS
 
 TIMEOUT_SECONDS = 2.0  # for each server
@@ -104,22 +104,27 @@ async def _ask(query: bytes, server: str, port: int, kind: socket.SocketKind, op
     family, _, _, _, address = socket.getaddrinfo(server.encode(), port, type=kind, flags=socket.AI_NUMERICHOST)[0]
     # Use a new socket for each question, so that an attacker must guess the source port too.
     with open_socket(family, kind) as asking:
-        connection = Connection(asking, time.monotonic() + TIMEOUT_SECONDS)
-        await connection.connect(address)
-        if kind == socket.SOCK_STREAM:
-            await write_dns(connection, query)
-            return await read_dns(connection)
-        await connection.write(query)
-        while True:
-            reply = await connection.read()
-            if reply[:2] == query[:2]:
-                return reply
+        asking.setblocking(False)
+        loop = asyncio.get_running_loop()
+        async with asyncio.timeout(TIMEOUT_SECONDS):
+            await loop.sock_connect(asking, address)
+            if kind == socket.SOCK_STREAM:
+                async with streams(asking) as (reader, writer):
+                    await write_dns(writer, query)
+                    return await read_dns(reader)
+            await loop.sock_sendall(asking, query)
+            while True:
+                reply = await loop.sock_recv(asking, DATAGRAM_BYTES)
+                if reply[:2] == query[:2]:
+                    return reply
+                await asyncio.sleep(0)  # else a flood of wrong answers would block the loop and the timeout
 
 
-async def read_dns(connection: Connection) -> bytes:
+async def read_dns(reader: asyncio.StreamReader) -> bytes:
     """Reads a DNS message over TCP. Its length comes first. Raises EOFError and OSError."""
-    return await connection.readexactly(int.from_bytes(await connection.readexactly(2), "big"))
+    return await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
 
 
-async def write_dns(connection: Connection, message: bytes) -> None:
-    await connection.write(len(message).to_bytes(2, "big") + message)
+async def write_dns(writer: asyncio.StreamWriter, message: bytes) -> None:
+    writer.write(len(message).to_bytes(2, "big") + message)
+    await writer.drain()

@@ -7,14 +7,10 @@ The request {"op": "asked"} returns the large `services` that containers asked f
 
 from __future__ import annotations
 
+import asyncio
 import json
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from agent.network.resolver_loop import Connection
+from typing import Any
 
 RESOLVER_ADDRESS = "127.0.0.11"
 # The resolver's port inside a container. Port 53 is redirected to it, so a container may run its own DNS server.
@@ -29,7 +25,7 @@ MAX_MESSAGE_BYTES = 64 << 20
 Message = dict[str, Any]
 
 
-async def read_message(reader: asyncio.StreamReader | Connection) -> Message | None:
+async def read_message(reader: asyncio.StreamReader) -> Message | None:
     """Returns the next message; None at the end of the stream. Raises ValueError if it is malformed."""
     try:
         length = int.from_bytes(await reader.readexactly(4), "big")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import errno
-import random
 import socket
 from collections.abc import Iterator
 from functools import partial
@@ -15,11 +15,9 @@ import pytest
 from dnslib import QTYPE, RCODE, RR, DNSRecord
 
 from agent.network import resolver as module
-from agent.network import resolver_demand, resolver_loop, resolver_upstream
-from agent.network.resolver import Resolver
-from agent.network.resolver_loop import Connection, serve_connections
+from agent.network import resolver_demand, resolver_sockets, resolver_upstream
 from agent.network.resolver_wire import encoded
-from tests.unit.network.running_resolver import PATIENCE, LocalContainer, completed, running
+from tests.unit.network.running_resolver import PATIENCE, LocalContainer, LocalResolver
 
 NAMES = {name: ["10.0.16.2"] for name in ("web", "tasks.web", "corp.test")}
 NETWORK = {"name": "backend", "subnet": "10.0.16.0/20", "names": NAMES, "reverse": {}}
@@ -28,8 +26,8 @@ TCP = socket.SOCK_STREAM
 
 
 @pytest.fixture
-def resolver(tmp_path: Path) -> Iterator[Resolver]:
-    with contextlib.closing(Resolver(tmp_path, tmp_path / "resolv.conf", random.Random(1))) as made:
+def resolver(tmp_path: Path) -> Iterator[LocalResolver]:
+    with contextlib.closing(LocalResolver(tmp_path)) as made:
         made.update({"networks": {"n": NETWORK}})
         yield made
 
@@ -81,9 +79,9 @@ def answer_with(server: socket.socket, name: str, zone: str = "", code: int = RC
     server.sendto(reply.pack(), sender)
 
 
-def test_an_alias_hides_only_the_records_that_lead_to_a_host(resolver: Resolver, upstream: socket.socket) -> None:
+def test_an_alias_hides_only_the_records_that_lead_to_a_host(resolver: LocalResolver, upstream: socket.socket) -> None:
     container = LocalContainer(resolver, outside=True)
-    with running(resolver.loop), container.client() as client:
+    with resolver.running(), container.client() as client:
         own = [("corp.test", kind) for kind in ("AAAA", "MX", "CNAME", "HTTPS")]
         for name, kind in (*own, ("web", "TXT"), ("tasks.web", "SRV"), ("web.backend", "SOA")):
             client.send(question(name, kind))
@@ -97,9 +95,9 @@ def test_an_alias_hides_only_the_records_that_lead_to_a_host(resolver: Resolver,
         assert received(client).header.rcode == RCODE.NOERROR, "the name exists here"
 
 
-def test_short_names_are_searched_for_clients_that_do_not(resolver: Resolver, upstream: socket.socket) -> None:
+def test_short_names_are_searched_for_clients_that_do_not(resolver: LocalResolver, upstream: socket.socket) -> None:
     container = LocalContainer(resolver, outside=True, search=["x" * 64, "a.test", "b.test."])
-    with running(resolver.loop), container.client() as client:
+    with resolver.running(), container.client() as client:
         client.send(question("web"))
         assert addresses(client) == {"10.0.16.2"}, "services come first, and no server hears of them"
         client.send(question("files"))
@@ -121,9 +119,9 @@ def test_short_names_are_searched_for_clients_that_do_not(resolver: Resolver, up
         assert received(client).header.rcode == RCODE.NXDOMAIN
 
 
-def test_questions_over_tcp_may_come_in_pieces_and_together(resolver: Resolver) -> None:
+def test_questions_over_tcp_may_come_in_pieces_and_together(resolver: LocalResolver) -> None:
     container, data = LocalContainer(resolver), framed(question("web"))
-    with running(resolver.loop), container.client(TCP) as slow, container.client(TCP) as quick:
+    with resolver.running(), container.client(TCP) as slow, container.client(TCP) as quick:
         slow.sendall(data[:1])
         quick.sendall(data * 2)
         assert addresses(quick) == addresses(quick) == {"10.0.16.2"}
@@ -133,18 +131,20 @@ def test_questions_over_tcp_may_come_in_pieces_and_together(resolver: Resolver) 
         assert slow.recv(1) == b""
 
 
-def test_an_idle_client_is_disconnected(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_client_is_disconnected(resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "IDLE_SECONDS", 0.01)
     container = LocalContainer(resolver)
-    with running(resolver.loop), container.client(TCP) as client:
+    with resolver.running(), container.client(TCP) as client:
         assert client.recv(1) == b""
 
 
-def test_a_container_has_a_limited_number_of_connections(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_container_has_a_limited_number_of_connections(
+    resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "MAX_CONTAINER_STREAMS", 1)
     monkeypatch.setattr(module, "IDLE_SECONDS", 2 * PATIENCE)
     container = LocalContainer(resolver)
-    with running(resolver.loop), container.client(TCP) as first, container.client(TCP) as second:
+    with resolver.running(), container.client(TCP) as first, container.client(TCP) as second:
         assert second.recv(1) == b""
         first.shutdown(socket.SHUT_WR)
         assert first.recv(1) == b""
@@ -155,11 +155,11 @@ def test_a_container_has_a_limited_number_of_connections(resolver: Resolver, mon
 
 @pytest.mark.parametrize("limit", ["MAX_OUTSTANDING", "MAX_CONTAINER_OUTSTANDING"])
 def test_questions_beyond_the_limit_fail_and_own_names_still_resolve(
-    limit: str, resolver: Resolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
+    limit: str, resolver: LocalResolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, limit, 1)
     container = LocalContainer(resolver, outside=True)
-    with running(resolver.loop), container.client() as client:
+    with resolver.running(), container.client() as client:
         for _ in range(2):  # an answer makes room again
             for name in ("first.example", "second.example", "web"):
                 client.send(question(name))
@@ -171,32 +171,30 @@ def test_questions_beyond_the_limit_fail_and_own_names_still_resolve(
 
 
 def test_a_silent_server_gives_a_failure(
-    resolver: Resolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
+    resolver: LocalResolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", 0.01)
     container = LocalContainer(resolver, outside=True)
-    with running(resolver.loop), container.client() as client:
+    with resolver.running(), container.client() as client:
         client.send(question("example.org"))
         assert received(client).header.rcode == RCODE.SERVFAIL
 
 
 def test_an_answer_for_a_container_that_is_gone_is_dropped(
-    resolver: Resolver, upstream: socket.socket, caplog: pytest.LogCaptureFixture
+    resolver: LocalResolver, upstream: socket.socket, caplog: pytest.LogCaptureFixture
 ) -> None:
     gone, other = (LocalContainer(resolver, outside=True) for _ in range(2))
 
-    async def close_on_request(connection: Connection) -> None:
-        await connection.read()
-        gone.served.close()
-        await connection.write(b"closed")
-
-    ours, theirs = socket.socketpair()
-    resolver.loop.start(close_on_request(Connection(theirs)))
-    with ours, theirs, running(resolver.loop), gone.client() as client, other.client() as later:
+    with (
+        resolver.connect(resolver.converse) as agent,
+        resolver.running(),
+        gone.client() as client,
+        other.client() as later,
+    ):
         client.send(question("example.org"))
         upstream.recv(1, socket.MSG_PEEK)
-        ours.send(b"close")
-        assert ours.recv(6) == b"closed"
+        agent.sendall(encoded({"op": "update", "containers": {gone.id: None}}))
+        assert b'"ok": true' in agent.recv(4096)
         answer_one(upstream)
         later.send(question("example.org"))
         answer_one(upstream)
@@ -206,15 +204,13 @@ def test_an_answer_for_a_container_that_is_gone_is_dropped(
 
 @pytest.mark.parametrize("whole", [True, False])
 def test_a_question_about_a_large_service_waits_for_its_tasks_but_not_for_ever(
-    whole: bool, resolver: Resolver, monkeypatch: pytest.MonkeyPatch
+    whole: bool, resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resolver_demand, "PERIOD", PATIENCE)
     monkeypatch.setattr(resolver_demand, "PATIENCE", PATIENCE if whole else 0.01)
     resolver.update({"networks": {"n": LARGE}})
     container = LocalContainer(resolver)
-    agent, theirs = socket.socketpair()
-    resolver.loop.start(resolver.converse(Connection(theirs)))
-    with agent, theirs, running(resolver.loop), container.client() as client:
+    with resolver.connect(resolver.converse) as agent, resolver.running(), container.client() as client:
         agent.sendall(encoded({"op": "asked"}))
         client.send(question("web"))
         assert b'"services": ["n/s"]' in agent.recv(4096)
@@ -225,14 +221,14 @@ def test_a_question_about_a_large_service_waits_for_its_tasks_but_not_for_ever(
 
 
 def test_a_question_that_crashes_its_task_does_not_end_the_listener(
-    resolver: Resolver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def answer(container: object, query: bytes, **_: object) -> bytes:
         return b"%d" % (1 // int(query))
 
     monkeypatch.setattr(resolver, "answer", answer)
     container = LocalContainer(resolver)
-    with running(resolver.loop), container.client() as client:
+    with resolver.running(), container.client() as client:
         client.send(b"0")
         client.send(b"1")
         assert client.recv(1) == b"1"
@@ -240,9 +236,9 @@ def test_a_question_that_crashes_its_task_does_not_end_the_listener(
 
 
 def test_a_client_waits_while_the_resolver_lacks_descriptors(
-    resolver: Resolver, monkeypatch: pytest.MonkeyPatch
+    resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resolver_loop, "PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(resolver_sockets, "PAUSE_SECONDS", 0.01)
     errors = [OSError(errno.EMFILE, "Too many open files")]
 
     class Listener(socket.socket):
@@ -254,19 +250,35 @@ def test_a_client_waits_while_the_resolver_lacks_descriptors(
     listener, long = Listener(), bytes(8 << 20)  # more than the socket's buffer holds
     listener.bind(("127.0.0.1", 0))
     listener.listen()
-    resolver.loop.start(serve_connections(resolver.loop, listener, lambda connection: connection.write(long)))
-    with running(resolver.loop), socket.create_connection(listener.getsockname(), PATIENCE) as client:
+
+    async def send(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(long)
+        await writer.drain()
+
+    resolver.serve(listener, send)
+    with resolver.running(), socket.create_connection(listener.getsockname(), PATIENCE) as client:
         with client.makefile("rb") as stream:
             assert stream.read() == long
         assert not errors
 
 
-def test_a_deadline_also_ends_a_read_that_could_go_on() -> None:
-    async def read_late(sock: socket.socket) -> None:
-        with pytest.raises(TimeoutError):
-            await Connection(sock, deadline=0.0).read()
+def test_the_agent_gets_an_answer_to_its_stop(resolver: LocalResolver) -> None:
+    with resolver.connect(resolver.converse) as agent, resolver.running():
+        agent.sendall(encoded({"op": "stop"}))
+        assert b'"ok": true' in agent.recv(4096)
+    assert resolver.stopping.is_set()
 
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        theirs.send(b"more")
-        completed(read_late(ours))
+
+async def test_wrong_answers_without_a_pause_do_not_outlast_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Flooded(socket.socket):
+        def recv(self, *_: int) -> bytes:
+            return b"\xff\xff"
+
+    monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", 0.01)
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind(("127.0.0.1", 0))
+        port = server.getsockname()[1]
+        reply = await resolver_upstream.forward(
+            bytes(12), ("127.0.0.1",), stream=False, port=port, opener=lambda _: Flooded
+        )
+    assert reply is None

@@ -21,7 +21,6 @@ from agent.network.resolver_client import ResolverClient
 from agent.network.resolver_wire import VERSION
 from agent.network.wiring import wire
 from tests.unit.network.cluster import BACKEND, CLOSED, INGRESS, attachment, overlay, realised, view
-from tests.unit.network.running_resolver import completed
 
 
 def refusing(number: int) -> Any:
@@ -195,9 +194,7 @@ async def test_questions_are_no_way_out_of_internal_networks(tmp_path: Path, mon
         plane = LinuxDataPlane(tmp_path, tmp_path, resolv_conf_path=host)
         container = plane._containers.described(Attached(wiring, 1))
         await plane.stop()
-        assert (
-            DNSRecord.parse(completed(resolver.upstream(container, query, stream=False))).header.rcode == RCODE.SERVFAIL
-        )
+        assert DNSRecord.parse(await resolver.upstream(container, query, stream=False)).header.rcode == RCODE.SERVFAIL
         assert asked.pop() == servers
     resolver.close()
 

@@ -10,7 +10,6 @@ import pytest
 from dnslib import RCODE, RR, DNSRecord
 
 from agent.network.resolver_upstream import forward
-from tests.unit.network.running_resolver import completed
 
 QUERY = bytes(DNSRecord.question("example.org").pack())
 
@@ -56,7 +55,7 @@ async def servers(*rcodes: int) -> AsyncIterator[tuple[tuple[str, ...], int]]:
 )
 async def test_the_next_server_is_asked_if_one_fails(rcodes: tuple[int, ...], expected: int) -> None:
     async with servers(*rcodes) as (addresses, port):
-        reply = await asyncio.to_thread(completed, forward(QUERY, addresses, stream=False, port=port))
+        reply = await forward(QUERY, addresses, stream=False, port=port)
     assert reply is not None and DNSRecord.parse(reply).header.rcode == expected
 
 
@@ -73,5 +72,5 @@ async def test_a_question_over_tcp_is_forwarded_over_tcp_or_else_over_udp(answer
             with contextlib.suppress(OSError):
                 await stack.enter_async_context(await asyncio.start_server(echo, addresses[0], port))
                 break
-        reply = await asyncio.to_thread(completed, forward(QUERY, addresses, stream=True, port=port))
+        reply = await forward(QUERY, addresses, stream=True, port=port)
     assert reply is not None and DNSRecord.parse(reply).header.rcode == (RCODE.NOERROR if answers else RCODE.NXDOMAIN)
