@@ -3,25 +3,20 @@ that do I/O."""
 
 from __future__ import annotations
 
-import sys
-
-from swarm.host import footprint
-
-footprint.begin()
-
-# ruff: noqa: E402 – everything else is imported by a process that was told to stay small
 import asyncio
 import os
 import random
+import sys
 from collections.abc import Sequence
 
-from swarm.host import logs
+from swarm.host import footprint, logs
 
 from agent.node.options import Options, parse
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Entry point. Ends with the exit code of the error that stopped it."""
+    footprint.bound_heaps()
     options = parse(arguments)
     # Children start through vfork and exec, so gRPC's fork handlers would only slow them down and log about it.
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"

@@ -9,7 +9,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.host import footprint
 from swarm.host.logs import one_line
 from swarm.specs.log_drivers import FACILITIES, SYSLOG_SCHEMES, server_address
 from swarm.specs.quantities import truth
@@ -88,7 +87,6 @@ def tls(options: Mapping[str, str]) -> ssl.SSLContext:
 
     from swarm.host.tls import client_context
 
-    footprint.load_tls()
     authority, certificate = options.get("syslog-tls-ca-cert"), options.get("syslog-tls-cert")
     context = client_context(authority)
     if truth(options.get("syslog-tls-skip-verify", "false"), "syslog-tls-skip-verify"):

@@ -16,24 +16,17 @@ Only `swarmd` starts it, with pairs of an option and its value:
 
 from __future__ import annotations
 
-import sys
-
-from swarm.host import footprint
-
-OPTIONS = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=False))  # argparse would take 400 kB
-
-footprint.begin(kept_bytes=3 << 20)  # else the kernel would take back and clear the buffers of a stream all the time
-
-# ruff: noqa: E402 – everything else is imported by a process that was told to stay small
 import asyncio
 import gc
 import os
 import signal
 import socket
+import sys
 from pathlib import Path
 
-from swarm.host import logs
+from swarm.host import footprint, logs
 
+OPTIONS = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=False))
 IDLE = 300.0  # seconds without clients until the process ends
 LAST_ACCEPTED = 0.1  # seconds in which a connection that was accepted at the last moment shows up
 
@@ -52,7 +45,6 @@ async def serve() -> None:
     await server.start_socket(_socket("--socket-fd"))
     over_tls = None
     if "--tls-fd" in OPTIONS:
-        footprint.load_tls()
         from swarm.identity.peers import TlsFiles
 
         from orchestrator.docker_api.tls import TlsListener
@@ -62,7 +54,6 @@ async def serve() -> None:
     os.write(ready, b"ready\n")
     os.close(ready)
     waiting = asyncio.create_task(server.unused(IDLE))
-    # asyncio's own handlers would load `inspect`, which takes 1 MB.
     signal.signal(signal.SIGTERM, lambda *_: waiting.get_loop().call_soon_threadsafe(waiting.cancel))
     gc.freeze()
     tidying = asyncio.create_task(footprint.keep_small())
@@ -80,6 +71,7 @@ def _socket(option: str) -> socket.socket:
 
 
 if __name__ == "__main__":
+    footprint.bound_heaps(3 << 20)  # else the kernel would take back and clear the buffers of a stream all the time
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     logs.set_up()
     asyncio.run(serve())

@@ -7,22 +7,16 @@ disk is damaged, and 12 if a newer version wrote it.
 
 from __future__ import annotations
 
-import sys
-
-from swarm.host import footprint
-
-footprint.begin()
-
-# ruff: noqa: E402 – everything else is imported by a process that was told to stay small
 import asyncio
 import json
 import logging
+import sys
 from collections.abc import Sequence
 from dataclasses import replace
 
 from swarm.clock import SystemClock
 from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
-from swarm.host import logs
+from swarm.host import footprint, logs
 from swarm.ids import id_source
 from swarm.rpc import loop
 
@@ -34,6 +28,7 @@ EXIT_TOO_OLD = 12
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command; returns the process's exit code."""
+    footprint.bound_heaps()
     options = parse(arguments)
     logs.set_up()
     try:

@@ -12,7 +12,6 @@ import re
 from urllib.parse import SplitResult, urlsplit
 
 from swarm.errors import InvalidArgument, Unavailable
-from swarm.host import footprint
 
 DEADLINE = 15.0  # seconds for everything
 MAX_URL = 2000  # characters
@@ -75,7 +74,6 @@ async def _exchange(parts: SplitResult, body: bytes) -> str:
     if parts.scheme == "https":
         from swarm.host.tls import client_context  # only managers that send need it
 
-        footprint.load_tls()
         context = await asyncio.to_thread(client_context)
     port = parts.port or (443 if context is not None else 80)
     reader, writer = await asyncio.open_connection(parts.hostname, port, ssl=context, limit=MAX_LINE)

@@ -7,19 +7,13 @@ API does, and answers with one line. Meanwhile it notes when each tick of the pr
 
 from __future__ import annotations
 
-import sys
-
-from swarm.host import footprint
-
-footprint.begin()
-
-# ruff: noqa: E402 – as in a manager: everything else is imported by a process that was told to stay small
 import asyncio
 import json
 import logging
 import os
 import queue
 import random
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
@@ -27,7 +21,7 @@ from typing import Any
 
 from swarm.clock import SystemClock, timestamp
 from swarm.errors import SwarmError
-from swarm.host import logs
+from swarm.host import footprint, logs
 from swarm.identity.peers import TlsFiles
 from swarm.ids import id_source
 from swarm.rpc.servers import RpcServer
@@ -366,5 +360,6 @@ async def main(directory: Path, name: str, members: dict[str, str]) -> None:
 
 
 if __name__ == "__main__":
+    footprint.bound_heaps()  # as in a manager
     logs.set_up()
     asyncio.run(main(Path(sys.argv[1]), sys.argv[2], json.loads(sys.argv[3])))

@@ -1,16 +1,15 @@
-"""Keeps our programs small and quick to start: they skip libraries that they do not need, and return freed memory.
+"""Keeps our programs small and quick to start.
 
-A daemon calls `begin` first, before it imports asyncio. docs/performance.md has the measurements.
+Daemons limit their heaps and return freed memory. Commands, which are short-lived, also postpone the imports of libraries
+that they rarely need. docs/performance.md has the measurements.
 """
 
 from __future__ import annotations
 
 import contextlib
 import gc
-import importlib.util
 import sys
 import threading
-import typing
 from collections.abc import Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
@@ -26,12 +25,6 @@ _MAPPED_BYTES = 1 << 20  # allocations of at least this size are mapped, and ret
 _SMALL_BLOCKS = 250_000  # of Python's allocator; a manager starts with about 170,000
 _PILE = 200  # objects that are new since the last collection
 _FULL_PERIOD = 600.0  # seconds between two full collections, at most
-# Daemons load these at their first use (see `postponed`), which saves each of them up to 4 MB.
-_RARELY_USED = frozenset((
-    "google.protobuf.internal.python_message", "google.protobuf.json_format", "bz2", "calendar", "csv",
-    "decimal", "gzip", "h11", "inspect", "locale", "lzma", "pickle", "shutil", "tarfile", "tempfile", "textwrap",
-    "tokenize", "typing_extensions", "zoneinfo",
-))  # fmt: skip
 
 
 @contextlib.contextmanager
@@ -116,49 +109,6 @@ class _Postponed(ModuleType):
         return ModuleType.__getattribute__(self, name)
 
 
-def begin_without_asyncio(*, kept_bytes: int = _KEPT_BYTES) -> None:
-    """Limits the heap, and postpones the modules that daemons rarely use."""
-    bound_heaps(kept_bytes)
-    sys.meta_path.insert(0, _Finder(_RARELY_USED))
-
-
-def begin(*, kept_bytes: int = _KEPT_BYTES) -> None:
-    """Also loads asyncio and hashlib, but without OpenSSL, which saves 4 MB per process. gRPC encrypts connections with
-    its own TLS library. Other users of TLS call `load_tls` first."""
-    begin_without_asyncio(kept_bytes=kept_bytes)
-    _spare_typing_extensions()
-    with without("ssl"):
-        import asyncio  # noqa: F401
-    # Python's own hash functions are fast enough for our few hundred bytes. Some Python builds have only those of
-    # OpenSSL.
-    if any(importlib.util.find_spec(name) for name in ("_sha256", "_sha2")):
-        with without("_hashlib"):
-            import hashlib
-            import hmac  # noqa: F401
-
-        if not hasattr(hashlib, "sha256"):
-            del sys.modules["hashlib"]
-
-
-def _spare_typing_extensions() -> None:
-    """gRPC imports two names from this module of 600 kB, only for its annotations. Any other name loads the module."""
-    import typing_extensions
-
-    if not is_loaded("typing_extensions"):
-        vars(typing_extensions).update(Self=typing.Self, TypeIs=getattr(typing, "TypeIs", typing.TypeGuard))
-
-
-def load_tls() -> None:
-    """Lets asyncio use TLS, although it was loaded without OpenSSL."""
-    import ssl
-    from asyncio import base_events, selector_events, sslproto
-
-    if vars(sslproto)["ssl"] is None:
-        importlib.reload(sslproto)
-        for module in (base_events, selector_events):
-            vars(module)["ssl"] = ssl
-
-
 def give_back() -> None:
     """Returns free heap pages to the system. Call it after a burst of work; it takes under a millisecond if few
     pages are free."""
@@ -186,9 +136,9 @@ async def keep_small(period: float = 1.0) -> None:
         waited += pause
 
 
-def bound_heaps(kept_bytes: int) -> None:
+def bound_heaps(kept_bytes: int = _KEPT_BYTES) -> None:
     """Limits the memory that glibc keeps. By default it gives each thread its own heap and keeps large freed blocks.
-    gRPC has many threads that need little memory."""
+    gRPC has many threads that need little memory. Call it before any thread starts."""
     mallopt = getattr(_c_library(), "mallopt", None)  # musl has no mallopt, and no heaps per thread
     if mallopt is not None:
         mallopt(_M_ARENA_MAX, 1)

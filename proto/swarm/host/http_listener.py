@@ -6,24 +6,18 @@ token.
 
 from __future__ import annotations
 
-import asyncio
 import hmac
 import ipaddress
 import socket
+import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from swarm.errors import FailedPrecondition, InternalError, InvalidArgument
-from swarm.host import footprint
 from swarm.host.http_messages import Document, Request, plain
 from swarm.host.http_server import HttpServer
 from swarm.identity.enrolment import split_address
 from swarm.identity.peers import TlsFiles
-from swarm.rpc.cancellation import cancelled
-
-if TYPE_CHECKING:
-    import ssl
 
 MIN_TOKEN = 16  # characters
 
@@ -46,8 +40,6 @@ class HttpListener:
         self._server = HttpServer(self._answer)
         self._context: ssl.SSLContext | None = None  # with the certificate that was written at `_certificate_written`
         self._certificate_written = 0
-        self._listening: socket.socket | None = None  # for TLS
-        self._waiting: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Raises InternalError if the address is taken."""
@@ -56,23 +48,11 @@ class HttpListener:
                 await self._server.start(self._host, self._port)
             else:
                 family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
-                self._listening = socket.create_server((self._host, self._port), family=family)
-                self._waiting = asyncio.create_task(self._serve_tls(self._listening))
+                context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+                context.sni_callback = self._choose_certificate
+                await self._server.start_socket(socket.create_server((self._host, self._port), family=family), context)
         except OSError as error:
             raise InternalError(f"metrics cannot be served on {self._host}:{self._port}: {error.strerror}") from error
-
-    async def _serve_tls(self, listening: socket.socket) -> None:
-        """Loads OpenSSL when the first client comes."""
-        loop, came = asyncio.get_running_loop(), asyncio.Event()
-        loop.add_reader(listening, came.set)
-        try:
-            await came.wait()
-        finally:
-            loop.remove_reader(listening)
-        footprint.load_tls()
-        context = _server_context()
-        context.sni_callback = self._choose_certificate
-        await self._server.start_socket(listening, context)
 
     def _choose_certificate(self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> int | None:
         """Sets the certificate of a new connection. A node renews its certificate, and has none before it joins."""
@@ -80,7 +60,7 @@ class HttpListener:
         try:
             written = self._tls.certificate.stat().st_mtime_ns
             if self._context is None or written != self._certificate_written:
-                context = _server_context()
+                context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
                 context.load_cert_chain(self._tls.certificate, self._tls.key)
                 self._context, self._certificate_written = context, written
         except OSError:
@@ -91,14 +71,10 @@ class HttpListener:
     @property
     def port(self) -> int:
         """The bound port."""
-        return self._server.port if self._listening is None else int(self._listening.getsockname()[1])
+        return self._server.port
 
     async def stop(self) -> None:
-        if self._waiting is not None:
-            await cancelled(self._waiting)
         await self._server.stop()
-        if self._listening is not None:
-            self._listening.close()
 
     async def _answer(self, request: Request) -> Document:
         if self._token is not None and not self._knows_token(request):
@@ -113,12 +89,6 @@ class HttpListener:
     def _knows_token(self, request: Request) -> bool:
         assert self._token is not None
         return hmac.compare_digest(request.headers.get("authorization", "").encode(), b"Bearer " + self._token)
-
-
-def _server_context() -> ssl.SSLContext:
-    import ssl  # costs 4 MB, and a listener on loopback does not need it
-
-    return ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 
 
 def is_loopback(host: str) -> bool:

@@ -97,16 +97,18 @@ def test_a_postponed_package_loads_whole_from_another_thread_and_with_imports_of
         del sys.modules[name]
 
 
-def test_a_daemon_that_began_without_openssl_can_use_tls() -> None:
-    """Webhooks, log servers and metrics need it."""
-    program = """
+@pytest.mark.parametrize(
+    "program",
+    ["agent.main", "agent.network.resolver", "orchestrator.manager.__main__", "orchestrator.docker_api.__main__"],
+)
+def test_a_daemon_leaves_imports_and_tls_as_python_has_them(program: str) -> None:
+    """Webhooks, log servers and metrics use TLS on asyncio without any preparation."""
+    code = f"""
 import sys
-from swarm.host import footprint
-footprint.begin()
+finders = list(sys.meta_path)
+import {program}
 import asyncio, socket
-import agent.node.daemon, agent.images.store, orchestrator.manager.process
-assert not {"ssl", "tarfile"} & set(sys.modules)
-footprint.load_tls()
+assert sys.meta_path == finders
 
 async def greet():
     ours, theirs = socket.socketpair()
@@ -114,31 +116,18 @@ async def greet():
     await asyncio.open_connection(sock=ours, ssl=True, server_hostname="server")
 asyncio.run(greet())
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120, check=False)
     assert "ssl.SSLError" in done.stderr, done.stderr
 
 
-def test_importing_a_name_that_a_postponed_module_has_already_does_not_load_it(module: str) -> None:
-    with postponed(module):
-        vars(__import__(module))["KNOWN"] = 1
-    assert __import__(module, fromlist=["KNOWN"]).KNOWN == 1
-    assert loads() == 0
-    assert __import__(module, fromlist=["ANSWER"]).ANSWER == 42
-
-
 # No daemon needs these until somebody uses a rare feature.
-HEAVY = (
-    "ssl _hashlib cryptography prometheus_client typing_extensions importlib.metadata tarfile h11 yaml typer pyroute2"
-)
+HEAVY = "prometheus_client yaml typer pyroute2"
 
 
 @pytest.mark.parametrize(
     ("start", "unwanted"),
     [
-        (
-            "footprint.begin_without_asyncio(); import agent.network.resolver",
-            "asyncio argparse hashlib inspect grpc google",
-        ),
+        ("import agent.network.resolver", "grpc google"),
         (
             "import agent.main, agent.node.daemon, agent.images.store, agent.network.plane, agent.runtime.oci",
             "dnslib agent.images.registry agent.node.recovery agent.volumes.capture agent.volumes.transfer "
@@ -148,13 +137,12 @@ HEAVY = (
             "import orchestrator.manager.__main__, orchestrator.manager.process",
             "orchestrator.api.logs orchestrator.manager.offline swarm.host.http_connection swarm.monitoring.table",
         ),
-        # A dataclass without a docstring loads `inspect`.
-        ("import orchestrator.docker_api.__main__, orchestrator.docker_api.apis", "argparse inspect"),
+        ("import orchestrator.docker_api.__main__, orchestrator.docker_api.apis", ""),
     ],
     ids=["resolver", "swarmd", "manager", "docker-api"],
 )
 def test_a_daemon_starts_without_the_modules_that_it_rarely_uses(start: str, unwanted: str) -> None:
     """They would stay in memory on every host. Import them in the function that needs them."""
-    program = f"import sys; from swarm.host import footprint; {start}; print(*filter(footprint.is_loaded, sys.modules))"
+    program = f"import sys; {start}; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)
     assert set(done.stdout.split()) & {*HEAVY.split(), *unwanted.split()} == set()
