@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Iterator
 
 from swarm.clock import seconds_of
-from swarm.identity import certificate_text
+from swarm.identity.keys import expiry
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
@@ -44,7 +44,7 @@ def swarm_findings(snapshot: Snapshot, observed: Observed, now: float) -> Iterat
 def _authority(snapshot: Snapshot, cluster: types.Cluster, now: float) -> Iterator[Finding]:
     left = CA_EXPIRES_SOON
     if cluster.ca.certificate_pem:
-        left = certificate_text.expiry(certificate_text.ders_of_pem(cluster.ca.certificate_pem)[0]) - now
+        left = expiry(cluster.ca.certificate_pem) - now
     if left < CA_EXPIRES_SOON:
         yield finding(
             "certificate",

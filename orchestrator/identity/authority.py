@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from swarm.errors import InternalError, InvalidArgument
-from swarm.identity.keys import ders_of
+from swarm.identity.keys import ders_of, pem_of
 from swarm.identity.peers import BACKDATED_SECONDS, Role
 from swarm.identity.tokens import JoinToken, ca_digest
 from swarm.ids import is_id
@@ -280,10 +280,12 @@ def successor(before: RootAuthority, certificate_pem: bytes, private_key_pem: by
     if not certificate_pem and not private_key_pem:
         made = RootAuthority.create(before.cluster_id, now, before._certificate.subject)
     else:
-        if len(ders_of(certificate_pem)) != 1:
+        certificates = ders_of(certificate_pem)
+        if len(certificates) != 1:
             raise InvalidArgument("the CA certificate must be a single certificate")
         try:
-            made = RootAuthority(before.cluster_id, certificate_pem, private_key_pem)
+            # Keep only the certificate: every node gets it, and the file may hold other text, even the key.
+            made = RootAuthority(before.cluster_id, pem_of(certificates[0]), private_key_pem)
         except InternalError as error:
             raise InvalidArgument("the CA's certificate and its private key (PEM, not encrypted) are needed") from error
     return before.succeeded_by(made, now)

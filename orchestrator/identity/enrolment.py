@@ -4,7 +4,7 @@ Both run on the leader, and `api.forwarding` forwards calls to it. The secret of
 makes one transaction. A host can safely repeat it, because the same request finds the node that it created before. A
 renewal gives a node a certificate for its current role, which is how promotions and demotions reach it.
 
-A join or renewal starts a process on the leader, and a join also makes a transaction. So the manager that receives a
+A join or renewal costs the leader a signature, and a join also makes a transaction. So the manager that receives a
 request checks it first (`admit`): the secret of a join, or how often a node renews.
 """
 
@@ -63,6 +63,7 @@ class EnrolmentService(EnrolmentServicer):
         self._clock = clock
         self._ids = ids
         self._is_current = is_current
+        self._adding = asyncio.Lock()  # each join changes the cluster object, so concurrent ones would only conflict
 
     async def admit(self, request: enrolment_pb2.JoinRequest) -> None:
         """Raises Unauthenticated if the secret is wrong. A manager that is catching up leaves the check to the leader."""
@@ -119,7 +120,8 @@ class EnrolmentService(EnrolmentServicer):
                 availability=request.availability,
             )
 
-        result = await self._transactions.update(decide, request_id=request.request_id)
+        async with self._adding:
+            result = await self._transactions.update(decide, request_id=request.request_id)
         for obj in result.objects:
             if isinstance(obj, types_pb2.Node) and obj.role == role:
                 if not result.replayed:

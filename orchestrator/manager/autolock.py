@@ -17,7 +17,7 @@ from typing import Any
 import grpc
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, ManagerLocked, SwarmError
-from swarm.host import apart
+from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Peer, TlsMaterial
 from swarm.identity.renewal import Renewal, renew_at
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
@@ -100,7 +100,7 @@ class AutoLock:
 
     async def _agent_certificate(self) -> TlsMaterial:
         tls = self._keys()
-        made = await apart.new_key_and_request(tls.peer.name)
+        made = new_key_and_request(tls.peer.name)
         failure: SwarmError = FailedPrecondition("no manager's address is known")
         for address in self._managers():
             try:

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import socket
 
-from swarm.host.footprint import without
-
 _ntop = socket.inet_ntop
-with without("cryptography"):  # pysyncobj imports it for its own encryption, which we do not use: saves 8 MB
-    import pysyncobj.syncobj  # noqa: F401
+import pysyncobj.syncobj  # noqa: F401
+
 socket.inet_ntop = _ntop  # undo the library's replacement, which works on Windows only
 
 # ruff: noqa: E402 – only now: they import the library as well

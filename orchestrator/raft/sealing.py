@@ -12,8 +12,8 @@ import contextlib
 import os
 from pathlib import Path
 
-from nacl.bindings import crypto_aead_aes256gcm_decrypt, crypto_aead_aes256gcm_encrypt
-from nacl.exceptions import CryptoError, UnavailableError
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from swarm.errors import FailedPrecondition, InternalError
 from swarm.identity.peers import write_atomically
 
@@ -27,14 +27,10 @@ class Sealed(InternalError):
 
 
 class Sealer:
-    """Encrypts and decrypts with one key.
-
-    It uses libsodium, which needs 5 MB less memory than `cryptography`. But libsodium has AES only for processors with
-    instructions for it. Both libraries write the same bytes.
-    """
+    """Encrypts and decrypts with one key."""
 
     def __init__(self, key: bytes) -> None:
-        self._cipher: _Sodium | _Portable = _Sodium(key) if _Sodium.works() else _Portable(key)
+        self._cipher = AESGCM(key)
 
     def seal(self, data: bytes, context: bytes) -> bytes:
         nonce = os.urandom(_NONCE_BYTES)
@@ -43,41 +39,11 @@ class Sealer:
     def open(self, data: bytes, context: bytes) -> bytes:
         """Decrypts `data`. Raises Sealed if the key or the context is wrong."""
         if len(data) >= OVERHEAD_BYTES:
-            with contextlib.suppress(self._cipher.refusal):
+            with contextlib.suppress(InvalidTag):
                 return self._cipher.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], context)
         raise Sealed(
             "it was sealed with another data key than this manager has; put the right key file back (certificates/raft.key)"
         )
-
-
-class _Sodium:
-    refusal: type[Exception] = CryptoError
-
-    def __init__(self, key: bytes) -> None:
-        self._key = key
-
-    @classmethod
-    def works(cls) -> bool:
-        try:
-            return bool(cls(bytes(KEY_BYTES)).encrypt(bytes(_NONCE_BYTES), b"", b""))
-        except UnavailableError:
-            return False
-
-    def encrypt(self, nonce: bytes, data: bytes, context: bytes) -> bytes:
-        return crypto_aead_aes256gcm_encrypt(data, context, nonce, self._key)
-
-    def decrypt(self, nonce: bytes, data: bytes, context: bytes) -> bytes:
-        return crypto_aead_aes256gcm_decrypt(data, context, nonce, self._key)
-
-
-class _Portable:
-    def __init__(self, key: bytes) -> None:
-        from cryptography.exceptions import InvalidTag
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
-        cipher = AESGCM(key)
-        self.encrypt, self.decrypt = cipher.encrypt, cipher.decrypt
-        self.refusal: type[Exception] = InvalidTag
 
 
 def open_sealed(sealer: Sealer | None, data: bytes, context: bytes) -> bytes:

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from swarm.clock import seconds_of
-from swarm.identity import certificate_text
+from swarm.identity.keys import expiry
 from swarm.monitoring import table
 from swarm.monitoring.exposition import Page
 from swarm.names import NODE_LEFT, STACK_LABEL
@@ -124,7 +124,7 @@ def _add_services(page: Page, snapshot: Snapshot, counters: TaskCounters) -> Non
 def _add_certificates(page: Page, cluster: types.Cluster | None) -> None:
     if cluster is None:
         return
-    page.add(table.CA_EXPIRY, certificate_text.expiry(certificate_text.ders_of_pem(cluster.ca.certificate_pem)[0]))
+    page.add(table.CA_EXPIRY, expiry(cluster.ca.certificate_pem))
     newest: dict[tuple[str, str], float] = {}
     for issued in cluster.certificates:
         if not issued.HasField("revoked_at"):

@@ -16,8 +16,7 @@ from dataclasses import dataclass
 import grpc
 
 from swarm.errors import Busy, InvalidArgument, OutcomeUnknown, SwarmError, Unauthenticated, Unavailable, from_rpc
-from swarm.host import apart
-from swarm.identity.keys import ders_of, pem_of
+from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import TlsFiles
 from swarm.identity.tokens import JoinToken, ca_digest, parse_token
 from swarm.names import CLUSTER_PORT, ENROLMENT_PORT, MANAGER_TLS_NAME
@@ -28,7 +27,7 @@ from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
 
 CONNECT_TIMEOUT = 5.0  # seconds, to one address
-CALL_TIMEOUT = 120.0  # seconds; signing takes long on a slow manager, or during an election
+CALL_TIMEOUT = 120.0  # seconds; a join takes long on a slow manager, or during an election
 _BACKOFF = Backoff(first=0.2, maximum=2.0, attempts=3)
 _TURN = Backoff(first=0.5, maximum=5.0, attempts=100)  # if hundreds of hosts join at once, they take turns
 
@@ -65,7 +64,7 @@ async def join(
     targets = [with_default_port(address) for address in addresses]
     if not targets:
         raise InvalidArgument("joining needs the address of at least one manager, as HOST or HOST:PORT")
-    keys = await apart.new_key_and_request(hostname)
+    keys = new_key_and_request(hostname)
     request = enrolment_pb2.JoinRequest(
         secret=parsed.secret,
         csr_pem=keys.csr_pem,
@@ -84,7 +83,7 @@ async def join(
     answer = await retry(attempt, backoff=backoff, rng=chance, on=(Unavailable, OutcomeUnknown))
     if parsed.digest not in map(ca_digest, ders_of(answer.ca_pem)):
         raise Unauthenticated("the manager answered with another CA certificate than the join token names")
-    await apart.check_issued(keys.key_pem, answer.certificate_pem, answer.ca_pem)
+    check_issued(keys.key_pem, answer.certificate_pem, answer.ca_pem)
     await asyncio.to_thread(files.write, keys.key_pem, answer.certificate_pem, answer.ca_pem)
     return Joined(answer.node_id, answer.cluster_id, answer.role, tuple(answer.managers))
 
@@ -135,7 +134,9 @@ async def fetch_ca(target: str, token: JoinToken) -> bytes:
 
     Raises Unauthenticated if the chain does not contain it, Unavailable if the server does not answer.
     """
-    for der in await apart.shown_chain(*split_address(target)):
+    from swarm.identity.tls_chain import shown_chain  # loads OpenSSL, which commands do not need
+
+    for der in await asyncio.to_thread(shown_chain, *split_address(target)):
         if ca_digest(der) == token.digest:
             return pem_of(der)
     raise Unauthenticated(

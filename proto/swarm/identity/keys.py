@@ -1,14 +1,14 @@
 """A node's private key, and the certificate signing request for it. The key never leaves the node.
 
-Agents call the functions that need the cryptographic library through `swarm.host.apart`.
+`cryptography` is imported late, because most commands do not need it and should start quickly.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 
 from swarm.errors import InternalError, InvalidArgument
-from swarm.identity import certificate_text
 
 
 @dataclass(frozen=True)
@@ -43,18 +43,32 @@ def der_of(pem: bytes) -> bytes:
 
 def ders_of(pem: bytes) -> list[bytes]:
     """All certificates in `pem`, as DER. Raises InvalidArgument if there is none."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import Encoding
+
     try:
-        return certificate_text.ders_of_pem(pem)
-    except ValueError as error:
-        raise InvalidArgument(f"not a certificate in PEM: {error}") from error
+        return [certificate.public_bytes(Encoding.DER) for certificate in x509.load_pem_x509_certificates(pem)]
+    except (ValueError, x509.InvalidVersion) as error:
+        raise InvalidArgument("not a certificate in PEM: there is none, or it is damaged") from error
 
 
 def pem_of(der: bytes) -> bytes:
     """Converts one certificate. Raises InvalidArgument if `der` is not a certificate."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import Encoding
+
     try:
-        return certificate_text.pem_of_der(der)
-    except ValueError as error:
+        return x509.load_der_x509_certificate(der).public_bytes(Encoding.PEM)
+    except (ValueError, x509.InvalidVersion) as error:
         raise InvalidArgument(f"not a certificate in DER: {error}") from error
+
+
+@lru_cache(maxsize=16)
+def expiry(pem: bytes) -> float:
+    """When the first certificate in `pem` expires, in seconds since the epoch. Raises ValueError if there is none."""
+    from cryptography import x509
+
+    return x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp()
 
 
 def check_issued(key_pem: bytes, certificate_pem: bytes, ca_pem: bytes) -> None:

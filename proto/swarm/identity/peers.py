@@ -18,9 +18,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarm.errors import FailedPrecondition, ResourceExhausted, Unauthenticated, is_disk_full
-from swarm.identity import certificate_text
 
 if TYPE_CHECKING:
+    from cryptography import x509
+
     from swarm.v1.types_pb2 import Cluster
 
 BACKDATED_SECONDS = 3600.0  # certificates start this much before their issue, because hosts' clocks differ
@@ -49,7 +50,7 @@ class Peer:
     expires_at: float = float("inf")  # seconds since the epoch
     issued_at: float = 0.0  # seconds since the epoch; not backdated
     serial: str = ""  # serial number of the certificate, hexadecimal
-    authority: str = ""  # the key that signed the certificate (`certificate_text.key_identifier` of its CA)
+    authority: str = ""  # the key that signed the certificate (see `authorities`); empty if it names none
     relayed: bool = False  # a client of Docker's TCP port, for whom that process calls the local sockets
 
     @property
@@ -68,55 +69,49 @@ ANONYMOUS_PEER = Peer("anonymous", Role.ANONYMOUS, "")
 @lru_cache(maxsize=4096)
 def peer_from_certificate(pem: bytes) -> Peer:
     """The peer that a verified certificate identifies. Raises Unauthenticated if the certificate is not one of ours."""
+    from cryptography import x509  # imported late, because most commands do not need it
+    from cryptography.x509.oid import NameOID
+
     try:
-        certificate = certificate_text.read(certificate_text.ders_of_pem(pem)[0])
-        fields = certificate.subject
-        role = Role(fields[certificate_text.ORGANIZATIONAL_UNIT])
-        name, cluster_id = fields[certificate_text.COMMON_NAME], fields[certificate_text.ORGANIZATION]
-    except (KeyError, ValueError) as error:
+        certificate = x509.load_pem_x509_certificate(pem)
+        name, unit, cluster_id = (
+            _only_value(certificate.subject, oid)
+            for oid in (NameOID.COMMON_NAME, NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.ORGANIZATION_NAME)
+        )
+        role = Role(unit)
+        extensions = [extension.value for extension in certificate.extensions]
+    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
         raise Unauthenticated("the peer's certificate does not name a node, a role and a cluster of a swarm") from error
     if role in (Role.LOCAL, Role.ANONYMOUS):
         raise Unauthenticated(f"a certificate cannot carry the role {role.value}")
-    expires_at = certificate.not_after
-    issued_at = min(certificate.not_before + BACKDATED_SECONDS, expires_at)
-    return Peer(name, role, cluster_id, expires_at, issued_at, certificate.serial, certificate.authority)
+    expires_at = certificate.not_valid_after_utc.timestamp()
+    issued_at = min(certificate.not_valid_before_utc.timestamp() + BACKDATED_SECONDS, expires_at)
+    # Stored revocations name the serial number by its bytes in DER, which may begin with a zero.
+    number = certificate.serial_number
+    serial = number.to_bytes(number.bit_length() // 8 + 1, signed=True).hex()
+    signer = next((each.key_identifier for each in extensions if isinstance(each, x509.AuthorityKeyIdentifier)), b"")
+    if signer is None:
+        raise Unauthenticated(f"the certificate of {name!r} does not name the key of its CA; have it issued anew")
+    return Peer(name, role, cluster_id, expires_at, issued_at, serial, signer.hex())
+
+
+def _only_value(subject: x509.Name, oid: x509.ObjectIdentifier) -> str:
+    """Raises ValueError unless the subject has this attribute exactly once, with printable text."""
+    (attribute,) = subject.get_attributes_for_oid(oid)
+    if not isinstance(attribute.value, str) or not attribute.value or not attribute.value.isprintable():
+        raise ValueError(f"{attribute.rfc4514_attribute_name} is not printable text")
+    return attribute.value
 
 
 def peer_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Peer:
     """The caller of a gRPC method that is served with mutual TLS, from `context.auth_context()`.
 
-    Our parser and the TLS library must read the same subject. Raises Unauthenticated if they differ, or if there is no
-    certificate.
+    Raises Unauthenticated if there is no certificate, or if it is not one of ours.
     """
-    pems, subjects = (tuple(auth_context.get(key, ())) for key in ("x509_pem_cert", "x509_subject"))
+    pems = tuple(auth_context.get("x509_pem_cert", ()))
     if len(pems) != 1:
         raise Unauthenticated("the caller showed no certificate")
-    peer = peer_from_certificate(pems[0])
-    if subjects != (_subject_text(peer),):
-        raise Unauthenticated(f"the certificate of {peer.name!r} reads differently to TLS; have it issued anew")
-    return peer
-
-
-@lru_cache(maxsize=4096)
-def _subject_text(peer: Peer) -> bytes:
-    """The subject in gRPC's format: RFC 2253, with the last attribute first."""
-    values = (("O", peer.cluster_id), ("OU", peer.role.value), ("CN", peer.name))
-    return ",".join(f"{name}={_escaped(value)}" for name, value in values).encode()
-
-
-def _escaped(value: str) -> str:
-    """Escapes a value as in RFC 2253, 2.4, and writes non-ASCII bytes in hexadecimal."""
-    if value.isascii() and value.isalnum():  # ids and roles
-        return value
-    last = len(value) - 1
-    return "".join(
-        "".join(f"\\{byte:02X}" for byte in character.encode())
-        if not character.isascii()
-        else f"\\{character}"
-        if character in ',+"\\<>;' or (at == 0 and character in " #") or (at == last and character == " ")
-        else character
-        for at, character in enumerate(value)
-    )
+    return peer_from_certificate(pems[0])
 
 
 def check_not_revoked(cluster: Cluster | None, peer: Peer) -> None:
@@ -157,7 +152,12 @@ def check_authority(cluster: Cluster | None, peer: Peer, now: float) -> None:
 @lru_cache(maxsize=16)
 def authorities(ca_pem: bytes) -> tuple[str, ...]:
     """The key identifiers of the CAs that members trust. The current CA is first."""
-    return tuple(certificate_text.key_identifier(der) for der in certificate_text.ders_of_pem(ca_pem))
+    from cryptography import x509
+
+    return tuple(
+        certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest.hex()
+        for certificate in x509.load_pem_x509_certificates(ca_pem)
+    )
 
 
 @dataclass(frozen=True)

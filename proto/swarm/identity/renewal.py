@@ -18,8 +18,7 @@ import grpc
 
 from swarm.clock import Clock
 from swarm.errors import InternalError, SwarmError, Unauthenticated, Unavailable, from_rpc
-from swarm.host import apart
-from swarm.identity.keys import ders_of
+from swarm.identity.keys import check_issued, ders_of, new_key_and_request
 from swarm.identity.peers import Peer, TlsMaterial
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.cancellation import raise_if_cancelled
@@ -131,11 +130,11 @@ class Renewal:
     async def renew(self) -> Peer:
         """Renews now, through the first manager that answers. Raises its error, or Unavailable if none answers."""
         tls = await asyncio.to_thread(self._files.read)
-        keys = await apart.new_key_and_request(tls.peer.name)
+        keys = new_key_and_request(tls.peer.name)
         answer = await self._ask(tls, keys.csr_pem)
         if set(ders_of(answer.ca_pem)).isdisjoint(ders_of(tls.ca)):  # a rotation changes one CA at a time
             raise InternalError("the manager answered with a certificate of another CA; it was not taken")
-        await apart.check_issued(keys.key_pem, answer.certificate_pem, answer.ca_pem)
+        check_issued(keys.key_pem, answer.certificate_pem, answer.ca_pem)
         await asyncio.to_thread(self._files.write, keys.key_pem, answer.certificate_pem, answer.ca_pem)
         renewed = TlsMaterial(keys.key_pem, answer.certificate_pem, answer.ca_pem).peer
         log.info("the certificate of %s was renewed as %s", renewed.name, renewed.role.value)

@@ -17,6 +17,7 @@ import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from swarm.clock import ManualClock, SystemClock
 from swarm.errors import (
+    Busy,
     FailedPrecondition,
     InternalError,
     InvalidArgument,
@@ -47,7 +48,6 @@ from orchestrator.api.channels import PeerChannels
 from orchestrator.api.forwarding import Forwarder
 from orchestrator.consensus import Leadership, Member
 from orchestrator.identity import enrolment as enrolment_module
-from orchestrator.identity import signing
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.identity.membership import bootstrap_objects, require_cluster, with_role
@@ -250,16 +250,32 @@ async def test_hosts_that_join_at_once_get_different_numbers(tmp_path: Path) -> 
         assert sorted(node.number for node in cluster.store.snapshot().nodes) == list(range(1, 10))
 
 
-async def test_more_hosts_may_join_at_once_than_certificates_are_signed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Of 200 hosts that were set up together, half were refused and stayed outside."""
-    monkeypatch.setattr(signing, "MAX_WAITING", 1)
+async def test_hosts_may_join_faster_than_the_log_commits(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as (cluster, manager):
-        names = [f"host{number}" for number in range(8)]
-        joins = (joining(manager, cluster.token(), tmp_path, request_id=name, host=name) for name in names)
-        joined = await asyncio.gather(*joins)
-        assert len({one.node_id for one in joined}) == len(names)
+        propose = cluster.log.propose
+
+        async def slowly(command: bytes, *, timeout: float) -> Any:
+            await asyncio.sleep(0.05)
+            return await propose(command, timeout=timeout)
+
+        monkeypatch.setattr(cluster.log, "propose", slowly)
+        await asyncio.gather(*(call_join(cluster, manager, join_request(cluster, f"r{n}")) for n in range(30)))
+        assert len(cluster.store.snapshot().nodes) == 31
+
+
+async def test_a_host_waits_for_a_busy_manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Of 200 hosts that were set up together, half were refused and stayed outside."""
+    refusals = [Busy("too many calls")] * 3  # as many as a host's attempts with an unreachable manager
+
+    async def admit(*_: object) -> None:
+        if refusals:
+            raise refusals.pop()
+
+    monkeypatch.setattr(EnrolmentService, "admit", admit)
+    async with running() as (cluster, manager):
+        joined = await joining(manager, cluster.token(), tmp_path)
+        assert joined.node_id in cluster.store.snapshot().nodes.ids()
+        assert not refusals
 
 
 async def test_a_token_of_another_cluster_is_noticed_before_the_secret_is_shown(tmp_path: Path) -> None:
@@ -517,42 +533,6 @@ async def test_the_loop_outlives_a_full_disk(tmp_path: Path, monkeypatch: pytest
         await asyncio.wait_for(renewed.get(), TIMEOUT)
         running_loop.cancel()
     assert not failures and loop.failed is None
-
-
-@pytest.mark.parametrize(
-    "error", [BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable"), RuntimeError("can't start new thread")]
-)
-async def test_a_host_that_can_start_no_process_for_a_moment_renews_later(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: Exception
-) -> None:
-    """swarmd ended, with a traceback, where its host had no process or descriptor left in the moment of a renewal: the key is
-    made in a process of its own."""
-    authority = RootAuthority.create("c1", time.time())
-    clock = ManualClock(time.time())
-    renewed: asyncio.Queue[Peer] = asyncio.Queue()
-    loop = Renewal(
-        member_files(authority, tmp_path), lambda: ["a:1"], clock=clock, rng=random.Random(1), on_renewed=renewed.put,
-        call=_Calls(authority),
-    )  # fmt: skip
-    failures, start = [error], asyncio.create_subprocess_exec
-
-    async def short(*words: str, **options: Any) -> asyncio.subprocess.Process:
-        if failures:
-            raise failures.pop()
-        return await start(*words, **options)
-
-    monkeypatch.setattr(asyncio, "create_subprocess_exec", short)
-    monkeypatch.setattr(renewal_module, "LONGEST_SLEEP", 0.01)
-    async with asyncio.TaskGroup() as group:
-        running_loop = group.create_task(loop.run())
-        loop.request()
-        async with asyncio.timeout(TIMEOUT):
-            while loop.failed is None:  # noqa: ASYNC110 – nothing announces it
-                await asyncio.sleep(0.01)
-        assert isinstance(loop.failed, ResourceExhausted)
-        clock.advance(60)
-        await asyncio.wait_for(renewed.get(), TIMEOUT)
-        running_loop.cancel()
 
 
 async def test_requests_that_follow_a_renewal_wait_a_little(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

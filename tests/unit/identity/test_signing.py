@@ -1,4 +1,4 @@
-"""Signing in a process of its own is what the authority signs."""
+"""How a manager signs certificates."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ import time
 
 import pytest
 from cryptography import x509
-from swarm.errors import InvalidArgument, Unavailable
+from swarm.errors import InvalidArgument
+from swarm.host.operations import call
 from swarm.identity.keys import check_issued, new_key_and_request
 from swarm.identity.peers import Role, peer_from_certificate
 from swarm.v1 import types_pb2
@@ -53,13 +54,21 @@ async def test_a_line_feed_in_an_address_makes_no_second_name() -> None:
         await signing.sign(CLUSTER, KEYS.csr_pem, subject, now=NOW)
 
 
-async def test_only_so_many_wait_for_their_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(signing, "MAX_WAITING", 1)
-    subject = Subject("n1", Role.WORKER)
-    calls = [signing.sign(CLUSTER, KEYS.csr_pem, subject, now=NOW) for _ in range(signing.AT_ONCE + 2)]
-    *signed, refused = await asyncio.gather(*calls, return_exceptions=True)
-    assert all(isinstance(chain, bytes) for chain in signed)
-    assert isinstance(refused, Unavailable)
+async def test_a_manager_of_a_released_version_can_sign_and_rotate_with_the_new_files() -> None:
+    ca = {"ca": CLUSTER.ca.certificate_pem.decode(), "key": CLUSTER.ca.private_key_pem.decode(), "cross_signed": ""}
+    common = {"cluster": "c1", "now": NOW}
+    ca = await call(signing.__name__, "succeed", {**common, **ca, "own_ca": "", "own_key": ""})
+    request = {"csr": KEYS.csr_pem.decode(), "name": "n1", "role": "swarm-worker", "addresses": [], "validity": 7200}
+    chain = (await call(signing.__name__, "issue", {**common, **ca, **request}))["chain"]
+    check_issued(KEYS.key_pem, chain.encode(), ca["ca"].encode())
+    assert chain.endswith(ca["cross_signed"] + ca["ca"])
+
+
+async def test_only_the_certificate_in_a_users_file_becomes_the_ca() -> None:
+    own = RootAuthority.create("other", NOW).state()
+    file = b"friendlyName: M\xfcller\n" + own.certificate_pem + own.private_key_pem
+    ca = await signing.new_authority(CLUSTER, file, file, now=NOW)
+    assert ca.certificate_pem == own.certificate_pem + AUTHORITY.certificate_pem
 
 
 async def test_the_next_ca_is_made_by_the_former_one() -> None:

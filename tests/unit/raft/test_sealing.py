@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import random
 from pathlib import Path
-from unittest import mock
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from nacl.exceptions import UnavailableError
 from swarm.errors import FailedPrecondition
 
 from orchestrator.consensus import Member
-from orchestrator.raft import membership, sealing
+from orchestrator.raft import membership
 from orchestrator.raft.journal import Journal
 from orchestrator.raft.sealing import KEY_BYTES, Sealed, Sealer, sealer_from
 from orchestrator.raft.snapshots import SnapshotDamaged, SnapshotStore
@@ -30,11 +28,8 @@ def stored(disk: VirtualDirectory) -> bytes:
     return b"".join(disk.contents(name) for name in disk.names())
 
 
-@pytest.mark.parametrize("has_aes", [True, False])
 @pytest.mark.parametrize("data", [b"", SECRET, bytes(1 << 20)], ids=["empty", "short", "long"])
-def test_the_format_is_that_of_the_released_versions_on_any_processor(monkeypatch, has_aes: bool, data: bytes) -> None:
-    if not has_aes:
-        monkeypatch.setattr(sealing, "crypto_aead_aes256gcm_encrypt", mock.Mock(side_effect=UnavailableError))
+def test_the_format_is_that_of_the_released_versions(data: bytes) -> None:
     released, nonce = AESGCM(bytes([1]) * KEY_BYTES), b"n" * 12
     assert key(1).open(nonce + released.encrypt(nonce, data, b"here"), b"here") == data
     sealed = key(1).seal(data, b"here")
@@ -42,6 +37,13 @@ def test_the_format_is_that_of_the_released_versions_on_any_processor(monkeypatc
     for damaged, context in [(sealed, b"there"), (sealed[:-1], b"here"), (sealed[:20], b"here"), (b"", b"here")]:
         with pytest.raises(Sealed):
             key(1).open(damaged, context)
+
+
+def test_a_record_that_libsodium_encrypted_in_a_released_version_opens() -> None:
+    assert (
+        key(1).open(bytes.fromhex("6e6e6e6e6e6e6e6e6e6e6e6e089b10b493e8ffe2fc7de9c69d88448ee58a09addb79"), b"here")
+        == b"record"
+    )
 
 
 def test_a_sealed_journal_needs_its_key() -> None:

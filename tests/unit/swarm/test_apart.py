@@ -1,4 +1,4 @@
-"""Operations in a process of their own: a fixed table of them, text in and out."""
+"""The operations that daemons of released versions start from the new files during an upgrade."""
 
 from __future__ import annotations
 
@@ -18,27 +18,29 @@ from swarm.v1 import types_pb2
 from orchestrator.identity.authority import RootAuthority
 
 
+async def call(operation: str, **values: object) -> operations.Values:
+    return await operations.call("swarm.host.apart", operation, values)
+
+
 async def test_a_key_is_made_and_a_certificate_for_it_checked() -> None:
-    made = await apart.new_key_and_request("n1")
+    made = await call("new-key", common_name="n1")
     authority = RootAuthority.create("c", time.time())
-    chain = authority.issue_node(made.csr_pem, "n1", types_pb2.NODE_ROLE_WORKER, now=time.time())
-    await apart.check_issued(made.key_pem, chain, authority.certificate_pem)
-    other = keys.new_key_and_request("n1")
+    chain = authority.issue_node(made["csr"].encode(), "n1", types_pb2.NODE_ROLE_WORKER, now=time.time())
+    issued = {"certificate": chain.decode(), "ca": authority.certificate_pem.decode()}
+    await call("check-issued", key=made["key"], **issued)
     with pytest.raises(InternalError, match="for another key"):
-        await apart.check_issued(other.key_pem, chain, authority.certificate_pem)
-    with pytest.raises(InternalError, match="not PEM"):
-        await apart.check_issued(made.key_pem, b"\xff", authority.certificate_pem)
+        await call("check-issued", key=keys.new_key_and_request("n1").key_pem.decode(), **issued)
 
 
 async def test_errors_keep_their_kind_and_their_sentence() -> None:
     with pytest.raises(Unavailable, match=r"manager 127\.0\.0\.1:1 is not reachable"):
-        await apart.shown_chain("127.0.0.1", 1)
+        await call("shown-chain", host="127.0.0.1", port=1)
 
 
 async def test_what_can_be_no_hosts_name_is_refused() -> None:
     """`swarm join a..b` answered with the traceback of the program that looks at the manager."""
     with pytest.raises(InvalidArgument, match=r"'a\.\.b' is not the name or address of a host"):
-        await apart.shown_chain("a..b", 1)
+        await call("shown-chain", host="a..b", port=1)
 
 
 def test_only_the_operations_of_the_table_are_done() -> None:
@@ -72,4 +74,4 @@ async def test_a_process_that_fails_is_an_error(
     if raised is DeadlineExceeded:
         monkeypatch.setattr(operations, "TIMEOUT", 1.0)
     with pytest.raises(raised):
-        await apart.new_key_and_request("n1")
+        await call("new-key", common_name="n1")
