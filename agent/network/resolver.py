@@ -355,6 +355,7 @@ async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -
                 os.write(ready_fd, b"ready\n")
             os.close(ready_fd)
         await resolver.stopping.wait()
+        signal.set_wakeup_fd(-1)  # the agent's SIGTERM may follow its `stop`, when the loop has closed this socket
         listener.close()
         resolver.close()
         path.unlink(missing_ok=True)
