@@ -44,7 +44,7 @@ async def _run(options: Options) -> None:
     from swarm.identity.peers import TlsFiles
 
     from agent.host.layout import LOCAL_CGROUP, Directories
-    from agent.images.room import keep_room
+    from agent.images.storage.eviction import keep_room
     from agent.images.store import BuildahImages
     from agent.network.plane import LinuxDataPlane
     from agent.node.daemon import Daemon

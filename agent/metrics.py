@@ -11,13 +11,13 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from swarm.errors import SwarmError
-from swarm.host.http_listener import HttpListener
-from swarm.host.http_messages import Document
+from swarm.http.listener import HttpListener
+from swarm.http.messages import Document
 from swarm.monitoring.exposition import Page, load
 from swarm.names import task_name
 
 from agent.images.interface import Image, ImageStore
-from agent.images.logins import OwnLogins, no_logins
+from agent.images.registry.credentials import OwnLogins, no_logins
 from agent.runtime.interface import Runtime
 from agent.tasks.counters import TaskCounters
 

@@ -17,10 +17,10 @@ from swarm.specs import checks, log_drivers, modes, ports, services, setting, va
 
 from agent.images import archives as image_archives
 from agent.images import contexts
-from agent.runtime import access, logs
+from agent.logs import reading
+from agent.runtime import access
 from agent.services import archives
-from orchestrator.api import logins, plain
-from orchestrator.api.validation import clusters, files, networks
+from orchestrator.api import credentials, generic
 from orchestrator.cli import text_files
 from orchestrator.cli.lazy import load
 from orchestrator.cli.main import app
@@ -28,6 +28,7 @@ from orchestrator.compose import interpolation, nodes, project_files, shapes
 from orchestrator.controllers import reaper, runs
 from orchestrator.identity import certificates
 from orchestrator.store import history
+from orchestrator.validation import clusters, files, networks
 
 DOCUMENT = Path(__file__).parents[1] / "docs/reference.md"
 ABOUT = """\
@@ -72,12 +73,12 @@ LIMITS = {
     ),
     "Other objects": (
         ("labels of one object; together", f"{checks.MAX_LABELS}; {_size(checks.MAX_LABEL_BYTES)}"),
-        ("name of a secret, config or volume", f"{plain.MAX_NAME} characters"),
+        ("name of a secret, config or volume", f"{generic.MAX_NAME} characters"),
         ("secret", _size(files.MAX_SECRET_BYTES)),
         ("config", _size(files.MAX_CONFIG_BYTES)),
         ("subnet of a network", f"/{networks.SMALLEST_PREFIX} to /{networks.LONGEST_PREFIX}"),
         ("one option of a volume", f"{volumes.MAX_OPTION:,} characters"),
-        ("logins for registries", logins.MAX_LOGINS),
+        ("logins for registries", credentials.MAX_LOGINS),
         ("certificates of people and servers", certificates.MAX_CERTIFICATES),
         ("address pools of the swarm", clusters.MAX_POOLS),
         ("ended tasks that are kept for each slot (`--task-history-limit`)", clusters.MAX_HISTORY),
@@ -97,7 +98,7 @@ LIMITS = {
         ),
     ),
     "Logs": (
-        ("one line; a longer one arrives in pieces", _size(logs.MAX_LINE)),
+        ("one line; a longer one arrives in pieces", _size(reading.MAX_LINE)),
         ("log of a task, unless its options say otherwise", _size(log_drivers.DEFAULT_SIZE)),
         ("options of a log driver", log_drivers.MAX_OPTIONS),
     ),

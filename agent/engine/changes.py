@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from swarm.docker.container_spec import mac_address_on
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.v1 import containers_pb2 as containers
 
@@ -19,9 +19,9 @@ from agent.engine.places import write_own_addresses
 from agent.engine.processors import check_processors
 from agent.engine.refusals import check_startable
 from agent.engine.settings import Places
-from agent.network.local import wanted_endpoints
-from agent.network.local_choice import check_mac
-from agent.network.local_store import NONE
+from agent.network.bridge.allocation import check_mac
+from agent.network.bridge.networks import wanted_endpoints
+from agent.network.bridge.store import NONE
 
 # The types in an image's configuration: a description, the type of the value, and that of its parts.
 _WORDS, _TEXT, _NUMBER = ("a list of strings", list, str), ("a string", str, None), ("a whole number", int, None)
@@ -143,7 +143,7 @@ async def connect(life: Life, endpoint: containers.LocalEndpointSpec, parts: Par
     if any(one.network in (network_id, name) for one in wanted):
         raise PermissionDenied(f"endpoint with name {record.name} already exists in network {name}")
     # docker-compose 1 disconnects a new container and connects it again, without the address.
-    endpoint.mac = check_mac(endpoint.mac or mac_address_on(record.spec, (network_id, name)))
+    endpoint.mac = check_mac(endpoint.mac or _own_mac(record.spec, (network_id, name)))
     if life.is_running:
         added = await parts.networks.connect(record.id, endpoint)
         network_id, name = added.network_id, added.network
@@ -189,3 +189,11 @@ def _note_networks(life: Life, endpoints: list[containers.LocalEndpointSpec]) ->
     spec.ClearField("endpoints")
     spec.endpoints.extend(endpoints)
     life.note(spec=spec)
+
+
+def _own_mac(spec: containers.LocalContainerSpec, network: Collection[str]) -> str:
+    """The `MacAddress` of the request that created the container, if `network` (id and name) was its first network."""
+    if (spec.network_mode if spec.network_mode not in ("", "default") else "bridge") not in network:
+        return ""
+    request = {key.lower(): value for key, value in json.loads(spec.document or "{}").items()}
+    return str(request.get("macaddress") or "")

@@ -10,7 +10,7 @@ from swarm.v1.containers_pb2 import LocalContainer
 
 from agent.engine.launch import file_view, image_config
 from agent.engine.parts import Parts
-from agent.runtime import files
+from agent.exec import files
 from agent.runtime.users import identity
 
 

@@ -30,7 +30,7 @@ from agent.engine.processors import check_processors
 from agent.engine.refusals import check_size, check_startable
 from agent.host.layout import LOCAL_ID_LENGTH
 from agent.images.interface import HOST_NETWORK, ImageConfig
-from agent.network.local import LocalNetworks
+from agent.network.bridge.networks import LocalNetworks
 
 log = logging.getLogger(__name__)
 

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.docker.container_parts import exposed_ports
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, first_error
+from swarm.specs.ports import exposed_ports
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
@@ -18,13 +18,13 @@ from agent.engine import settings
 from agent.engine.parts import Parts
 from agent.engine.places import check_source, reserve_etc, within, write_etc
 from agent.engine.settings import Places
+from agent.exec.files import FileView
 from agent.host.layout import Directories
 from agent.images.interface import Image, ImageConfig
-from agent.images.layers import parse_configuration
+from agent.images.storage.layers import parse_configuration
+from agent.network.bridge.networks import LocalAttachment, wanted_endpoints
 from agent.network.interface import ContainerNetwork
-from agent.network.local import LocalAttachment, wanted_endpoints
 from agent.runtime.devices import find_devices
-from agent.runtime.files import FileView
 from agent.runtime.interface import ContainerSettings
 from agent.volumes.subpaths import pinned_subpaths
 

@@ -24,9 +24,9 @@ from swarm.errors import (
     ResourceExhausted,
     SwarmError,
 )
-from swarm.host.signals import parse_signal
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import keep_trying
+from swarm.signals import parse_signal
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.containers_pb2 import LocalContainer
 

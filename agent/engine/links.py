@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from swarm.errors import NotFound
 from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 
-from agent.network.local_store import DEFAULT
+from agent.network.bridge.store import DEFAULT
 from agent.network.wiring import split_link
 
 

@@ -13,7 +13,7 @@ from agent.engine.feed import Feed
 from agent.engine.records import Records
 from agent.host.layout import Directories
 from agent.images.interface import ImageStore
-from agent.network.local import LocalNetworks
+from agent.network.bridge.networks import LocalNetworks
 from agent.runtime.interface import Runtime
 from agent.volumes.store import VolumeStore
 

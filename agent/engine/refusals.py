@@ -15,7 +15,7 @@ from swarm.errors import InvalidArgument
 from swarm.names import ALL_CAPABILITIES, HOST_NETWORK
 from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 
-from agent.network.local_choice import check_mac, check_ports
+from agent.network.bridge.allocation import check_mac, check_ports
 from agent.runtime.access import Neighbour, neighbours_of, with_access
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec import HostFacts, specification

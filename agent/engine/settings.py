@@ -12,8 +12,8 @@ from pathlib import Path
 
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
-from swarm.host.signals import parse_signal
 from swarm.names import HOST_NETWORK
+from swarm.signals import parse_signal
 from swarm.specs.file_paths import files_of
 from swarm.specs.log_drivers import compresses, file_count, file_limit
 from swarm.v1 import types_pb2 as types

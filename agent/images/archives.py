@@ -18,7 +18,7 @@ from typing import Any, BinaryIO
 
 from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError
 
-from agent.images.complaints import explain
+from agent.images.messages import explain
 
 if sys.version_info >= (3, 14):
     import tarfile

@@ -19,13 +19,13 @@ from swarm.errors import InternalError, NotFound
 from swarm.host.operations import Values, call
 from swarm.host.process import kill_group, run
 
-from agent.images.builds import Builds
+from agent.images.build.builder import Builds
+from agent.images.build.instructions import check_changes
 from agent.images.changes import Change, ChangeKind
-from agent.images.commands import PULL_TIMEOUT
-from agent.images.instructions import check_changes
 from agent.images.interface import ImageDetails, RootSize
-from agent.images.layers import NAMELESS
-from agent.images.storage import Storage, disk_error
+from agent.images.storage.buildah import PULL_TIMEOUT
+from agent.images.storage.directory import Storage, disk_error
+from agent.images.storage.layers import NAMELESS
 
 COMPARISON_TIMEOUT = 600.0
 _PIECE = 1 << 18

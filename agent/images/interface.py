@@ -12,7 +12,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
 from agent.images.changes import Change
-from agent.images.logins import Logins, OwnLogins, no_logins
+from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 
 
 @dataclass(frozen=True)

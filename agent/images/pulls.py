@@ -19,9 +19,9 @@ from typing import Any
 
 from swarm.errors import FailedPrecondition, Unavailable
 
-from agent.images.complaints import PULLED, explain
+from agent.images.messages import PULLED, explain
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
-from agent.images.sources import sources_of
+from agent.images.registry.sources import sources_of
 
 PATIENCE = 3.0  # seconds without output before we report that the registry has not answered
 CONNECT_TIMEOUT = 5.0  # seconds; TCP resends a lost packet after 1 and 3 seconds

@@ -32,25 +32,26 @@ from swarm.specs.references import parse_image_reference
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
-from agent.images import confined, lookup, pruning
-from agent.images.builds import Builds
-from agent.images.commands import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
-from agent.images.complaints import NO_VARIANT, explain_login
+from agent.images import confined
+from agent.images.build.builder import Builds
+from agent.images.build.steps import Steps
 from agent.images.container_files import ContainerFiles
 from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, StoredImage
-from agent.images.layers import KEPT, Layers, Record
-from agent.images.logins import OwnLogins, auth_of, check_auth, no_logins
-from agent.images.pruning import replaceable, unneeded
+from agent.images.messages import NO_VARIANT, explain_login
 from agent.images.pulls import Pulls, Step, Tell, goes_elsewhere, unreachable, watched
 from agent.images.reference import Reference
-from agent.images.rootfs import RootFilesystems
-from agent.images.sources import sources_of
-from agent.images.steps import Steps
-from agent.images.storage import Storage, disk_error
-from agent.images.usage import disk_usage
+from agent.images.registry.credentials import OwnLogins, auth_of, check_auth, no_logins
+from agent.images.registry.sources import sources_of
+from agent.images.storage import lookup, pruning
+from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
+from agent.images.storage.directory import Storage, disk_error
+from agent.images.storage.layers import KEPT, Layers, Record
+from agent.images.storage.pruning import replaceable, unneeded
+from agent.images.storage.rootfs import RootFilesystems
+from agent.images.storage.usage import disk_usage
 
 if TYPE_CHECKING:
-    from agent.images.registry import Registries
+    from agent.images.registry.client import Registries
 
 log = logging.getLogger(__name__)
 
@@ -234,7 +235,7 @@ class BuildahImages:
 
     @cached_property
     def _registries(self) -> Registries:
-        from agent.images.registry import Registries  # only the hosts of managers look up images
+        from agent.images.registry.client import Registries  # only the hosts of managers look up images
 
         return Registries()
 

@@ -14,7 +14,7 @@ from swarm.specs.quantities import truth
 
 from agent.logs.connections import Stream
 from agent.logs.origin import Origin
-from agent.runtime.logs import LogLine
+from agent.logs.reading import LogLine
 
 DEFAULT_ADDRESS, DEFAULT_PORT = "tcp://127.0.0.1:24224", 24224
 

@@ -12,7 +12,7 @@ from swarm.clock import rfc3339
 
 from agent.logs.connections import Datagrams
 from agent.logs.origin import SHORT_ID, Origin
-from agent.runtime.logs import LogLine
+from agent.logs.reading import LogLine
 
 SOCKET = "/run/systemd/journal/socket"
 ERROR, INFORMATION = "3", "6"  # priorities for stderr and stdout

@@ -22,10 +22,9 @@ from pathlib import Path
 
 from swarm.errors import InternalError
 
-from agent.logs import compressed
+from agent.host.inotify import SharedWatch
+from agent.logs import compressed, reading
 from agent.logs.files import NumberedFile, draft, numbered, numbered_files, status_of
-from agent.runtime import logs
-from agent.runtime.inotify import SharedWatch
 
 log = logging.getLogger(__name__)
 
@@ -139,7 +138,7 @@ class Rotation:
         closed = self._closed_files()
         room = self.limit - self.size
         if sum(file.size for file in closed) > room:
-            logs.open_ahead(self.path)
+            reading.open_ahead(self.path)
         for file in reversed(closed):
             if room <= 0 or not file.size:
                 file.delete()
@@ -171,7 +170,7 @@ class Rotation:
             with file.open() as source, open(new, "wb", opener=_private) as target:  # noqa: ASYNC230 – in blocks
                 if size < file.size:
                     source.seek(file.size - size)
-                    logs.skip_to_line(source)
+                    reading.skip_to_line(source)
                 size = file.size - source.tell()
                 while block := source.read(compressed.BLOCK):
                     target.write(await asyncio.to_thread(compressed.member, block, size) if compress else block)
@@ -187,7 +186,7 @@ class Rotation:
                     synced.result()
                 finally:
                     synced.cancel()
-            logs.open_ahead(self.path)  # a reader that opened the file before it had a number learns the number
+            reading.open_ahead(self.path)  # a reader that opened the file before it had a number learns the number
             new.rename(file.compressed_path if compress else file.path)
             if compress:
                 file.path.unlink(missing_ok=True)

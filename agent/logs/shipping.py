@@ -23,8 +23,8 @@ from swarm.v1 import types_pb2 as types
 from agent.logs.fluentd import Fluentd
 from agent.logs.journald import Journald
 from agent.logs.origin import Origin, origin_of
+from agent.logs.reading import LogFile, LogLine, Place
 from agent.logs.syslog import Syslog
-from agent.runtime.logs import LogFile, LogLine, Place
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from swarm.specs.quantities import truth
 
 from agent.logs.connections import Datagrams, Stream
 from agent.logs.origin import Origin
-from agent.runtime.logs import LogLine
+from agent.logs.reading import LogLine
 
 if TYPE_CHECKING:
     import ssl

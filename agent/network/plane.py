@@ -28,25 +28,29 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
 from agent.host.layout import is_local
-from agent.network import connections, host_kernel, local_kernel, task_kernel, usage, verification
 from agent.network.attachments import SwarmAttachments
-from agent.network.containers import Containers, as_swarm_error
-from agent.network.dns_records import hosts_file, network_records, resolv_conf, searched_by_resolver
-from agent.network.forwarding import IPV4, Forwarding
-from agent.network.host_rules import publishers
+from agent.network.bridge import devices as local_kernel
+from agent.network.bridge.plane import LocalPlane
+from agent.network.bridge_plan import LocalBridge
+from agent.network.container import interfaces as task_kernel
+from agent.network.container.interfaces import Tools
+from agent.network.container.rules import Rules
+from agent.network.container.sandboxes import Containers, as_swarm_error
+from agent.network.dns.client import ResolverClient
+from agent.network.dns.records import hosts_file, network_records, resolv_conf, searched_by_resolver
+from agent.network.host import devices, verification
+from agent.network.host.forwarding import IPV4, Forwarding
+from agent.network.host.rules import publishers
 from agent.network.interface import ContainerNetwork, NetworkView
+from agent.network.kernel import conntrack as connections
+from agent.network.kernel.namespaces import NamespaceThreads
+from agent.network.kernel.netlink import NetlinkSocket
+from agent.network.kernel.nft import NftContexts
+from agent.network.kernel.ruleset import Table, removal
 from agent.network.layout import DEFAULT_MTU, TABLE, is_of_swarm, subject
-from agent.network.local_bridge import LocalBridge
-from agent.network.local_plane import LocalPlane
-from agent.network.namespaces import NamespaceThreads
-from agent.network.netlink import NetlinkSocket
-from agent.network.nft import NftContexts
+from agent.network.overlay import traffic
+from agent.network.overlay.plane import SwarmPlane
 from agent.network.overlay_plan import Overlay
-from agent.network.resolver_client import ResolverClient
-from agent.network.ruleset import Table, removal
-from agent.network.swarm_plane import SwarmPlane
-from agent.network.task_kernel import Tools
-from agent.network.task_rules import Rules
 from agent.network.wiring import Networks, OpenPort, Wiring, connect, wire
 
 HOST_RESOLV_CONF = Path("/etc/resolv.conf")
@@ -99,7 +103,7 @@ class LinuxDataPlane:
 
     def _prepare(self) -> None:
         self._forwarding.enable(IPV4)
-        host_kernel.unfilter_our_bridges()
+        devices.unfilter_our_bridges()
 
     async def clear(self) -> None:
         """See `DataPlane`."""
@@ -137,7 +141,7 @@ class LinuxDataPlane:
         with contextlib.ExitStack() as steps:
             steps.callback(self._containers.tasks.remove)
             steps.callback(_remove_links)
-            steps.callback(task_kernel.program_host, self._tools, removal(usage.usage_table(())))
+            steps.callback(task_kernel.program_host, self._tools, removal(traffic.usage_table(())))
             steps.callback(task_kernel.program_host, self._tools, removal(Table("ip", TABLE)))  # runs first
 
     async def stop(self) -> None:
@@ -362,7 +366,7 @@ class LinuxDataPlane:
 
     async def link_mtu(self) -> int:
         with as_swarm_error("the interfaces of this host cannot be listed"):
-            return (await self._threads.run(host_kernel.underlay, "")).mtu or DEFAULT_MTU
+            return (await self._threads.run(devices.underlay, "")).mtu or DEFAULT_MTU
 
     async def port_users(self, ports: Collection[OpenPort]) -> dict[OpenPort, str]:
         services = publishers(self._view) if self._view is not None else {}
@@ -426,6 +430,6 @@ class LinuxDataPlane:
 
 
 def _remove_links() -> None:
-    links = host_kernel.our_links()
+    links = devices.our_links()
     with NetlinkSocket() as netlink:
-        host_kernel.remove_links(netlink, [link.index for link in links if is_of_swarm(link.alias)])
+        devices.remove_links(netlink, [link.index for link in links if is_of_swarm(link.alias)])

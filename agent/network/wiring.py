@@ -18,8 +18,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
 from agent.host.layout import is_local
+from agent.network.bridge_plan import LocalBridge
 from agent.network.layout import port_name
-from agent.network.local_bridge import LocalBridge
 from agent.network.overlay_plan import Overlay
 
 Networks = Mapping[str, Overlay | LocalBridge]  # by id

@@ -15,8 +15,8 @@ from swarm.host.process import run
 from swarm.specs.ports import PortKey
 from swarm.v1.overview_pb2 import Finding
 
+from agent.network.kernel.nft import Nft
 from agent.network.layout import BRIDGE_PREFIX
-from agent.network.nft import Nft
 from agent.runtime import cgroups
 from agent.runtime.host import choose_runtime
 from agent.runtime.host import program as find_program

@@ -35,11 +35,12 @@ from agent.engine.engine import Engine
 from agent.engine.feed import Feed
 from agent.engine.parts import Parts
 from agent.engine.records import Records
+from agent.exec.sessions import Sessions
 from agent.host import mounting
 from agent.host.layout import Directories, is_local
 from agent.images.interface import ImageStore, StoredImage
 from agent.metrics import AgentMetrics
-from agent.network.local import LocalNetworks
+from agent.network.bridge.networks import LocalNetworks
 from agent.network.plane import LinuxDataPlane
 from agent.node import children
 from agent.node.docker_socket import DockerSocket
@@ -48,7 +49,6 @@ from agent.node.membership import Membership
 from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.runtime.interface import Runtime
-from agent.runtime.sessions import Sessions
 from agent.services.containers import NodeContainersService
 from agent.services.images import ImagesService
 from agent.services.inside import InsideService
@@ -58,7 +58,7 @@ from agent.services.system import SystemService
 from agent.services.volumes import NodeVolumesService
 from agent.tasks.sidecars import Partner
 from agent.tasks.worker import TaskWorker
-from agent.volumes.freezing import Freezer
+from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import SCRATCH, VolumeStore
 
 log = logging.getLogger(__name__)

@@ -10,8 +10,8 @@ import struct
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from swarm.addresses import split_address, with_default_port
 from swarm.errors import InvalidArgument
-from swarm.identity.enrolment import split_address, with_default_port
 from swarm.since import known_to_nodes
 from swarm.specs.platforms import architecture_of
 from swarm.v1 import types_pb2 as types

@@ -24,9 +24,9 @@ from contextlib import nullcontext, suppress
 from itertools import pairwise
 from pathlib import Path
 
+from swarm.addresses import split_address
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.host.python import python
-from swarm.identity.enrolment import split_address
 from swarm.identity.peers import TlsFiles
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import Backoff

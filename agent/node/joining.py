@@ -7,8 +7,8 @@ import random
 import tempfile
 
 import grpc
+from swarm.enrolment.joining import join
 from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable, from_rpc
-from swarm.identity.enrolment import join
 from swarm.identity.tokens import parse_token
 from swarm.ids import id_source
 from swarm.names import ENROLMENT_PORT

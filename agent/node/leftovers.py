@@ -9,9 +9,9 @@ import shutil
 
 from swarm.errors import SwarmError
 
+from agent.exec import sessions
 from agent.host.layout import Directories
 from agent.node.parts import NodeParts
-from agent.runtime import sessions
 from agent.volumes import guard
 
 log = logging.getLogger(__name__)

@@ -13,8 +13,8 @@ import os
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
+from swarm.addresses import with_default_port
 from swarm.errors import ResourceExhausted, SwarmError
-from swarm.identity.enrolment import with_default_port
 from swarm.identity.peers import TlsFiles
 from swarm.names import AGENT_PORT
 from swarm.rpc.cancellation import carried_through
@@ -27,6 +27,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.host.layout import LOCAL_CGROUP, Directories, is_local
+from agent.logs.reading import last_line
 from agent.node.callers import is_stranger
 from agent.node.description import describe
 from agent.node.host_problems import (
@@ -40,16 +41,15 @@ from agent.node.host_problems import (
 from agent.node.parts import NodeParts
 from agent.node.record import NodeFile, NodeRecord
 from agent.node.role import NodeRole
-from agent.runtime.logs import last_line
 from agent.services.copies import NodeCopiesService
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
 from agent.tasks.host import TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
-from agent.volumes.generations import protect_copy
-from agent.volumes.homes import Homes, add_contents
 from agent.volumes.leases import Leases
+from agent.volumes.replication.generations import protect_copy
+from agent.volumes.replication.primary import Homes, add_contents
 from agent.volumes.store import welcome
 
 log = logging.getLogger(__name__)

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from swarm.addresses import split_address
 from swarm.errors import InvalidArgument
-from swarm.host.http_listener import check_reach
-from swarm.identity.enrolment import split_address
+from swarm.http.listener import check_reach
 from swarm.names import (
     AGENT_METRICS_PORT,
     MANAGER_METRICS_PORT,

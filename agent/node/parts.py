@@ -17,7 +17,7 @@ from agent.runtime.interface import Runtime
 from agent.session.client import SessionClient
 from agent.tasks.counters import TaskCounters
 from agent.tasks.sidecars import Partner
-from agent.volumes.freezing import Freezer
+from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import VolumeStore
 
 

@@ -12,9 +12,9 @@ import shutil
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
+from swarm.enrolment.renewal import Renewal
 from swarm.errors import Unauthenticated
 from swarm.identity.peers import Peer, Role, TlsFiles
-from swarm.identity.renewal import Renewal
 from swarm.names import CLUSTER_PORT
 from swarm.rpc.retry import Backoff, keep_trying
 from swarm.v1 import dispatcher_pb2 as dispatcher

@@ -1,53 +1,6 @@
-"""Follows a container for `swarmctl attach`: `attachment PID LOG EXIT_CODE`.
+"""Only for upgrades: a running `swarmd` of an earlier release starts `agent.exec.attachment` by this name."""
 
-It prints the container's new output, forwards signals to the container's first process, and exits with the container's
-exit code. It does not forward SIGHUP, which only means that the client has gone.
-
-It reads the log instead of the monitor's socket, because a slow reader of that socket blocks the container.
-"""
-
-from __future__ import annotations
-
-import asyncio
-import os
-import signal
-import sys
-from pathlib import Path
-
-from agent.host import processes
-from agent.runtime import logs
-
-# The agent removes the container, and the exit code with it, soon after the end. So we look often.
-EXIT_CODE_LOOKS = 5000
-EXIT_CODE_PAUSE = 0.002  # seconds
-_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
-
-
-async def follow(pid: int, log: Path, exit_code: Path) -> int:
-    """Prints the container's output until it ends. Returns its exit code."""
-    ended = asyncio.Event()
-    with processes.Handle(pid, os.pidfd_open(pid)) as container:
-        for number in _SIGNALS:
-            asyncio.get_running_loop().add_signal_handler(number, container.send, number)
-        waiting = asyncio.create_task(_until_recorded(container, exit_code, ended))
-        async for lines in logs.read(log, tail=0, follow=True, ended=ended):
-            for line in lines:
-                os.write(2 if line.stream == "stderr" else 1, line.line + b"\n")
-        return await waiting
-
-
-async def _until_recorded(container: processes.Handle, exit_code: Path, ended: asyncio.Event) -> int:
-    """Returns the exit code when the monitor has recorded it. The monitor writes all output first."""
-    await container.ended()
-    try:
-        for _ in range(EXIT_CODE_LOOKS):
-            if exit_code.exists() and (text := exit_code.read_text().strip()):
-                return int(text) & 0xFF
-            await asyncio.sleep(EXIT_CODE_PAUSE)
-        return 128 + signal.SIGKILL
-    finally:
-        ended.set()
-
+import runpy
 
 if __name__ == "__main__":
-    sys.exit(asyncio.run(follow(int(sys.argv[1]), Path(sys.argv[2]), Path(sys.argv[3]))))
+    runpy.run_module("agent.exec.attachment", run_name="__main__")

@@ -215,7 +215,7 @@ class Runtime(Protocol):
     async def exec(self, container_id: str, arguments: tuple[str, ...], *, timeout: float) -> ExecResult: ...
 
     def program(self, container_id: str, settings: ExecSettings) -> Program:
-        """Returns the program with which a session (`runtime.sessions`) executes a command in a running container."""
+        """Returns the program with which a session (`exec.sessions`) executes a command in a running container."""
         ...
 
     def attachment(self, container_id: str) -> Program:

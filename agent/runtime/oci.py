@@ -29,13 +29,13 @@ from swarm.v1.containers_pb2 import HostAccess
 
 from agent.host import mounting, processes
 from agent.host.disk import disk_error
+from agent.host.inotify import SharedWatch
 from agent.logs.rotation import Rotation
 from agent.runtime import cgroups, host, monitor
 from agent.runtime.access import Neighbour, grant_all, neighbours_of, updated_limits, with_access
 from agent.runtime.compiled_filters import CompiledFilters
 from agent.runtime.devices import all_devices
 from agent.runtime.execution import execute, new_pid_file
-from agent.runtime.inotify import SharedWatch
 from agent.runtime.interface import (
     ContainerPhase,
     ContainerSettings,
@@ -353,7 +353,7 @@ class OciRuntime(Observation):
         files = self._files(container_id)
         log_path = self._state / container_id / "log"
         pid = processes.read_pid(files.container_pid)
-        return own_program("agent.runtime.attachment", str(pid), str(log_path), str(files.exit_code(container_id)))
+        return own_program("agent.exec.attachment", str(pid), str(log_path), str(files.exit_code(container_id)))
 
     def may_trace(self, container_id: str) -> bool:
         """See `Runtime`. Our AppArmor profile lets containers trace only each other. Raises NotFound, FailedPrecondition."""

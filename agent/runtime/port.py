@@ -1,42 +1,6 @@
-"""Connects its standard streams to a TCP port inside a container: `port NAMESPACE PORT`. One process per connection."""
+"""Only for upgrades: a running `swarmd` of an earlier release starts `agent.exec.port` by this name."""
 
-from __future__ import annotations
-
-import contextlib
-import ctypes
-import os
-import socket
-import sys
-import threading
-
-_CLONE_NEWNET = 0x40000000  # setns(2)
-_PIECE = 64 << 10  # bytes
-CONNECT_TIMEOUT = 10.0  # seconds
-
-
-def main() -> None:
-    namespace, port = sys.argv[1], int(sys.argv[2])
-    if ctypes.CDLL(None).setns(os.open(namespace, os.O_RDONLY), _CLONE_NEWNET) != 0:
-        sys.exit("Error: the task's network cannot be entered")
-    try:
-        connection = socket.create_connection(("127.0.0.1", port), timeout=CONNECT_TIMEOUT)
-    except OSError as error:
-        sys.exit(f"Error: port {port} of the task: {error.strerror or error}")
-    connection.settimeout(None)
-    threading.Thread(target=_send, args=(connection,), daemon=True).start()
-    with contextlib.suppress(OSError):
-        while data := connection.recv(_PIECE):
-            sys.stdout.buffer.write(data)
-            sys.stdout.buffer.flush()
-    os._exit(0)
-
-
-def _send(connection: socket.socket) -> None:
-    with contextlib.suppress(OSError):
-        while data := os.read(0, _PIECE):
-            connection.sendall(data)
-        connection.shutdown(socket.SHUT_WR)
-
+import runpy
 
 if __name__ == "__main__":
-    main()
+    runpy.run_module("agent.exec.port", run_name="__main__")

@@ -20,7 +20,7 @@ from swarm.visible import as_text
 
 from agent.engine import changes, copies
 from agent.engine.engine import Engine
-from agent.runtime import files
+from agent.exec import files
 from agent.tasks import by_hand
 from agent.tasks.worker import TaskWorker
 

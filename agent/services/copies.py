@@ -35,7 +35,7 @@ class NodeCopiesService(NodeCopiesServicer):
         self._prepare = prepare
 
     async def Receive(self, requests: AsyncIterator[CopyTransfer], context: Any) -> AsyncIterator[CopyTransfer]:
-        from agent.volumes.transfer import receive
+        from agent.volumes.replication.transfer import receive
 
         start = (await first_of(requests, "start")).start
         volume = check_sender(self._volumes(), start, current_peer().name, self._node_id)

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from swarm.clock import seconds_of, timestamp
-from swarm.docker.filters import matches
 from swarm.errors import InvalidArgument, NotFound
+from swarm.filters import matches
 from swarm.rpc.streams import first_of
 from swarm.v1 import node_pb2 as node
 from swarm.v1.control_pb2 import CheckLoginResponse

@@ -20,11 +20,11 @@ from swarm.v1.inside_pb2_grpc import NodeInsideServicer
 from agent.engine.engine import Engine
 from agent.engine.launch import file_view
 from agent.engine.life import Life
+from agent.exec.sessions import Sessions, no_session
 from agent.host.layout import is_local
 from agent.node.host_usage import host_usage
 from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Runtime, Terminal, own_program
-from agent.runtime.sessions import Sessions, no_session
-from agent.volumes.freezing import Freezer
+from agent.volumes.replication.freezing import Freezer
 
 CHUNK_BYTES = 256 << 10
 
@@ -120,7 +120,7 @@ class InsideService(NodeInsideServicer):
 
     async def _program(self, opening: inside.Opening, *, has_terminal: bool) -> Program:
         """Returns the program for the session. Raises NotFound or FailedPrecondition if the task does not run here."""
-        from agent.runtime.debugger import debugger
+        from agent.exec.debugger import debugger
 
         task_id = opening.reference
         match opening.WhichOneof("what"):
@@ -143,14 +143,14 @@ class InsideService(NodeInsideServicer):
                 life = self._life(task_id)
                 if life is not None and self._engine is not None and not life.is_running:
                     places = json.dumps((await file_view(life.record, self._engine.parts)).places())
-                    return own_program("agent.runtime.archiver", action, places, "", opening.copy.path)
+                    return own_program("agent.exec.archiver", action, places, "", opening.copy.path)
                 pid = await self._pid(task_id)
-                return own_program("agent.runtime.archiver", action, str(pid), task_id, opening.copy.path)
+                return own_program("agent.exec.archiver", action, str(pid), task_id, opening.copy.path)
             case "attach":
                 return self._runtime_of(task_id).attachment(task_id)
             case "forward":
                 namespace = f"/proc/{await self._pid(task_id)}/ns/net"
-                return own_program("agent.runtime.port", namespace, str(opening.forward.port))
+                return own_program("agent.exec.port", namespace, str(opening.forward.port))
             case "debug":
                 pid, apart = await self._pid(task_id), self._runtime_of(task_id).may_trace(task_id)
                 return debugger(pid, tuple(opening.debug.arguments), apart=apart)

@@ -24,7 +24,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import NodeAgentServicer
 
 from agent.engine.life import Life
-from agent.runtime.logs import read
+from agent.logs.reading import read
 from agent.tasks.worker import TaskWorker
 
 QUEUE_BATCHES = 16  # kept in memory for a slow client; further lines stay on disk
@@ -43,7 +43,7 @@ class TaskLog:
     ended: asyncio.Event
 
     async def lines(self, **limits: Any) -> AsyncGenerator[list[Line], None]:
-        """See `agent.runtime.logs.read`."""
+        """See `agent.logs.reading.read`."""
         sources = {
             (name, whole): Source(self.task_id, self.name, self.node_id, stream=stream, whole=whole)
             for name, stream in _STREAMS.items()

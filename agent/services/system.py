@@ -19,9 +19,9 @@ from swarm.v1.system_pb2_grpc import NodeSystemServicer
 from agent.host.disk import tree_sizes
 from agent.host.layout import Directories
 from agent.images.interface import ImageStore
-from agent.images.usage import short_name
+from agent.images.storage.usage import short_name
 from agent.logs import files as log_files
-from agent.network.host_kernel import underlay
+from agent.network.host.devices import underlay
 from agent.network.layout import DEFAULT_MTU
 from agent.node.member import Member
 from agent.tasks.worker import TaskWorker
@@ -60,7 +60,7 @@ class SystemService(NodeSystemServicer):
         return system.NodeDiagnosis(findings=findings, asked_at=asked_at, answered_at=timestamp(member.clock.wall()))
 
     async def ExchangeProbes(self, request: system.ProbesRequest, context: Any) -> system.ProbesResponse:
-        from agent.network import probes
+        from agent.network.overlay import probes
 
         address = self._member().record.address
         under = await asyncio.to_thread(underlay, address)

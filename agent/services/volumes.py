@@ -20,10 +20,10 @@ from swarm.v1.node_pb2_grpc import NodeVolumesServicer
 
 from agent.host.disk import disk_error
 from agent.volumes import archive
-from agent.volumes.earlier_copies import earlier_copy, moments
-from agent.volumes.freezing import Freezer
-from agent.volumes.generations import name_aside, take_up
-from agent.volumes.snapshots import CONTENT, next_label, snapshot
+from agent.volumes.replication.earlier_copies import earlier_copy, moments
+from agent.volumes.replication.freezing import Freezer
+from agent.volumes.replication.generations import name_aside, take_up
+from agent.volumes.replication.snapshots import CONTENT, next_label, snapshot
 from agent.volumes.store import VolumeStore, is_empty, is_named
 
 PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the tasks

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 from swarm.errors import SwarmError
 from swarm.limited_ports import joined, separated
-from swarm.rpc.messages import unpacked
+from swarm.packing import unpacked
 from swarm.sections import MAX_SECTIONS, MAX_WANTED, digest, peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types

@@ -7,7 +7,7 @@ import signal
 from contextlib import suppress
 
 from swarm.errors import DeadlineExceeded
-from swarm.host.signals import parse_signal
+from swarm.signals import parse_signal
 
 from agent.tasks.worker import KILL_TIMEOUT, TaskWorker
 

@@ -24,13 +24,13 @@ from agent.engine import settings
 from agent.engine.places import check_source, reserve_etc, within, write_etc
 from agent.host.disk import remove_tree
 from agent.images.interface import Image
+from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
-from agent.network.on_host import on_host
 from agent.runtime.devices import find_devices
 from agent.tasks import files, sidecars
 from agent.tasks.host import TaskHost
 from agent.tasks.settings import container_settings
-from agent.volumes.generations import take_up
+from agent.volumes.replication.generations import take_up
 from agent.volumes.subpaths import pinned_subpaths
 
 NETWORK_TIMEOUT = 20.0  # seconds to wait for the node's networks

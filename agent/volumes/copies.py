@@ -30,8 +30,8 @@ from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.node_pb2 import StoredCopy
 
 from agent.host.disk import RESERVE, disk_error, exchange, remove_tree, reserve, tree_sizes
-from agent.volumes import versions
-from agent.volumes.earlier import SHRUNK, Earlier, kept
+from agent.volumes import file_lists
+from agent.volumes.retention import SHRUNK, Earlier, kept
 
 log = logging.getLogger(__name__)
 
@@ -156,8 +156,8 @@ class CopyStore:
                 write_about(incoming / _ABOUT, About(volume=volume))
             with new.open("wb") as listing:
                 async for piece in pieces:
-                    listing.write(versions.unpacked(piece))
-            await versions.take_list(new, place / "versions", [incoming / _CONTENT, complete])
+                    listing.write(file_lists.unpacked(piece))
+            await file_lists.take_list(new, place / "versions", [incoming / _CONTENT, complete])
         except (OSError, CommandFailed) as error:
             await self.make_room(volume)  # programs say it in their own words
             raise disk_error(error, place) from error
@@ -172,7 +172,7 @@ class CopyStore:
         incoming, complete = place / "incoming", place / "complete"
         try:
             if partial:
-                await versions.match_list(place / "versions", incoming / _CONTENT)
+                await file_lists.match_list(place / "versions", incoming / _CONTENT)
             write_about(incoming / _ABOUT, start)
             size = await _size(incoming)
             await run(["sync", "--file-system", incoming], timeout=SYNC_TIMEOUT)

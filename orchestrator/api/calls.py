@@ -24,13 +24,13 @@ from swarm.v1.control_pb2_grpc import ControlServicer
 from swarm.v1.node_pb2 import ResolveImageResponse
 
 from orchestrator.api import views
-from orchestrator.api.agents import AgentChannel
-from orchestrator.api.forwarding import Forwarder
+from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.health_history import HealthHistory
-from orchestrator.api.volumes_on_nodes import NodeVolumes
+from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.consensus import Consensus
 from orchestrator.store import Change, Snapshot, Store, StoreObject, Transactions
-from orchestrator.store.aside import aside
+from orchestrator.store.threads import aside
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 WRITE_TIMEOUT = 10.0  # seconds to commit

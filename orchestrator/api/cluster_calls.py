@@ -10,10 +10,10 @@ from swarm.identity.tokens import new_secret
 from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.api import backups, views
+from orchestrator.api import views
 from orchestrator.api.calls import Calls, Context, there
 from orchestrator.api.hidden import shown
-from orchestrator.api.validation import check_cluster_spec
+from orchestrator.api.volumes import backups
 from orchestrator.identity import rotation, unlock_key
 from orchestrator.identity.authority import Subject, join_token
 from orchestrator.identity.certificates import (
@@ -25,6 +25,7 @@ from orchestrator.identity.certificates import (
 from orchestrator.identity.membership import join_host_port, manager_addresses, require_cluster, split_advertised
 from orchestrator.identity.signing import new_authority, sign
 from orchestrator.store import Change, Snapshot, Update, copy_of
+from orchestrator.validation import check_cluster_spec
 
 _CERTIFICATE_ROLES = {"admin": Role.ADMIN, "viewer": Role.VIEWER, "server": Role.SERVER}
 

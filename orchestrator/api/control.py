@@ -9,21 +9,23 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
-from swarm.rpc.messages import packed
+from swarm.packing import packed
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import add_ControlServicer_to_server
 
-from orchestrator.api import backups, lists, moving, networks, nodes, plain
+from orchestrator.api import generic, lists, networks
 from orchestrator.api.calls import Context, there
 from orchestrator.api.cluster_calls import ClusterCalls
-from orchestrator.api.forwarding import Place
+from orchestrator.api.credentials import ask_registry
+from orchestrator.api.forwarding.forwarder import Place
 from orchestrator.api.hidden import shown
-from orchestrator.api.logins import ask_registry
 from orchestrator.api.lookup import find, find_network, find_node, find_task
-from orchestrator.api.service_calls import ServiceCalls
-from orchestrator.api.validation import check_network_spec, check_node_spec
+from orchestrator.api.nodes import changes as nodes
+from orchestrator.api.services.calls import ServiceCalls
+from orchestrator.api.volumes import backups, moves
 from orchestrator.store import Change, Snapshot, kinds
+from orchestrator.validation import check_network_spec, check_node_spec
 
 _PLACES = {
     "GetInfo": Place.ANYWHERE,
@@ -60,7 +62,7 @@ class ControlService(ClusterCalls, ServiceCalls):
         def decide(snapshot: Snapshot) -> list[Change]:
             node = find_node(snapshot, request.reference)
             changes = nodes.update_node(node, request.spec, request.version, self._consensus.status(), snapshot)
-            return changes + moving.follow_drain(snapshot, node, request.spec, self._clock.wall(), ids=self._ids)
+            return changes + moves.follow_drain(snapshot, node, request.spec, self._clock.wall(), ids=self._ids)
 
         written = await self._write(types_pb2.Node, request.request_id, decide)
         return control_pb2.UpdateNodeResponse(node=written or find_node(self._store.snapshot(), request.reference))
@@ -135,20 +137,20 @@ class ControlService(ClusterCalls, ServiceCalls):
     async def CreateObject(
         self, request: control_pb2.CreateObjectRequest, context: Context
     ) -> control_pb2.ObjectResponse:
-        kind = plain.called("CreateObject", request.kind)
+        kind = generic.called("CreateObject", request.kind)
         written = await self._write(
             kind.message,
             request.request_id,
-            lambda snapshot: plain.create_object(snapshot, kind, request.spec, ids=self._ids),
+            lambda snapshot: generic.create_object(snapshot, kind, request.spec, ids=self._ids),
         )
         return control_pb2.ObjectResponse(object=packed(shown(there(written))))
 
     async def ListObjects(self, request: control_pb2.ListRequest, context: Context) -> control_pb2.ListObjectsResponse:
-        kind = plain.called("ListObjects", request.kind)
-        return await self._shown(request, lambda snapshot: plain.list_objects(snapshot, kind, request))
+        kind = generic.called("ListObjects", request.kind)
+        return await self._shown(request, lambda snapshot: generic.list_objects(snapshot, kind, request))
 
     async def GetObject(self, request: control_pb2.GetRequest, context: Context) -> control_pb2.ObjectResponse:
-        kind = plain.called("GetObject", request.kind)
+        kind = generic.called("GetObject", request.kind)
 
         def show(snapshot: Snapshot) -> control_pb2.ObjectResponse:
             return control_pb2.ObjectResponse(object=packed(shown(find(snapshot, kind, request.reference))))
@@ -158,24 +160,24 @@ class ControlService(ClusterCalls, ServiceCalls):
     async def UpdateObject(
         self, request: control_pb2.UpdateObjectRequest, context: Context
     ) -> control_pb2.ObjectResponse:
-        kind = plain.called("UpdateObject", request.kind)
+        kind = generic.called("UpdateObject", request.kind)
         written = await self._write(
             kind.message,
             request.request_id,
-            lambda snapshot: plain.update_object(snapshot, kind, request, ids=self._ids),
+            lambda snapshot: generic.update_object(snapshot, kind, request, ids=self._ids),
         )
         current = written or find(self._store.snapshot(), kind, request.reference)
         return control_pb2.ObjectResponse(object=packed(shown(current)))
 
     async def RemoveObject(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
-        kind = plain.called("RemoveObject", request.kind)
+        kind = generic.called("RemoveObject", request.kind)
         removed = request.reference
 
         def decide(snapshot: Snapshot) -> list[Change]:
             nonlocal removed
             found = find(snapshot, kind, request.reference)
             removed = found.id
-            return plain.remove_object(snapshot, kind, found)
+            return generic.remove_object(snapshot, kind, found)
 
         await self._write(kind.message, request.request_id, decide)
         return control_pb2.RemoveResponse(id=removed)
@@ -212,7 +214,7 @@ class ControlService(ClusterCalls, ServiceCalls):
         written = await self._write(
             types_pb2.Volume,
             request.request_id,
-            lambda snapshot: moving.promote(snapshot, request, self._clock.wall(), ids=self._ids),
+            lambda snapshot: moves.promote(snapshot, request, self._clock.wall(), ids=self._ids),
         )
         return control_pb2.ObjectResponse(object=packed(there(written)))
 

@@ -23,7 +23,7 @@ from swarm.v1 import control_pb2
 from orchestrator.api.listing import fitting
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.store import Snapshot, Store
-from orchestrator.store.aside import aside
+from orchestrator.store.threads import aside
 
 log = logging.getLogger(__name__)
 

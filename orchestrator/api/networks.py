@@ -9,10 +9,10 @@ from swarm.v1 import types_pb2
 
 from orchestrator.allocator.hosts import node_within
 from orchestrator.allocator.ports import has_ingress_ports
-from orchestrator.api.usage import check_unused
-from orchestrator.api.validation.networks import overlapping, parse_subnet
+from orchestrator.api.in_use import check_unused
 from orchestrator.store import Change, Create, Remove, Snapshot, kinds
 from orchestrator.store.tables import node_name
+from orchestrator.validation.networks import overlapping, parse_subnet
 
 
 def create_network(snapshot: Snapshot, spec: types_pb2.NetworkSpec, *, ids: IdSource) -> list[Change]:

@@ -19,13 +19,13 @@ from swarm.v1 import overview_pb2, types_pb2
 from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_OverviewServicer_to_server
 
 from orchestrator.api.events import list_events
-from orchestrator.api.forwarding import Forwarder
+from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.status import status_of
 from orchestrator.consensus import Consensus, Member
 from orchestrator.findings.observer import Observer
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.store import Snapshot, Store, Transactions
-from orchestrator.store.aside import aside
+from orchestrator.store.threads import aside
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 RECORD_TIMEOUT = 5.0  # seconds for one attempt to record an event
@@ -78,7 +78,7 @@ class OverviewService(OverviewServicer):
     async def ExplainService(
         self, request: overview_pb2.ExplainServiceRequest, context: Context
     ) -> overview_pb2.ExplainServiceResponse:
-        from orchestrator.api.explaining import explain_service
+        from orchestrator.api.services.explain import explain_service
 
         return explain_service(await self._read(), request.reference, self._clock.wall())
 

@@ -41,7 +41,7 @@ from swarm.rpc.channels import open_blocking_channel, open_blocking_local
 from swarm.rpc.retry import Backoff
 from swarm.since import FIRST, check_managers, needed_level
 
-from orchestrator.cli import output
+from orchestrator.cli.formatting import output
 from orchestrator.cli.target import THIS_HOST, Endpoint
 
 if TYPE_CHECKING:

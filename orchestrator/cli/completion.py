@@ -34,18 +34,16 @@ def contexts(incomplete: str) -> list[str]:
 
 
 def labs(incomplete: str) -> list[str]:
-    from swarm.labs import described
-
     from orchestrator.cli import target
+    from orchestrator.client.labs import described
 
     return [name for name in described(target.LAB_DIRECTORY) if name.startswith(incomplete)]
 
 
 def hosts(ctx: typer.Context, incomplete: str) -> list[str]:
     """The hosts of the lab that the command line names so far, or of the default lab."""
-    from swarm.labs import implied, read_hosts
-
     from orchestrator.cli import target
+    from orchestrator.client.labs import implied, read_hosts
 
     try:
         lab = ctx.find_root().params.get("lab") or implied(target.LAB_DIRECTORY) or ""
@@ -116,7 +114,7 @@ def _network_names(control: Any) -> list[str]:
 
 
 def _plain_names(control: Any, kind: str) -> list[str]:
-    from swarm.rpc.messages import unpacked
+    from swarm.packing import unpacked
     from swarm.v1.control_pb2 import ListRequest
 
     answer = control.call(lambda stub: stub.ListObjects, ListRequest(kind=kind), timeout=PATIENCE)

@@ -135,8 +135,9 @@ def _is_service(session: Session, name: str) -> bool:
 
 def check_running(container: LocalContainer) -> None:
     """Raises FailedPrecondition."""
-    from swarm.docker.containers import is_up
     from swarm.errors import FailedPrecondition
+
+    from orchestrator.docker.containers import is_up
 
     if not is_up(container):
         raise FailedPrecondition(f"container {container.name} does not run; `swarmctl start` starts it")

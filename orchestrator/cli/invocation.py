@@ -80,7 +80,7 @@ def reading(context: typer.Context, stale: bool) -> Caller[ControlStub]:
 
 
 def _tell_replica(replica: Replica | None) -> None:
-    from orchestrator.cli import output
+    from orchestrator.cli.formatting import output
 
     if replica is None:
         return
@@ -170,7 +170,7 @@ def for_each(references: Iterable[str], action: Callable[[str], None]) -> None:
     """Calls `action` for each reference, and continues after errors. Then exits with the exit code of the first error."""
     from swarm.errors import SwarmError
 
-    from orchestrator.cli import output
+    from orchestrator.cli.formatting import output
 
     failed: SwarmError | None = None
     for reference in references:
@@ -192,7 +192,7 @@ def inspect_each(
     form: str = "json",
 ) -> None:
     """Prints the objects as one JSON array, as text, or by a template. Errors are printed for those that are not found."""
-    from orchestrator.cli import output
+    from orchestrator.cli.formatting import output
 
     found: list[T] = []
     try:

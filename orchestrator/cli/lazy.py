@@ -49,7 +49,7 @@ class Group:
 
 
 def plain_group(help_: str, module: str, noun: str, *, prefix: str = "", update: bool = True) -> Group:
-    """The usual commands for objects that are called `noun` (see `cli.plain`). If their module has commands for several
+    """The usual commands for objects that are called `noun` (see `cli.generic`). If their module has commands for several
     kinds, their names begin with `prefix`."""
     commands = {
         "create": Entry(f"{module}:{prefix}create", f"Create a {noun}"),
@@ -66,11 +66,9 @@ def plain_group(help_: str, module: str, noun: str, *, prefix: str = "", update:
 def load(name: str, entry: Entry) -> Any:
     """Imports a command and prepares it to run."""
     module, _, attribute = entry.target.partition(":")
-    if "." not in module:
-        module = f"orchestrator.cli.commands.{module}"
     # Some commands import asyncio, which would import OpenSSL. Avoiding this saves 8 ms; gRPC has its own TLS.
     with without("ssl"), postponed(*RARELY_USED):
-        found = getattr(importlib.import_module(module), attribute)
+        found = getattr(importlib.import_module(module, "orchestrator.cli.commands"), attribute)
     if isinstance(found, typer.Typer):
         group = typer.main.get_group(found)  # get_command would add flags to install completion
         group.name = name

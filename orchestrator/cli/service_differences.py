@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from swarm.names import and_more, task_name
-from swarm.specs.differences import differences
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli import output, words
+from orchestrator.cli.formatting import output, words
+from orchestrator.differences import differences
 
 MAX_NAMED = 20  # tasks that are listed by name
 _COLOURS = {"-": "\x1b[31m", "+": "\x1b[32m"}

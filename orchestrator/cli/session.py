@@ -6,11 +6,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast
 
-from swarm import labs
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable
 
 from orchestrator.cli.caller import PATIENCE, Caller, Shell, StubT
 from orchestrator.cli.target import Endpoint, Places
+from orchestrator.client import labs
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub

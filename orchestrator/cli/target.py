@@ -7,7 +7,7 @@ the sockets of the local daemons. Only for `ssh://` does it open a connection. I
 2. `--lab` and `--node`
 3. a context: that of `--context`, of SWARM_CONTEXT, or of `context use`
 4. this host's own `/run/swarm`
-5. a lab on this machine (`swarm.labs.implied` chooses it)
+5. a lab on this machine (`orchestrator.client.labs.implied` chooses it)
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm import labs
-from swarm.labs import NODE_SOCKET
+from orchestrator.client import labs
+from orchestrator.client.labs import NODE_SOCKET
 
 RUN_DIRECTORY = Path("/run/swarm")
 LAB_DIRECTORY = labs.RUN_ROOT

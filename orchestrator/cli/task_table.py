@@ -14,11 +14,11 @@ from swarm.specs import ports
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli import output, words
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import Cell, SwarmListOptions
+from orchestrator.cli.formatting.task_words import problem_of
 from orchestrator.cli.invocation import PAGE_SIZE, pages_ahead
-from orchestrator.cli.messages import as_json
-from orchestrator.cli.output import Cell, SwarmListOptions
-from orchestrator.cli.task_words import problem_of
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

@@ -14,10 +14,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarm.docker.loose import put, taken
-from swarm.docker.parts import BOX, SPAN, says_something
-from swarm.docker.table import FIELDS, MODES, UPDATE_DEFAULTS, Field
 from swarm.names import STACK_LABEL
+
+from orchestrator.docker.loose import put, taken
+from orchestrator.docker.parts import BOX, SPAN, says_something
+from orchestrator.docker.table import FIELDS, MODES, UPDATE_DEFAULTS, Field
 
 SHARED = "shared"
 _DOCKERS_POOL = ipaddress.ip_network("10.0.0.0/8")  # for overlay networks without a subnet of their own

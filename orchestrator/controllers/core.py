@@ -34,8 +34,8 @@ from orchestrator.controllers.moves import SETTLE, moves_by_themselves, rebalanc
 from orchestrator.controllers.nodes import orphan_tasks
 from orchestrator.controllers.reaper import reap_versions
 from orchestrator.controllers.services import reconcile_service
-from orchestrator.controllers.volume_homes import VolumeHomes
-from orchestrator.scheduler.contents import may_conflict
+from orchestrator.controllers.volumes.primaries import VolumeHomes
+from orchestrator.scheduler.volumes.contents import may_conflict
 from orchestrator.store import (
     Change,
     Create,

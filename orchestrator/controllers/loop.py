@@ -29,7 +29,7 @@ from swarm.ids import IdSource
 
 from orchestrator.controllers.core import ControlCore
 from orchestrator.store import Decision, Events, Store, Transactions, Watch
-from orchestrator.store.aside import LARGE
+from orchestrator.store.threads import LARGE
 from orchestrator.store.transactions import MANY_CHANGES
 
 BARRIER_TIMEOUT = 10.0  # seconds

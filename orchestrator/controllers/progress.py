@@ -44,12 +44,12 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.dependencies import describe, unmet_dependency
-from orchestrator.controllers.headway import obstacle, remark_on
 from orchestrator.controllers.modes import Mode, mode_of
 from orchestrator.controllers.pace import monitor_period
 from orchestrator.controllers.restarts import ended_by_itself, failures_up_to, restart_at
 from orchestrator.controllers.service_view import ServiceState, Slot
 from orchestrator.controllers.slots import policy_of
+from orchestrator.controllers.stall_reason import obstacle, remark_on
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, is_wanted
 from orchestrator.store.task_table import slot_key

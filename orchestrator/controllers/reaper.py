@@ -16,7 +16,7 @@ from itertools import chain
 
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_REMOVE, Service, Task
 
-from orchestrator.scheduler.homes import local_volumes
+from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.store import Change, Decision, Remove, SetDesiredState, Snapshot, kinds
 from orchestrator.store.states import has_run, is_confirmed_stopped, is_wanted
 from orchestrator.store.task_table import SlotKey

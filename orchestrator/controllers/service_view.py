@@ -35,9 +35,9 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.allocator.ports import has_ingress_ports, is_ingress
 from orchestrator.controllers.losses import ReplacementBudget
-from orchestrator.scheduler.contents import conflict_on
-from orchestrator.scheduler.homes import local_volumes
-from orchestrator.scheduler.volumes import has_slot_volumes, volumes_with_home
+from orchestrator.scheduler.volumes.contents import conflict_on
+from orchestrator.scheduler.volumes.placement import has_slot_volumes, volumes_with_home
+from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.store.task_table import SlotKey

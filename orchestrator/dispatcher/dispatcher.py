@@ -23,16 +23,16 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.consensus import Leadership
-from orchestrator.dispatcher.assignments import MirrorDiff, Mirrors
-from orchestrator.dispatcher.large_services import Threshold
+from orchestrator.dispatcher.assignments.large_services import Threshold
+from orchestrator.dispatcher.assignments.tracker import MirrorDiff, Mirrors
 from orchestrator.dispatcher.liveness import LEADERLESS_CHECKS, LeaderContact
-from orchestrator.dispatcher.outbox import Outbox
 from orchestrator.dispatcher.pulse import Pulse
-from orchestrator.dispatcher.session import NO_MANAGER, Session, wanted_of
-from orchestrator.dispatcher.settings import SettingsSource, period_of
-from orchestrator.dispatcher.statuses import StatusQueue
-from orchestrator.dispatcher.turns import Turns
-from orchestrator.dispatcher.uplink import Uplink, for_leadership
+from orchestrator.dispatcher.sessions.outbox import Outbox
+from orchestrator.dispatcher.sessions.session import NO_MANAGER, Session, wanted_of
+from orchestrator.dispatcher.sessions.settings import SettingsSource, period_of
+from orchestrator.dispatcher.sessions.statuses import StatusQueue
+from orchestrator.dispatcher.sessions.turns import Turns
+from orchestrator.dispatcher.sessions.uplink import Uplink, for_leadership
 from orchestrator.store import Events, Snapshot, Store, Watch, kinds
 
 VOUCH_PAUSE = 0.1  # seconds between two acknowledgements for all sessions

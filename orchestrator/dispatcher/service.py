@@ -19,13 +19,13 @@ from swarm.v1.dispatcher_pb2_grpc import add_DispatcherRelayServicer_to_server
 
 from orchestrator.consensus import Consensus, Leadership
 from orchestrator.dispatcher.dispatcher import Dispatcher
-from orchestrator.dispatcher.leader import LeaderSide
-from orchestrator.dispatcher.relay import RelayClient
-from orchestrator.dispatcher.relay_service import RelayServicer
-from orchestrator.dispatcher.sessions import SessionServicer
-from orchestrator.dispatcher.slow_nodes import SlowNodes
-from orchestrator.dispatcher.turns import Turnstile
-from orchestrator.dispatcher.uplink import Uplink
+from orchestrator.dispatcher.leader.hub import LeaderSide
+from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
+from orchestrator.dispatcher.relay.client import RelayClient
+from orchestrator.dispatcher.relay.server import RelayServicer
+from orchestrator.dispatcher.session_service import SessionServicer
+from orchestrator.dispatcher.sessions.turns import Turnstile
+from orchestrator.dispatcher.sessions.uplink import Uplink
 from orchestrator.store import Store, Transactions
 
 

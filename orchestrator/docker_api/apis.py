@@ -2,47 +2,33 @@
 
 from __future__ import annotations
 
-from swarm.host.http_messages import Limits
+from swarm.http.messages import Limits
 
-from orchestrator.docker_api import (
-    attaching,
-    building,
-    containers,
-    copying,
-    events,
-    files,
-    images,
-    logs,
-    networks,
-    node_events,
-    nodes,
-    overlays,
-    service_logs,
-    services,
-    swarm,
-    system,
-    usage,
-    volumes,
-)
+from orchestrator.docker_api import system
 from orchestrator.docker_api.buildkit import endpoints as buildkit
+from orchestrator.docker_api.node import archives, attach, build, containers, images, logs, networks, usage, volumes
+from orchestrator.docker_api.node import events as node_events
 from orchestrator.docker_api.remote import Managers, Node
 from orchestrator.docker_api.router import DockerApi
+from orchestrator.docker_api.swarm import cluster, events, files, nodes, services
+from orchestrator.docker_api.swarm import logs as service_logs
+from orchestrator.docker_api.swarm import networks as overlays
 
 # Clients keep connections, and may repeat the body of a request in its query. An image can take long to arrive.
 LIMITS = Limits(connections=1000, head_bytes=1 << 20, patience=60.0, answer=None, idle=600.0)
 
-_OF_BOTH = (system.routes, services.routes, service_logs.routes, nodes.routes, swarm.routes, files.routes)
+_OF_BOTH = (system.routes, services.routes, service_logs.routes, nodes.routes, cluster.routes, files.routes)
 _OF_NODES = (
     *(
-        swarm.membership,
+        cluster.membership,
         containers.routes,
         containers.commands,
-        attaching.routes,
+        attach.routes,
         logs.routes,
         usage.routes,
-        copying.routes,
+        archives.routes,
     ),
-    *(images.routes, building.routes, buildkit.routes, networks.routes, volumes.routes, node_events.routes),
+    *(images.routes, build.routes, buildkit.routes, networks.routes, volumes.routes, node_events.routes),
 )
 
 
@@ -53,7 +39,7 @@ def api_of_node(managers: Managers, node: Node) -> DockerApi:
 
 def api_of_swarm(managers: Managers) -> DockerApi:
     """The swarm's objects, and the tasks of all nodes as containers."""
-    from orchestrator.docker_api import task_containers  # nodes do not need it
+    from orchestrator.docker_api.swarm import task_containers  # nodes do not need it
 
     own = (task_containers.routes, task_containers.commands, task_containers.elsewhere)
     return DockerApi((*_OF_BOTH, overlays.routes, events.routes, *own), managers)

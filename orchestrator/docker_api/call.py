@@ -9,11 +9,12 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from swarm.docker.loose import Loose, read_body
-from swarm.docker.parts import understood
 from swarm.errors import InvalidArgument
-from swarm.host.http_messages import HttpError, Pairs, Request
+from swarm.http.messages import HttpError, Pairs, Request
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
+
+from orchestrator.docker.loose import Loose, read_body
+from orchestrator.docker.parts import understood
 
 if TYPE_CHECKING:
     from orchestrator.docker_api.remote import Managers, Node

@@ -9,17 +9,17 @@ import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from swarm.docker import detach_keys
-from swarm.docker.parts import Json, refuse_unknown, understood
 from swarm.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound, SwarmError
-from swarm.host.http_connection import RawStream
-from swarm.host.http_messages import Document
+from swarm.http.connection import RawStream
+from swarm.http.messages import Document
 from swarm.identity.authorization import Action, allowed
 from swarm.ids import container_id
 from swarm.v1 import inside_pb2 as inside
 
+from orchestrator.docker import detach_keys
+from orchestrator.docker.parts import Json, refuse_unknown, understood
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.conversing import CommandSession, Connect
+from orchestrator.docker_api.exec_client import CommandSession, Connect
 from orchestrator.docker_api.remote import acting
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream
 

@@ -8,11 +8,11 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from swarm.clock import timestamp
-from swarm.docker.parts import Json
-from swarm.docker.wording import when
 from swarm.names import PREDEFINED_NETWORKS, STATE_DIRECTORY
 from swarm.v1 import containers_pb2 as containers
 
+from orchestrator.docker.parts import Json
+from orchestrator.docker.times import when
 from orchestrator.docker_api.router import ENGINE_VERSION
 
 

@@ -24,8 +24,8 @@ from swarm.errors import (
     Unauthenticated,
     Unavailable,
 )
-from swarm.host.http_connection import RawStream
-from swarm.host.http_messages import Document, HttpError, Request
+from swarm.http.connection import RawStream
+from swarm.http.messages import Document, HttpError, Request
 from swarm.identity.authorization import Action, authorize
 
 from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text

@@ -5,24 +5,26 @@ from __future__ import annotations
 import os
 import time
 
-from swarm.docker.parts import Json
 from swarm.errors import InvalidArgument, ManagerLocked, SwarmError
-from swarm.host.http_messages import Document
+from swarm.http.messages import Document
 from swarm.specs.registries import PUBLIC_REGISTRY
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
-from orchestrator.docker_api import host_info, reading, shown
+from orchestrator.docker import swarm_objects
+from orchestrator.docker.parts import Json
+from orchestrator.docker_api import host_info
 from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
-from orchestrator.docker_api.changing import RESOLVE_TIMEOUT
-from orchestrator.docker_api.logins import login_in
+from orchestrator.docker_api.credentials import login_in
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import ENGINE_VERSION, Routes, refusal
+from orchestrator.docker_api.swarm import lookup
+from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT
 
 routes = Routes()
 
-_MACHINES = {machine: architecture for architecture, machine in shown.MACHINES.items()}
+_MACHINES = {machine: architecture for architecture, machine in swarm_objects.MACHINES.items()}
 
 
 @routes.add("GET", "/_ping")
@@ -42,7 +44,7 @@ async def version(call: Call) -> Json:
     here = os.uname()
     architecture, kernel = _MACHINES.get(here.machine, here.machine), here.release
     if call.host is None:
-        described = (await reading.node(call.managers, "self")).description
+        described = (await lookup.node(call.managers, "self")).description
         architecture, kernel = described.architecture, described.kernel
     details = {
         "ApiVersion": version_text(NEWEST),
@@ -70,7 +72,8 @@ async def info(call: Call) -> Json:
         "LocalNodeState": state.state,
         "ControlAvailable": bool(state.control_socket),
         "Error": state.message,
-        "RemoteManagers": [{"NodeID": "", "Addr": shown.joined_at(address)} for address in state.managers] or None,
+        "RemoteManagers": [{"NodeID": "", "Addr": swarm_objects.joined_at(address)} for address in state.managers]
+        or None,
     }
     if state.control_socket:
         try:
@@ -101,8 +104,8 @@ async def _of_swarm(call: Call) -> Json:
     managers = call.managers.control
     found = await managers.GetInfo(control.GetInfoRequest())
     cluster = (await managers.GetCluster(control.GetClusterRequest())).cluster
-    known: list[types.Node] = [node async for page in reading.pages(managers.ListNodes, {}) for node in page.nodes]
-    return shown.described(found, cluster, known)
+    known: list[types.Node] = [node async for page in lookup.pages(managers.ListNodes, {}) for node in page.nodes]
+    return swarm_objects.described(found, cluster, known)
 
 
 @routes.add("POST", "/auth")

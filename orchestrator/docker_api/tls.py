@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from swarm.errors import SwarmError, Unauthenticated, Unavailable
-from swarm.host.http_messages import PIECE, Document, Request
-from swarm.host.http_server import HttpServer
+from swarm.http.messages import PIECE, Document, Request
+from swarm.http.server import HttpServer
 from swarm.identity.authorization import Action, authorize
 from swarm.identity.peers import (
     Peer,

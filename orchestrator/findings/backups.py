@@ -9,7 +9,7 @@ from swarm.specs.schedules import show_time
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Volume
 
-from orchestrator.controllers.volume_backups import due_at, obstacle, subjects
+from orchestrator.controllers.volumes.backups import due_at, obstacle, subjects
 from orchestrator.findings.finding import finding
 from orchestrator.store import Snapshot
 

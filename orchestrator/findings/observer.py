@@ -11,7 +11,7 @@ from orchestrator.consensus import Consensus
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.nodes import losses
 from orchestrator.store import Store
-from orchestrator.store.aside import aside
+from orchestrator.store.threads import aside
 
 
 class Observer:

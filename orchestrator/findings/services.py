@@ -12,13 +12,13 @@ from swarm.specs.references import parse_image_reference
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.controllers.headway import obstacle
 from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.restarts import STABLE_AFTER, ended_by_itself, failures_up_to, running_seconds
+from orchestrator.controllers.stall_reason import obstacle
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.volumes import other_contents
-from orchestrator.scheduler import volumes, ways_out
-from orchestrator.scheduler.homes import ANEW, OTHERWISE, local_volumes
+from orchestrator.scheduler.volumes import placement, remedies
+from orchestrator.scheduler.volumes.primaries import ANEW, OTHERWISE, local_volumes
 from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run, is_live, is_paused, is_wanted
 
@@ -29,7 +29,7 @@ STALLED_AFTER = 600.0  # seconds that a starting task may stay in one state
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
 MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is mentioned
 _WAYS_OUT = {
-    ways_out.OTHERWISE: "go on elsewhere",
+    remedies.OTHERWISE: "go on elsewhere",
     OTHERWISE: "go on elsewhere, with an empty or a restored volume",
     ANEW: "begin anew",
 }
@@ -116,14 +116,14 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
 def _lacks_data(task: types.Task) -> tuple[str, str] | None:
     """Where the data of a waiting task is, and what to do. None if it waits for something else."""
     message = task.status.message.removeprefix("no suitable node: ")
-    for separator in (ways_out.CHOOSE, ways_out.TOGETHER):
+    for separator in (remedies.CHOOSE, remedies.TOGETHER):
         where, found, way = message.partition(separator)
         if found:
             return where, separator.removeprefix("; ") + way
     for separator, otherwise in _WAYS_OUT.items():
         where, found, way = message.partition(separator)
         if found:
-            return where, f"bring the {'files' if volumes.MISSING in where else 'node'} back. Or {otherwise}: {way}"
+            return where, f"bring the {'files' if placement.MISSING in where else 'node'} back. Or {otherwise}: {way}"
     return None
 
 
@@ -163,7 +163,7 @@ def _left_data(
     named = [name for name in local_volumes(snapshot, service.spec.task, with_fresh=False) if "{{" not in name]
     if (
         not named
-        or any(volumes.volumes_with_home(snapshot, service.spec.task))
+        or any(placement.volumes_with_home(snapshot, service.spec.task))
         or service.spec.mode.replicated.replicas != 1
         or is_job(service.spec)
     ):
@@ -196,7 +196,7 @@ def _may_have(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> bool:
     """Whether the node may still have one of these volumes. Older agents do not say."""
     node = snapshot.nodes.get(node_id)
     return node is not None and (
-        level_of_node(node.description) < volumes.NEEDS.level
+        level_of_node(node.description) < placement.NEEDS.level
         or any(used.name in names for used in node.description.used_volumes)
     )
 

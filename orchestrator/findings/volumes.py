@@ -12,11 +12,11 @@ from swarm.specs.volumes import has_home
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.controllers.volume_copies import can_receive
-from orchestrator.controllers.volume_homes import successor_copy
+from orchestrator.controllers.volumes.copies import can_receive
+from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
-from orchestrator.scheduler.contents import candidates, conflict_on, on_node
-from orchestrator.scheduler.volumes import (
+from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
+from orchestrator.scheduler.volumes.placement import (
     Copy,
     copies_of,
     is_gone,
@@ -27,7 +27,7 @@ from orchestrator.scheduler.volumes import (
     to_allow_users,
     where_lost,
 )
-from orchestrator.scheduler.ways_out import reference, undecided, way_out
+from orchestrator.scheduler.volumes.remedies import reference, undecided, way_out
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 

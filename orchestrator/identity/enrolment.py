@@ -1,6 +1,7 @@
 """The manager's side of joining and certificate renewal: the services `Enrolment` and `Certificates`.
 
-Both run on the leader, and `api.forwarding` forwards calls to it. The secret of a joining host decides its role. A join
+Both run on the leader, and `api.forwarding.forwarder` forwards calls to it. The secret of a joining host decides its
+role. A join
 makes one transaction. A host can safely repeat it, because the same request finds the node that it created before. A
 renewal gives a node a certificate for its current role, which is how promotions and demotions reach it.
 

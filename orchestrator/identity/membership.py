@@ -178,7 +178,7 @@ def bootstrap_objects(
     `address` is the node's advertised address: HOST or HOST:PORT (cluster port). Tests pass `rng` to get reproducible
     secrets. Raises InvalidArgument if `spec` is invalid or leaves no room for these networks.
     """
-    from orchestrator.api.validation import check_cluster_spec
+    from orchestrator.validation import check_cluster_spec
 
     check_cluster_spec(spec)
     cluster = types_pb2.Cluster(
@@ -228,7 +228,7 @@ def _check_room(changes: list[Change], address: str) -> None:
 
 def split_advertised(address: str) -> tuple[str, int]:
     """Converts HOST, HOST:PORT or [V6]:PORT to (HOST, cluster port). Raises InvalidArgument."""
-    from swarm.identity.enrolment import split_address, with_default_port
+    from swarm.addresses import split_address, with_default_port
 
     if not address:
         raise InvalidArgument("address: the address that the node advertises is needed")

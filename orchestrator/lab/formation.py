@@ -14,11 +14,11 @@ from typing import TypeVar
 
 import grpc
 from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable, from_rpc
-from swarm.labs import up_command
 from swarm.names import ENROLMENT_PORT
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2, control_pb2_grpc, node_pb2, types_pb2
 
+from orchestrator.client.labs import up_command
 from orchestrator.lab import hosts, registry, wiring
 from orchestrator.lab.layout import LabHost, LabLayout
 
@@ -26,7 +26,7 @@ T = TypeVar("T")
 Say = Callable[[str], None]
 
 # Timeouts in seconds. They are long, because a small board needs minutes for what takes a second elsewhere.
-# `swarm.reminders` shows the progress.
+# `orchestrator.client.reminders` shows the progress.
 JOIN_TIMEOUT = 900.0
 LEADER_TIMEOUT = 300.0
 CALL_TIMEOUT = 20.0  # for one call to one manager

@@ -15,10 +15,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from swarm import labs
 from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument
 from swarm.v1 import control_pb2, control_pb2_grpc, types_pb2
 
+from orchestrator.client import labs
 from orchestrator.lab import hosts, registry, wiring
 from orchestrator.lab.formation import CALL_TIMEOUT, Say, ask_managers, errors_ungrouped, form_swarm, reasons
 from orchestrator.lab.layout import RUN_ROOT, STATE_ROOT, LabHost, LabLayout, known_labs, load, plan

@@ -21,11 +21,12 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from swarm import labs
 from swarm.errors import InvalidArgument, ResourceExhausted
 from swarm.identity.peers import write_atomically
-from swarm.labs import DESCRIPTION, no_host
 from swarm.names import CONTROL_SOCKET, NODE_SOCKET
+
+from orchestrator.client import labs
+from orchestrator.client.labs import DESCRIPTION, no_host
 
 POOL = ipaddress.ip_network("198.18.0.0/15")
 RUN_ROOT = labs.RUN_ROOT

@@ -27,9 +27,9 @@ from typing import Any
 import typer
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, SwarmError, Unavailable
 from swarm.host import process
-from swarm.labs import DEFAULT_LAB
-from swarm.reminders import Reminders
 
+from orchestrator.client.labs import DEFAULT_LAB
+from orchestrator.client.reminders import Reminders
 from orchestrator.lab import lab
 from orchestrator.lab.layout import LabLayout, load
 

@@ -16,10 +16,10 @@ from typing import Any
 
 import grpc
 from swarm.clock import Clock
+from swarm.enrolment.renewal import Renewal, renew_at
 from swarm.errors import FailedPrecondition, ManagerLocked, SwarmError
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import Peer, TlsMaterial
-from swarm.identity.renewal import Renewal, renew_at
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, types_pb2

@@ -32,7 +32,7 @@ from swarm.ids import IdSource
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.consensus import Member
-from orchestrator.controllers.removed_homes import remember_volumes
+from orchestrator.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.identity import unlock_key
 from orchestrator.identity.membership import join_changes, join_host_port, require_cluster, split_advertised
 from orchestrator.identity.revocation import revoke

@@ -33,14 +33,14 @@ from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
 from swarm.v1.types_pb2 import RaftSettings
 from swarm.version import VERSION
 
-from orchestrator.api.channels import PeerChannels, agent_address
 from orchestrator.api.control import ControlService
-from orchestrator.api.forwarding import Forwarder
+from orchestrator.api.forwarding.channels import PeerChannels, agent_address
+from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.health_history import HealthHistory
-from orchestrator.api.inside import InsideService
-from orchestrator.api.node_calls import NodeCalls
+from orchestrator.api.nodes.inside import InsideService
+from orchestrator.api.nodes.proxy import NodeCalls
+from orchestrator.api.nodes.system import SystemService
 from orchestrator.api.overview import EventRecorder, OverviewService
-from orchestrator.api.system import SystemService
 from orchestrator.consensus import Leadership, Member
 from orchestrator.controllers.loop import ControlLoop
 from orchestrator.dispatcher.service import DispatcherService

@@ -1,4 +1,4 @@
-"""The leader starts the backups that are due (`controllers.volume_backups`) and stores how they went.
+"""The leader starts the backups that are due (`controllers.volumes.backups`) and stores how they went.
 
 A volume's home makes its backup and gets the secret with the call. The leader backs up the swarm's state itself. If the
 leadership ends, running backups end too, and the next leader repeats them.
@@ -20,9 +20,9 @@ from swarm.v1.control_pb2 import Backup
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupStatus, Cluster, Contents, Volume
 
-from orchestrator.api.agents import AgentChannel, ask_agent
-from orchestrator.controllers.volume_backups import Subject, due_at, obstacle, repository, secret_id, subjects
-from orchestrator.scheduler.contents import awaited_node, has_unknown_backups
+from orchestrator.api.nodes.agents import AgentChannel, ask_agent
+from orchestrator.controllers.volumes.backups import Subject, due_at, obstacle, repository, secret_id, subjects
+from orchestrator.scheduler.volumes.contents import awaited_node, has_unknown_backups
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
 
 log = logging.getLogger(__name__)

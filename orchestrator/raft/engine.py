@@ -28,9 +28,9 @@ from pysyncobj import syncobj as library
 from pysyncobj.node import Node
 from swarm.errors import InternalError
 
+from orchestrator.raft.adaptive_timeouts import Patience
 from orchestrator.raft.config import Timings
 from orchestrator.raft.journal import Journal, install_in_library
-from orchestrator.raft.patience import Patience
 from orchestrator.raft.replay import Entry
 
 # SHA-256 of the library's files (0.3.17) that we replace or rely on.

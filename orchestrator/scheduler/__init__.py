@@ -2,7 +2,7 @@
 
 from swarm.specs.constraints import check_key, parse_constraint
 
-from orchestrator.scheduler.census import Census
+from orchestrator.scheduler.node_cache import Census
 from orchestrator.scheduler.step import step
 
 __all__ = ["Census", "check_key", "parse_constraint", "step"]

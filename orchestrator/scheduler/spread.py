@@ -26,8 +26,8 @@ from swarm.specs.constraints import attribute
 from swarm.specs.ports import PortKey
 from swarm.v1.types_pb2 import ServiceRevision, Task
 
-from orchestrator.scheduler.companions import Companions
 from orchestrator.scheduler.nodes import NodeTally
+from orchestrator.scheduler.volumes.companions import Companions
 from orchestrator.store import Snapshot
 from orchestrator.store.task_table import slot_key
 

@@ -38,17 +38,17 @@ from swarm.v1.types_pb2 import (
     Volume,
 )
 
-from orchestrator.scheduler.admission import admit
-from orchestrator.scheduler.census import Census
-from orchestrator.scheduler.companions import Companions, companions
-from orchestrator.scheduler.contents import awaited_node
 from orchestrator.scheduler.filters import Refusals, demand_of, explain, explain_one
-from orchestrator.scheduler.homes import home_of, is_sent_away, local_volumes, waits_for, why_missing
+from orchestrator.scheduler.node_cache import Census
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.spread import Seeker, avoided_nodes, failing_node
-from orchestrator.scheduler.volumes import NEEDS, begin, volumes_with_home
-from orchestrator.scheduler.ways_out import waits_at_home, why_not_at_home, why_undecided
-from orchestrator.scheduler.writers import OldWriters
+from orchestrator.scheduler.volumes.admission import admit
+from orchestrator.scheduler.volumes.companions import Companions, companions
+from orchestrator.scheduler.volumes.contents import awaited_node
+from orchestrator.scheduler.volumes.placement import NEEDS, begin, volumes_with_home
+from orchestrator.scheduler.volumes.primaries import home_of, is_sent_away, local_volumes, waits_for, why_missing
+from orchestrator.scheduler.volumes.remedies import waits_at_home, why_not_at_home, why_undecided
+from orchestrator.scheduler.volumes.writers import OldWriters
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
 from orchestrator.store.states import is_live

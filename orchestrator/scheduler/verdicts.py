@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Node, Service, ServiceRevision, Task
 
-from orchestrator.scheduler.companions import companions
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
 from orchestrator.scheduler.nodes import NodeTally, tally
 from orchestrator.scheduler.spread import Seeker, SpreadTree, avoided_nodes
+from orchestrator.scheduler.volumes.companions import companions
 from orchestrator.store import Snapshot
 
 

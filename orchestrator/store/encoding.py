@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from swarm.rpc.messages import packed, unpacked
+from swarm.packing import packed, unpacked
 from swarm.v1 import store_pb2
 
 from orchestrator.store.features import NewerVersion

@@ -112,7 +112,7 @@ CONFIG = declare(
 
 LOGIN = declare(Kind("login", types.Login, hidden=("spec.password",), since=features.LOGINS, on_disk=False))
 
-# `dispatcher.assignments` sends them to the nodes with tasks of the service.
+# `dispatcher.assignments.tracker` sends them to the nodes with tasks of the service.
 SERVICE_LOGINS = declare(
     Kind(
         "service_login",

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from swarm.clock import Clock, timestamp
 from swarm.errors import Conflict, ResourceExhausted, kind_named
-from swarm.rpc.right_of_way import RightOfWay
+from swarm.rpc.call_priority import RightOfWay
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import Event
 

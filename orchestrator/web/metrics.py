@@ -21,7 +21,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.consensus import Consensus
 from orchestrator.controllers.progress import TaskCounts
-from orchestrator.scheduler.volumes import copies_of
+from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.store import Snapshot
 from orchestrator.store.kinds import KINDS, VOLUME
 from orchestrator.store.tables import node_name

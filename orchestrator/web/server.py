@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
-from swarm.host.http_listener import HttpListener
-from swarm.host.http_messages import Document
+from swarm.http.listener import HttpListener
+from swarm.http.messages import Document
 from swarm.identity.peers import TlsFiles
 from swarm.monitoring.exposition import load
 
 from orchestrator.consensus import Consensus
 from orchestrator.findings.observer import Observer
 from orchestrator.store import Store
-from orchestrator.store.aside import aside
+from orchestrator.store.threads import aside
 from orchestrator.web import discovery
 from orchestrator.web.counters import TaskCounters
 

@@ -2,7 +2,8 @@
 
 Names, labels, errors and output come from hosts and containers, which may have been taken over. In a terminal, escape
 sequences and other control characters move the cursor, hide or replace lines, and some even type commands. Bidirectional
-controls show text in another order. Everything that `swarmctl` prints goes through this module (`orchestrator.cli.output`).
+controls show text in another order. Everything that `swarmctl` prints goes through this module
+(`orchestrator.cli.formatting.output`).
 
 Letters of all scripts stay, and so do the invisible joiners that emoji and some scripts need.
 """

@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.store import Create, SetTaskStatus
 from tests.support.lab import SWARMCTL
-from tests.unit.api.support import ServedApi, web
+from tests.unit.orchestrator.api.support import ServedApi, web
 
 NODES = 100
 REPLICAS = 5

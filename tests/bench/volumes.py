@@ -28,10 +28,10 @@ from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.services.copies import NodeCopiesService
-from agent.volumes.capture import CLOCK_TICK
-from agent.volumes.rounds import copy_round
-from tests.unit.agent.test_volume_copies import AUTHORITY, Copying
-from tests.unit.identity.certificates import WORKER
+from agent.volumes.replication.capture import CLOCK_TICK
+from agent.volumes.replication.rounds import copy_round
+from tests.unit.agent.volumes.replication.test_copies import AUTHORITY, Copying
+from tests.unit.orchestrator.identity.certificates import WORKER
 
 MB, PAGE = 10**6, 8192
 

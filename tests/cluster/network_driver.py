@@ -17,7 +17,7 @@ from typing import Any
 
 from swarm.clock import SystemClock
 
-from agent.network.local import LocalNetworks
+from agent.network.bridge.networks import LocalNetworks
 from agent.network.plane import LinuxDataPlane
 
 

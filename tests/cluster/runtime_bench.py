@@ -13,7 +13,8 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from agent.runtime import cgroups, logs
+from agent.logs import reading
+from agent.runtime import cgroups
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.oci import OciRuntime
 
@@ -106,8 +107,8 @@ class Bench:
         return int((self.base / "run/containers" / container_id / "monitor.pid").read_text())
 
 
-async def printed(log: Path, *, follow: bool = False) -> AsyncIterator[logs.LogLine]:
-    async for lines in logs.read(log, follow=follow):
+async def printed(log: Path, *, follow: bool = False) -> AsyncIterator[reading.LogLine]:
+    async for lines in reading.read(log, follow=follow):
         for line in lines:
             yield line
 

@@ -275,7 +275,7 @@ def test_calls_that_strangers_leave_unfinished_cost_a_manager_little(lab: TestLa
     address = f"{lab.host('m1').address}:{names.ENROLMENT_PORT}"
     program = f"""
 import asyncio, pathlib
-from swarm.identity.enrolment import join
+from swarm.enrolment.joining import join
 from swarm.identity.peers import TlsFiles
 files = TlsFiles(pathlib.Path("/nowhere"))
 asyncio.run(join("{wrong}", ["{address}"], files=files, hostname="x", advertise_address="198.51.100.8", request_id="x"))

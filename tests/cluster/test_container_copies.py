@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from swarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 
-from agent.runtime import files
-from agent.runtime.files import FileView
+from agent.exec import files
+from agent.exec.files import FileView
 from agent.runtime.interface import BindMount, TmpfsMount
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from swarm.v1 import containers_pb2 as containers
 
-from agent.network import namespaces
+from agent.network.kernel import namespaces
 from tests.cluster.network_lab import Host, Lab, laboratory, run
 from tests.cluster.test_local_networks import start
 

@@ -37,7 +37,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host import disk, mounting
 from agent.images import confined
-from agent.images.instructions import MAX_LINE
+from agent.images.build.instructions import MAX_LINE
 from agent.images.interface import ImageStore
 from agent.images.store import BuildahImages
 from tests.cluster import registry as registries

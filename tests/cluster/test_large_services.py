@@ -13,8 +13,8 @@ import pytest
 from dnslib import RCODE, DNSRecord
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from agent.network.resolver_wire import RESOLVER_ADDRESS
-from orchestrator.dispatcher.large_services import VARIABLE
+from agent.network.dns.protocol import RESOLVER_ADDRESS
+from orchestrator.dispatcher.assignments.large_services import VARIABLE
 from orchestrator.lab import lab as labs
 from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, run
 from tests.support.lab import MONITOR, TestLab, eventually

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orchestrator.api.diagnosis import GROUP
+from orchestrator.api.nodes.diagnosis import GROUP
 from tests.bench.scale.swarm import large_swarm
 from tests.bench.scale.table import Meter
 

@@ -11,8 +11,8 @@ import pytest
 from dnslib import DNSRecord
 from swarm.v1 import containers_pb2 as containers
 
-from agent.network.local import LocalAttachment
-from agent.network.resolver_client import running_resolver
+from agent.network.bridge.networks import LocalAttachment
+from agent.network.dns.client import running_resolver
 from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, refused, run
 from tests.support.releases import RELEASES, Program
 

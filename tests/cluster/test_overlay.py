@@ -11,8 +11,8 @@ from collections.abc import Coroutine
 
 import pytest
 
-from agent.network import namespaces
-from agent.network.resolver_client import running_resolver
+from agent.network.dns.client import running_resolver
+from agent.network.kernel import namespaces
 from tests.cluster.network_lab import BACKEND, CLOSED, INGRESS, OTHER, Host, Lab, laboratory, refused, run
 
 pytestmark = pytest.mark.cluster

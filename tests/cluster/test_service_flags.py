@@ -128,9 +128,15 @@ CHANGED = [
 _LIFE, _SECRETS = "tests/cluster/test_service_life.py", "tests/cluster/test_secrets.py"
 _SCENARIOS = "tests/simulation/control_plane/test_scenarios.py"
 _JOBS = "tests/simulation/control_plane/test_jobs.py"
-_RESTARTS, _HEALTH = "tests/unit/controllers/test_restarts.py", "tests/unit/agent/test_settings_and_health.py"
-_SPECS, _SCHEDULER = "tests/unit/cli/test_service_specs.py", "tests/unit/scheduler/test_scheduler.py"
-_REVISIONS = "tests/unit/cli/test_service_revisions.py"
+_RESTARTS, _HEALTH = (
+    "tests/unit/orchestrator/controllers/test_restarts.py",
+    "tests/unit/agent/engine/test_settings_and_health.py",
+)
+_SPECS, _SCHEDULER = (
+    "tests/unit/orchestrator/cli/commands/service/test_specs.py",
+    "tests/unit/orchestrator/scheduler/test_scheduler.py",
+)
+_REVISIONS = "tests/unit/orchestrator/cli/commands/service/test_revisions.py"
 _HERE = "tests/cluster/test_service_flags.py"
 ELSEWHERE = {
     "depends-on": f"{_REVISIONS}::test_a_service_waits_for_those_that_it_depends_on",
@@ -141,7 +147,7 @@ ELSEWHERE = {
     "replicas": f"{_LIFE}::test_scale_up_and_down_and_the_port_follows",
     "max-concurrent": f"{_JOBS}::test_a_job_completes_each_slot_once_and_runs_few_at_a_time",
     "schedule": f"{_JOBS}::test_each_planned_time_leads_to_one_run",
-    "schedule-time-zone": "tests/unit/swarm/test_schedules.py::test_the_next_firings",
+    "schedule-time-zone": "tests/unit/swarm/specs/test_schedules.py::test_the_next_firings",
     "schedule-concurrency": f"{_JOBS}::test_each_planned_time_leads_to_one_run",
     "schedule-catch-up": f"{_JOBS}::test_after_a_pause_late_runs_are_caught_up_within_the_window",
     "image": f"{_SCENARIOS}::test_a_healthy_rolling_update_never_falls_below_its_promise",
@@ -165,7 +171,7 @@ ELSEWHERE = {
         f"rollback-{name}": f"{_SCENARIOS}::test_a_failing_update_rolls_back"  # with its own settings
         for name in ("parallelism", "delay", "failure-action", "monitor", "max-failure-ratio", "order")
     },
-    "stop-grace-period": "tests/unit/agent/test_tasks.py::"
+    "stop-grace-period": "tests/unit/agent/tasks/test_tasks.py::"
     "test_a_container_that_ignores_its_stop_signal_is_killed_after_the_grace_period",
     "dns": "tests/cluster/test_dns.py::test_other_names_go_to_the_hosts_servers_or_to_the_services_own",
     "dns-add": f"{_SPECS}::test_each_flag_of_update_changes_its_own_words",

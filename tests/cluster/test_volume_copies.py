@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from swarm.clock import duration
+from swarm.packing import packed
 from swarm.rpc.channels import open_blocking_local
-from swarm.rpc.messages import packed
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub

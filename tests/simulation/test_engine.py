@@ -19,7 +19,7 @@ from swarm.v1.containers_pb2 import LocalContainer, RestartRule
 from agent.engine.engine import Engine
 from agent.engine.life import RESTARTING
 from agent.engine.records import Records
-from tests.unit.engine.support import Host, request
+from tests.unit.agent.engine.support import Host, request
 
 SEEDS = range(100)
 ACTIONS = ("create", "start", "start", "stop", "exit", "exit", "remove", "remove", "kill -9")

@@ -20,10 +20,10 @@ from grpc_tools import protoc
 from swarm.errors import InvalidArgument
 from swarm.identity import authorization
 
-from orchestrator.api.plain import PLAIN, Checks
+from orchestrator.api.generic import PLAIN, Checks
 from orchestrator.cli import main
+from orchestrator.cli.generic import ChangeFlags, NewFlags, PlainCommands
 from orchestrator.cli.lazy import plain_group
-from orchestrator.cli.plain import ChangeFlags, NewFlags, PlainCommands
 from orchestrator.store import kinds
 from orchestrator.store.kinds import Kind
 
@@ -91,7 +91,7 @@ def check_widget_spec(spec: Any) -> None:
         raise InvalidArgument("colour: a widget needs one")
 
 
-# 4. orchestrator/api/plain.py
+# 4. orchestrator/api/generic.py
 CHECKS = Checks(spec=check_widget_spec, filters={"colour": lambda widget, value: widget.spec.colour == value})
 
 

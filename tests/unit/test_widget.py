@@ -23,7 +23,7 @@ from swarm.errors import (
 )
 from swarm.identity.authorization import Target, authorize
 from swarm.identity.peers import Peer, Role
-from swarm.rpc.messages import packed
+from swarm.packing import packed
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -37,7 +37,7 @@ from orchestrator.store import Create, Remove, Store, Transactions, Update, copy
 from tests.support import widget
 from tests.support.consensus import LocalConsensus
 from tests.support.widget import WIDGET, Widget, WidgetSpec
-from tests.unit.api.support import ServedApi, web
+from tests.unit.orchestrator.api.support import ServedApi, web
 
 
 @pytest.fixture(autouse=True)

@@ -9,11 +9,12 @@ from typing import Annotated, Any
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 
-from orchestrator.cli import completion, contexts, output
+from orchestrator.cli import completion, contexts
 from orchestrator.cli.contexts import Context
+from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.output import Cell, ListOptions
 from orchestrator.cli.invocation import for_each, inspect_each
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.output import Cell, ListOptions
 from orchestrator.cli.target import Target
 
 Name = Annotated[str, typer.Argument(metavar="CONTEXT", help="Its name", autocompletion=completion.contexts)]

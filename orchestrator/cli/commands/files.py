@@ -14,13 +14,14 @@ from swarm.specs.modes import is_job
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli import completion, output
+from orchestrator.cli import completion
+from orchestrator.cli.commands.service.changes import change_service, finish
+from orchestrator.cli.formatting import output
+from orchestrator.cli.generic import ChangeFlags, Command, NewFlags, PlainCommands, change_labels
 from orchestrator.cli.invocation import for_each, listed, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.plain import ChangeFlags, Command, NewFlags, PlainCommands, change_labels
-from orchestrator.cli.service_changes import change_service, finish
+from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
-from orchestrator.cli.waiting import WaitFlags, wait_seconds
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -159,7 +160,7 @@ class FileCommands(PlainCommands):
         for_each(behind, roll_one)
 
     def _lines(self, obj: Any) -> Iterator[str]:
-        from orchestrator.cli.pretty import field_line
+        from orchestrator.cli.formatting.pretty import field_line
 
         yield from super()._lines(obj)
         if obj.spec.data:

@@ -9,12 +9,13 @@ from collections.abc import Callable, Coroutine
 from typing import Annotated, Any, TypeVar
 
 import typer
-from swarm import labs
 from swarm.errors import InvalidArgument
-from swarm.labs import DEFAULT_LAB
 
-from orchestrator.cli import contexts, output
+from orchestrator.cli import contexts
+from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import for_each
+from orchestrator.client import labs
+from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.lab.layout import LabHost, LabLayout, load
 
 T = TypeVar("T")
@@ -101,8 +102,7 @@ def up(
 
     An existing lab keeps its size. Hosts without a swarm join that of the others.
     """
-    from swarm.reminders import Reminders
-
+    from orchestrator.client.reminders import Reminders
     from orchestrator.lab import lab
 
     there = load(name)

@@ -14,7 +14,11 @@ from swarm.specs.fields import labels
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli import completion, output, words
+from orchestrator.cli import completion
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import Cell, InspectOptions, SwarmListOptions
+from orchestrator.cli.formatting.pretty import node_lines
 from orchestrator.cli.invocation import (
     FilterFlag,
     Nodes,
@@ -27,11 +31,8 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.messages import as_json
-from orchestrator.cli.output import Cell, InspectOptions, SwarmListOptions
-from orchestrator.cli.pretty import node_lines
+from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
-from orchestrator.cli.waiting import show_warnings
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

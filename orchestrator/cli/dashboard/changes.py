@@ -7,16 +7,16 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from swarm.errors import InvalidArgument
-from swarm.specs.differences import differences
 from swarm.specs.modes import set_mode, set_replicas
 from swarm.specs.quantities import count
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.nodes import change_node, name_of
+from orchestrator.cli.commands.service.changes import Changed, change_service, roll_back
 from orchestrator.cli.dashboard.paths import node_path, service_path
-from orchestrator.cli.service_changes import Changed, change_service, roll_back
 from orchestrator.cli.service_differences import effects
+from orchestrator.differences import differences
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

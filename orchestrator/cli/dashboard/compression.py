@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import replace
 
-from swarm.host.http_messages import Document, Request
+from swarm.http.messages import Document, Request
 
 _LEVEL = 1  # the quickest; higher ones gain little
 _GZIP = 31  # the value of `wbits` for this format

@@ -17,7 +17,7 @@ import hmac
 from collections.abc import Callable
 from http.cookies import CookieError, SimpleCookie
 
-from swarm.host.http_messages import Document, Request, plain
+from swarm.http.messages import Document, Request, plain
 
 HOSTS = ("127.0.0.1", "localhost", "[::1]")
 OPEN = "open"

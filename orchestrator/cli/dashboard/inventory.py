@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any
 
 from swarm.clock import seconds_of
 from swarm.names import STACK_LABEL, some_of
-from swarm.rpc.messages import unpacked
+from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli import words
 from orchestrator.cli.dashboard.health import BAD
 from orchestrator.cli.dashboard.overview import service_look
+from orchestrator.cli.formatting import words
 from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, listed, pages
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from swarm.host.http_messages import Document
+from swarm.http.messages import Document
 
 from orchestrator.cli.dashboard.markup import Page, tag
 from orchestrator.cli.dashboard.paths import FRONT

@@ -11,8 +11,8 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 from swarm.visible import visible_output
 
-from orchestrator.cli.commands.events import short_line
-from orchestrator.cli.commands.service_logs import resumed_logs
+from orchestrator.cli.commands.service.logs import resumed_logs
+from orchestrator.cli.commands.system.events import short_line
 from orchestrator.cli.dashboard.live import Line
 from orchestrator.cli.dashboard.markup import Markup, Page, tag
 

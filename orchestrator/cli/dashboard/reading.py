@@ -18,7 +18,7 @@ from swarm.v1 import overview_pb2 as overview
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.nodes import manager_statuses
-from orchestrator.cli.commands.services import network_names
+from orchestrator.cli.commands.service.listing import network_names
 from orchestrator.cli.dashboard.curve import SPANS, Curves, draw_all
 from orchestrator.cli.dashboard.usage import Usage
 from orchestrator.cli.invocation import PAGE_SIZE, listed, pages

@@ -10,14 +10,14 @@ from swarm.specs import ports
 from swarm.specs.modes import replicas_of
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli import words
 from orchestrator.cli.dashboard import curve
 from orchestrator.cli.dashboard.health import DONE, look
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag
 from orchestrator.cli.dashboard.overview import counted, service_look, service_problem, short_name, sign_of
 from orchestrator.cli.dashboard.paths import event_path, log_path, service_path
 from orchestrator.cli.dashboard.reading import NamedTask, ServiceDetails, without_past_runs
-from orchestrator.cli.task_words import problem_of
+from orchestrator.cli.formatting import words
+from orchestrator.cli.formatting.task_words import problem_of
 
 MAX_ENDED = 20  # tasks that ended and are listed, the newest first
 MAX_UPDATES = 10

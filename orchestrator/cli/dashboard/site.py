@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from swarm.errors import NotFound, SwarmError
-from swarm.host.http_messages import Document, Request, plain
+from swarm.http.messages import Document, Request, plain
 
 from orchestrator.cli.dashboard import layout
 from orchestrator.cli.dashboard.change_page import error_page, question_page

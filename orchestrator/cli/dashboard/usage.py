@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.v1 import inside_pb2 as inside
 
-from orchestrator.cli import words
 from orchestrator.cli.dashboard.health import BAD, GOOD, WAIT
 from orchestrator.cli.dashboard.markup import Markup, tag
+from orchestrator.cli.formatting import words
 from orchestrator.cli.invocation import ALL_NODES_TIMEOUT
 
 if TYPE_CHECKING:

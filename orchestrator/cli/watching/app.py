@@ -13,10 +13,10 @@ from textual.app import App, ComposeResult
 from textual.binding import Binding, BindingType
 from textual.widgets import DataTable, Footer, Input, Static
 
-from orchestrator.cli.output import Cell
+from orchestrator.cli.formatting.output import Cell
+from orchestrator.cli.formatting.words import shorten, visible
 from orchestrator.cli.watching.logs import LogScreen
 from orchestrator.cli.watching.source import COLUMNS, MAX_ROWS, Look, Row, Wanted, summary
-from orchestrator.cli.words import shorten, visible
 
 VIEWS = tuple(COLUMNS)
 MAX_CELL, MAX_LAST_CELL = 30, 200  # characters; the line below the table shows a problem in full

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 
-from orchestrator.cli import words
 from orchestrator.cli.commands.nodes import manager_statuses, name_of, node_row
-from orchestrator.cli.commands.services import service_row
-from orchestrator.cli.output import Cell
+from orchestrator.cli.commands.service.listing import service_row
+from orchestrator.cli.formatting import words
+from orchestrator.cli.formatting.output import Cell
 from orchestrator.cli.session import Session
 from orchestrator.cli.task_table import in_order, task_row
 

@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable
 from functools import cache
 from typing import TYPE_CHECKING
 
-from swarm.docker.parts import understood
 from swarm.errors import InvalidArgument
-from swarm.host.http_connection import RawStream
-from swarm.host.http_messages import Document
+from swarm.http.connection import RawStream
+from swarm.http.messages import Document
 
+from orchestrator.docker.parts import understood
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes, streamed
 

@@ -9,13 +9,13 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from swarm.buildkit.control_pb2 import Exporter, SolveRequest
-from swarm.docker.images import as_typed
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.registries import registry_of
 from swarm.v1.node_pb2 import BuildRequest
 
+from orchestrator.docker.images import as_typed
+from orchestrator.docker.swarm_objects import MACHINES
 from orchestrator.docker_api.buildkit.definitions import IMAGE
-from orchestrator.docker_api.shown import MACHINES
 
 FRONTEND = "dockerfile.v0"
 UPLOAD = "http://buildkit-session/"  # the client has the context as an archive

@@ -10,10 +10,10 @@ import json
 from collections.abc import AsyncGenerator
 
 from swarm.buildkit.control_pb2 import Exporter, SolveRequest, StatusResponse
-from swarm.docker.images import failure, line_of
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.rpc.cancellation import cancelled
 
+from orchestrator.docker.images import failure, line_of
 from orchestrator.docker_api.buildkit import solving
 from orchestrator.docker_api.buildkit.progress import Progress
 from orchestrator.docker_api.buildkit.sessions import Sessions

@@ -3,7 +3,7 @@
 It serves a socket of packets. The first byte of a packet says where the container wrote the rest. What clients send goes to the
 standard input as it is. A FIFO takes the size of the terminal.
 
-This module imports little, because each attached client has a process of its own (`agent.runtime.holder`).
+This module imports little, because each attached client has a process of its own (`agent.exec.holder`).
 """
 
 from __future__ import annotations

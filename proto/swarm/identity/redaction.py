@@ -84,7 +84,7 @@ def _hide_in_process(process: Any) -> None:
 
 
 def _hide_in_packed(carrier: Any) -> None:
-    from swarm.rpc.messages import unpacked
+    from swarm.packing import unpacked
 
     inner = unpacked(carrier)
     if inner is None:  # a newer manager's type, whose sensitive fields are not known here

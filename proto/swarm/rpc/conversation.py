@@ -1,6 +1,6 @@
 """A two-way conversation with a command or a port in a container. It survives broken connections.
 
-`swarmctl` talks to a small process on the container's node (`agent.runtime.holder`). The managers and agents between
+`swarmctl` talks to a small process on the container's node (`agent.exec.holder`). The managers and agents between
 them only forward bytes. If one of those restarts, the client reconnects and the conversation continues. For this, each
 side keeps its frames until the other side confirms them. Each connection begins with the number of frames received so
 far.

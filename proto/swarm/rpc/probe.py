@@ -12,7 +12,7 @@ import select
 import socket
 from collections.abc import Callable
 
-from swarm.identity.enrolment import split_address
+from swarm.addresses import split_address
 
 _REPEAT = 0.25  # seconds between two attempts
 

@@ -9,7 +9,7 @@ certificate expires or is revoked.
 
 The interceptor checks callers before it reads their request, which must arrive within REQUEST_TIMEOUT. Each worker, each
 person and each anonymous address has a limited number of concurrent calls. So a caller that leaves thousands of calls
-unfinished does not block the others. nftables limits the connections of each address (`agent.network.host_rules`).
+unfinished does not block the others. nftables limits the connections of each address (`agent.network.host.rules`).
 """
 
 from __future__ import annotations
@@ -53,11 +53,11 @@ from swarm.identity.peers import (
 )
 from swarm.identity.redaction import redacted
 from swarm.names import SOCKET_GROUP
+from swarm.rpc.call_priority import RightOfWay
 from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rpc.keepalive import probe_callers
 from swarm.rpc.limits import Slots
-from swarm.rpc.right_of_way import RightOfWay
 from swarm.rpc.streams import Pumped
 
 log = logging.getLogger(__name__)

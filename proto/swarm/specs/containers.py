@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from swarm.errors import InvalidArgument
-from swarm.host.signals import parse_signal
 from swarm.names import HOST_GATEWAY, MAX_HOST_NAME, is_domain, is_host_name
+from swarm.signals import parse_signal
 from swarm.specs import devices, fields, wording
 from swarm.specs.checks import check_labels, check_text, refuse
 from swarm.specs.files import Files

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
-from swarm.errors import InvalidArgument
+from swarm.errors import AlreadyExists, InvalidArgument
 from swarm.names import NO_NETWORK
 from swarm.specs import quantities
 from swarm.v1.types_pb2 import NetworkAttachmentConfig, NetworkSpec, TaskSpec
@@ -12,6 +12,7 @@ from swarm.v1.types_pb2 import NetworkAttachmentConfig, NetworkSpec, TaskSpec
 # Both set the field `mtu`.
 MTU_OPTIONS = ("com.docker.network.driver.mtu", "mtu")
 MAX_MTU = 65535
+BUILTIN = ("bridge", "host", "none")
 SHARED = "container:"  # the beginning of a name that means the network of another container
 
 
@@ -51,3 +52,12 @@ def set_options(spec: NetworkSpec, options: Mapping[str, str]) -> None:
             spec.mtu = quantities.count(value, f"option {key}", MAX_MTU)
         else:
             spec.options[key] = value
+
+
+def check_bridge_name(name: str, overlays: Collection[str]) -> None:
+    """Raises AlreadyExists if a new bridge would hide one of the swarm's networks, which `overlays` names.
+
+    Containers of that network would join the bridge at their next start. A node knows only the overlays that it uses, so its
+    callers also check those that the managers know."""
+    if name in overlays and name not in BUILTIN:
+        raise AlreadyExists(f"network with name {name} already exists in the swarm; choose another name")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from itertools import islice
 from typing import Any, TypeVar
 
@@ -234,3 +236,39 @@ def show_port(port: types.PortConfig) -> str:
     mode = wording.enum_word(types.PublishMode.DESCRIPTOR, port.mode) or "ingress"
     address = f"{port.host_ip}:" if port.host_ip else ""
     return f"{address}{port.published_port or 'to be chosen'} -> {port.target_port}/{_protocol(port)} ({mode})"
+
+
+_NUMBERS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+
+
+def port_range(text: str) -> range:
+    """The ports of `80` or `80-82`. Empty if the text is neither."""
+    found = _NUMBERS.fullmatch(text)
+    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    return range(first, last + 1) if first > 0 and last < 1 << 16 else range(0)
+
+
+def ports_of(text: str) -> tuple[range, str]:
+    """The numbers and the protocol of `80`, `80/tcp` or `80-82/tcp`. Raises InvalidArgument."""
+    written, _, protocol = text.lower().partition("/")
+    numbers = port_range(written)
+    if not numbers:
+        raise InvalidArgument(f"invalid port specification: {text[:80]!r}")
+    if protocol not in ("", "tcp", "udp"):
+        raise InvalidArgument(f"invalid port specification: {text[:80]!r}: ports have the protocols tcp and udp")
+    return numbers, protocol or "tcp"
+
+
+def exposed_ports(texts: Iterable[str]) -> set[tuple[int, str]]:
+    """The ports that a host can publish. An image may expose any text, so this leaves the others out."""
+    ranges = []
+    for text in texts:
+        with suppress(InvalidArgument):
+            ranges.append(ports_of(text))
+    found: set[tuple[int, str]] = set()
+    ends: dict[str, int] = {}  # by protocol; ranges may overlap, and each port is visited only once
+    for numbers, protocol in sorted(ranges, key=lambda each: each[0].start):
+        first = max(numbers.start, ends.get(protocol, 0))
+        found.update((number, protocol) for number in range(first, numbers.stop))
+        ends[protocol] = max(first, numbers.stop)
+    return found

@@ -25,8 +25,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 from swarm.v1.dispatcher_pb2 import AssignedObject
 
-from orchestrator.dispatcher import wire
-from orchestrator.dispatcher.endpoints import peer_of
+from orchestrator.dispatcher.assignments import wire
+from orchestrator.dispatcher.assignments.endpoints import peer_of
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.identity.membership import new_node
 from orchestrator.manager.bootstrap import read_bootstrap, write_bootstrap

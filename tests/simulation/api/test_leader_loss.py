@@ -20,9 +20,9 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlStub
 
-from orchestrator.api.channels import PeerChannels
 from orchestrator.api.control import ControlService
-from orchestrator.api.forwarding import Forwarder
+from orchestrator.api.forwarding.channels import PeerChannels
+from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.health_history import HealthHistory
 from orchestrator.consensus import Member
 from orchestrator.identity.membership import bootstrap_objects
@@ -30,8 +30,8 @@ from orchestrator.identity.revocation import is_revoked
 from orchestrator.raft import RaftConfig, RaftNode
 from orchestrator.raft.admission import join_cluster
 from orchestrator.store import Create, Store, Transactions
-from tests.unit.api.support import DIGEST, no_agents, no_snapshot, web
-from tests.unit.identity.certificates import TestAuthority
+from tests.unit.orchestrator.api.support import DIGEST, no_agents, no_snapshot, web
+from tests.unit.orchestrator.identity.certificates import TestAuthority
 
 TIMEOUT = 60.0
 
@@ -189,7 +189,7 @@ async def _write_many(api: Any, count: int) -> list[str]:
 
 
 async def test_without_a_quorum_the_numbers_are_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.api.forwarding.ELECTION_TIMEOUT", 3.0)
+    monkeypatch.setattr("orchestrator.api.forwarding.forwarder.ELECTION_TIMEOUT", 3.0)
     async with (
         cluster(tmp_path) as (authority, managers),
         stub(managers["m3"], authority.person("Ann", Role.ADMIN)) as api,

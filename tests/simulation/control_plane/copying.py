@@ -26,7 +26,7 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
-from orchestrator.dispatcher.leases import leased_volumes
+from orchestrator.dispatcher.leader.leases import leased_volumes
 from orchestrator.store import Create, Update, copy_of, kinds
 from tests.simulation.control_plane.world import Agent, World, service_spec
 

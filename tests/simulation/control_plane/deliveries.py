@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, cast
 
-from swarm.rpc.messages import unpacked
+from swarm.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.types_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, Task
 
-from orchestrator.dispatcher.assignments import Mirrors
+from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.store import Snapshot, Store, kinds
 
 

@@ -27,9 +27,9 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.dependencies import unmet_dependency
 from orchestrator.controllers.pace import config_of, monitor_period, parallelism
 from orchestrator.controllers.reaper import KEPT_REVISIONS
-from orchestrator.scheduler.homes import home_of
 from orchestrator.scheduler.verdicts import verdicts
-from orchestrator.scheduler.volumes import volumes_with_home
+from orchestrator.scheduler.volumes.placement import volumes_with_home
+from orchestrator.scheduler.volumes.primaries import home_of
 from orchestrator.store import Snapshot, StoreObject, kinds
 from orchestrator.store.states import finds_no_place, is_serving, is_wanted, needs_old_address
 from orchestrator.store.tables import bare_address

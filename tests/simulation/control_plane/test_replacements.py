@@ -27,7 +27,7 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.controllers.headway import obstacle
+from orchestrator.controllers.stall_reason import obstacle
 from orchestrator.store import Create
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
 from tests.simulation.control_plane.world import World, service_spec

@@ -8,7 +8,7 @@ import pytest
 
 from orchestrator.controllers import core
 from orchestrator.controllers.reaper import KEPT_REVISIONS
-from orchestrator.dispatcher.needs import Needs
+from orchestrator.dispatcher.assignments.needs import Needs
 from orchestrator.store import Key, kinds
 from tests.simulation.control_plane.world import World, service_spec
 

@@ -9,7 +9,7 @@ from swarm.clock import seconds_of
 from swarm.leases import CLOCK_ERROR, LEASE
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, Volume
 
-from orchestrator.controllers import volume_homes
+from orchestrator.controllers.volumes import primaries
 from orchestrator.store import Update, copy_of
 from orchestrator.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
@@ -171,7 +171,7 @@ def test_a_leader_that_does_not_wait_anew_is_noticed(monkeypatch: pytest.MonkeyP
         home = volume.home
         return min(steady - seconds_of(home.leaving_since), 500.0) if home.HasField("leaving_since") else 0.0
 
-    monkeypatch.setattr(volume_homes.VolumeHomes, "_waited", since_written)
+    monkeypatch.setattr(primaries.VolumeHomes, "_waited", since_written)
     with pytest.raises(AssertionError, match="use the volume at once"):
         for seed in range(60):
             live(seed)

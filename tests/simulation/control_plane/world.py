@@ -57,7 +57,8 @@ from swarm.v1.types_pb2 import (
     VolumeSpec,
 )
 
-from orchestrator.api import plain, services
+from orchestrator.api import generic
+from orchestrator.api.services import changes as services
 from orchestrator.controllers import ControlCore
 from orchestrator.store import (
     Change,
@@ -407,7 +408,7 @@ class World:
     def remove_volume(self, name: str) -> None:
         """Raises InUse."""
         volume = self.snapshot.table(kinds.VOLUME).by_name(name)
-        self._api(plain.remove_object(self.snapshot, kinds.VOLUME, volume))
+        self._api(generic.remove_object(self.snapshot, kinds.VOLUME, volume))
 
     def write_secret(self, name: str) -> None:
         """Gives a secret new content, and has the services that use it take that, as `secret update` does."""

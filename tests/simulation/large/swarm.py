@@ -18,17 +18,17 @@ from swarm.rpc.cancellation import cancelled
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.api.services import create_service
+from orchestrator.api.services.changes import create_service
 from orchestrator.controllers import ControlLoop
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.dispatcher.dispatcher import Dispatcher
-from orchestrator.dispatcher.leader import LeaderSide
-from orchestrator.dispatcher.relay import RelayClient
-from orchestrator.dispatcher.relay_service import RelayServicer
-from orchestrator.dispatcher.slow_nodes import SlowNodes
+from orchestrator.dispatcher.leader.hub import LeaderSide
+from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
+from orchestrator.dispatcher.relay.client import RelayClient
+from orchestrator.dispatcher.relay.server import RelayServicer
 from orchestrator.store import Create, Store, Transactions
 from tests.simulation.large.loop import PROCESS
-from tests.unit.dispatcher.managers import Log, View
+from tests.unit.orchestrator.dispatcher.managers import Log, View
 
 CALLER = contextvars.ContextVar("caller")  # of a relay
 NOTICED_AFTER = 3.0  # seconds until a manager's kernel ends the connection of a dead host

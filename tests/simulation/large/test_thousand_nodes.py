@@ -8,7 +8,8 @@ import os
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.dispatcher import liveness, relay_service
+from orchestrator.dispatcher import liveness
+from orchestrator.dispatcher.relay import server
 from tests.simulation.large.loop import VirtualLoop
 from tests.simulation.large.swarm import CALLER, Swarm
 
@@ -17,7 +18,7 @@ HOSTS, TASKS = 1000, 2000
 
 @pytest.fixture
 def simulate(monkeypatch):
-    monkeypatch.setattr(relay_service, "current_peer", CALLER.get)
+    monkeypatch.setattr(server, "current_peer", CALLER.get)
 
     async def run(story):
         async with Swarm(int(os.environ.get("SWARM_SEED", "1")), HOSTS) as swarm:

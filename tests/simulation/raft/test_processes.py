@@ -17,7 +17,7 @@ from swarm.identity.peers import TlsFiles
 
 from tests.support.json_lines import LineProcess, ProcessEnded
 from tests.support.linearizability import Operation, violations
-from tests.unit.raft.conftest import Lab, free_port
+from tests.unit.orchestrator.raft.conftest import Lab, free_port
 
 KEYS = ("a", "b", "c")
 

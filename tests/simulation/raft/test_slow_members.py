@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from orchestrator.raft import patience
+from orchestrator.raft import adaptive_timeouts
 from orchestrator.raft.engine import Role
 from tests.simulation.raft import world
 from tests.simulation.raft.hosts import TIMINGS, Host
 from tests.simulation.raft.test_scenarios import settled
 
 SLOW_TICK = 0.1  # seconds, at most; messages are up to 0.6 s late
-LONGEST_ELECTION = 3 * TIMINGS.election_max * patience.MAXIMUM_FACTOR  # seconds: one timeout, and two for the votes
+LONGEST_ELECTION = (
+    3 * TIMINGS.election_max * adaptive_timeouts.MAXIMUM_FACTOR
+)  # seconds: one timeout, and two for the votes
 
 
 def slow_down(made: world.World, who: str) -> None:
@@ -87,7 +89,7 @@ def test_with_fixed_timeouts_slow_members_lose_one_leader_after_the_other(
     who: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """So these scenarios are slow enough to show something."""
-    monkeypatch.setattr(patience, "MAXIMUM_FACTOR", 1)
+    monkeypatch.setattr(adaptive_timeouts, "MAXIMUM_FACTOR", 1)
     with world.small_scale():
         made, _ = slow_world(who)
         assert leaders_lost(made, 60) > 8

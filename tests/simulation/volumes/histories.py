@@ -11,8 +11,9 @@ from swarm.errors import FailedPrecondition, InUse, NotFound, SwarmError
 from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STATE_DOWN
 
-from orchestrator.api import moving, nodes, volumes
 from orchestrator.api.lookup import find_node
+from orchestrator.api.nodes import changes as nodes
+from orchestrator.api.volumes import declarations, moves
 from orchestrator.store import Update, copy_of, kinds
 from tests.simulation.volumes.hosts import Disk
 from tests.simulation.volumes.world import VolumeWorld
@@ -55,7 +56,7 @@ class Operator:
         world = self.world
         request = MoveServiceRequest(reference="db", node=node or self._any(world.up()))
         with suppress(FailedPrecondition, NotFound):
-            self._commit(moving.move(world.snapshot, request, world.now, ids=world.new_id)[0])
+            self._commit(moves.move(world.snapshot, request, world.now, ids=world.new_id)[0])
 
     def drain(self):
         if node_id := self._target():
@@ -67,7 +68,7 @@ class Operator:
         world, old = self.world, self.world.snapshot.nodes[node_id]
         new = copy_of(old)
         new.spec.availability = availability
-        self._commit([Update(new), *moving.follow_drain(world.snapshot, old, new.spec, world.now, ids=world.new_id)])
+        self._commit([Update(new), *moves.follow_drain(world.snapshot, old, new.spec, world.now, ids=world.new_id)])
 
     def redeploy(self):
         world = self.world
@@ -107,8 +108,8 @@ class Operator:
         world, name, node_id = self.world, self.rng.choice(self.world.names), self._target()
         if node_id and world.db is not None and not world.agents[node_id].running:
             with suppress(InUse):
-                volumes.check_idle(world.snapshot, world.snapshot.nodes[node_id], name)
-                volumes.check_dispensable(world.snapshot, world.snapshot.nodes[node_id], name)
+                declarations.check_idle(world.snapshot, world.snapshot.nodes[node_id], name)
+                declarations.check_dispensable(world.snapshot, world.snapshot.nodes[node_id], name)
                 kept = world.hosts[node_id].disk.copies.get(name, (None, frozenset()))[1]
                 lost = (world.files(node_id, name) & world.needed(name)) - world.needed(name, but=node_id) - kept
                 is_chosen = any(finding.severity == "critical" for finding in world.findings())
@@ -123,7 +124,9 @@ class Operator:
         if world.db is not None:
             world.set_stopped(world.db.id, True)
             world.run(15)
-            assert volumes.services_using(world.snapshot).keys() >= set(world.names), "a prune would remove the volume"
+            assert declarations.services_using(world.snapshot).keys() >= set(world.names), (
+                "a prune would remove the volume"
+            )
             self.remove_leftover()
             world.set_stopped(world.db.id, False)
 
@@ -189,14 +192,14 @@ class Operator:
             node = self._any(set(world.containers().values()) or self._free_nodes(name))
         if command == "service move":
             request = MoveServiceRequest(reference="db", node=node or words[-1])
-            self._commit(moving.move(world.snapshot, request, world.now, ids=world.new_id)[0])
+            self._commit(moves.move(world.snapshot, request, world.now, ids=world.new_id)[0])
         elif command == "volume rm":
             world.hosts[find_node(world.snapshot, node).id].remove(name)
         else:
             is_restore = command != "volume promote"
             empty = "--empty" in words or (is_restore and name not in world.hosts[node].disk.copies)
             request = PromoteVolumeRequest(reference=name, node=node, empty=empty, own="--own" in words)
-            self._commit(moving.promote(world.snapshot, request, world.now, ids=world.new_id), "operator")
+            self._commit(moves.promote(world.snapshot, request, world.now, ids=world.new_id), "operator")
             if is_restore:
                 self._restore_backup(name, node)
 

@@ -14,8 +14,8 @@ from swarm.errors import FailedPrecondition
 from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolume, Volume
 
 from agent.volumes.copies import About, copied_to
-from agent.volumes.generations import at_home, is_succeeded, must_keep
 from agent.volumes.history import History
+from agent.volumes.replication.generations import at_home, is_succeeded, must_keep
 
 Files = frozenset[int]
 

@@ -7,10 +7,10 @@ import importlib
 import pytest
 from swarm import contents
 
-from orchestrator.api.volumes import volume_users
-from orchestrator.scheduler import contents as known_contents
-from orchestrator.scheduler.admission import Verdict
-from orchestrator.scheduler.writers import OldWriters
+from orchestrator.api.volumes.declarations import volume_users
+from orchestrator.scheduler.volumes import contents as known_contents
+from orchestrator.scheduler.volumes.admission import Verdict
+from orchestrator.scheduler.volumes.writers import OldWriters
 from tests.simulation.volumes.histories import Operator, live
 from tests.simulation.volumes.world import VolumeWorld
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from swarm.clock import ManualClock
 from swarm.errors import NotFound, SwarmError
-from swarm.rpc.messages import packed
+from swarm.packing import packed
 from swarm.specs.ports import PortKey
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import system_pb2 as system
@@ -33,7 +33,7 @@ from agent.images.interface import (
     ResolvedImage,
     StoredImage,
 )
-from agent.images.logins import Logins, OwnLogins, no_logins
+from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 from agent.network.attachments import SwarmAttachments
 from agent.network.interface import ContainerNetwork, NetworkView
 from agent.runtime.interface import (

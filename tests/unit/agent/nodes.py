@@ -20,10 +20,10 @@ from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.node.record import NodeRecord
 from agent.session.client import SessionClient
-from agent.volumes.freezing import Freezer
+from agent.volumes.replication.freezing import Freezer
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
 from tests.unit.agent.manager_program import LOCKED_MANAGER
-from tests.unit.identity.certificates import WORKER, TestAuthority
+from tests.unit.orchestrator.identity.certificates import WORKER, TestAuthority
 
 AUTHORITY = TestAuthority("c1")
 

@@ -26,11 +26,11 @@ from orchestrator.cli.dashboard.site import Shared, page_at
 from orchestrator.cli.session import Session
 from orchestrator.cli.target import Target
 from orchestrator.store import Update, copy_of
-from tests.unit.api.support import CONTEXT
-from tests.unit.identity.certificates import TestAuthority
+from tests import ROOT
+from tests.unit.orchestrator.api.support import CONTEXT
+from tests.unit.orchestrator.identity.certificates import TestAuthority
 from tests.unit.rights.world import FOR_ADMINS, FOR_NOBODY, METHODS, NAME, World, running_world, types_within
 
-ROOT = Path(__file__).parents[3]
 STRANGERS = (Role.WORKER, Role.SERVER)
 CERTIFIED = (*STRANGERS, Role.VIEWER, Role.ADMIN, Role.MANAGER)
 FOR_VIEWERS = {method for method in ALLOWED if allowed(Peer("v", Role.VIEWER, "c"), method)}

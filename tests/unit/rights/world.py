@@ -20,7 +20,7 @@ import grpc
 import swarm.v1
 from google.protobuf import message_factory
 from google.protobuf.descriptor import Descriptor, MethodDescriptor
-from swarm.host.http_server import HttpServer
+from swarm.http.server import HttpServer
 from swarm.identity.peers import Role, TlsFiles, TlsMaterial
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
@@ -31,15 +31,15 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
 
-from orchestrator.api.inside import InsideService
-from orchestrator.api.node_calls import NodeCalls
-from orchestrator.api.system import SystemService
+from orchestrator.api.nodes.inside import InsideService
+from orchestrator.api.nodes.proxy import NodeCalls
+from orchestrator.api.nodes.system import SystemService
 from orchestrator.docker_api.apis import LIMITS, api_of_node
 from orchestrator.docker_api.remote import Endpoint, Managers, Node
 from orchestrator.docker_api.tls import TlsListener
 from orchestrator.store import Create, Update, copy_of
-from tests.unit.api.support import CONTEXT, Api, web
-from tests.unit.identity.certificates import MANAGER, WORKER, TestAuthority
+from tests.unit.orchestrator.api.support import CONTEXT, Api, web
+from tests.unit.orchestrator.identity.certificates import MANAGER, WORKER, TestAuthority
 
 NAME = "xx"
 FOR_ADMINS = "ONLY-ADMINS"  # the marker of what viewers must not see

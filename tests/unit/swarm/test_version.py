@@ -10,7 +10,8 @@ from pathlib import Path
 from hatchling.builders.sdist import SdistBuilder
 from swarm.version import VERSION
 
-ROOT = Path(__file__).parents[3]
+from tests import ROOT
+
 _spec = importlib.util.spec_from_file_location("build_version", ROOT / "proto" / "build_version.py")
 assert _spec is not None and _spec.loader is not None
 build_version = importlib.util.module_from_spec(_spec)

@@ -1,0 +1,418 @@
+"""Runs one interactive command, owns its terminal or pipes, and exchanges its input and output with the client.
+
+The holder is a separate process, so that the command survives the agent. `agent.exec.sessions` starts it and
+connects clients to its socket. Clients can reconnect after the connection or the agent failed. The holder reads its
+orders (`Orders`, as JSON) from standard input.
+
+The command is either a program on this host or the OCI runtime, which starts a process in a container. The holder is a
+child subreaper. So it becomes the parent of that process when the runtime exits, and it receives the exit code. Or it is the
+container's own command, which runs already (`attached`).
+
+Every open shell needs its own holder. To save memory, this module imports little and uses `select` instead of an event
+loop.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import fcntl
+import json
+import os
+import pty
+import select
+import signal
+import socket
+import struct
+import sys
+import termios
+import time
+from collections import deque
+
+from swarm.rpc import conversation as talk
+from swarm.rpc.conversation import MAX_CONTENT, BrokenConversation, Conversation, Frame
+
+from agent.exec.attached import Attached
+from agent.exec.orders import LISTENER, MONITOR, Orders
+
+PATIENCE = 60.0  # seconds without a connection after which the command gets SIGHUP
+START_TIMEOUT = 60.0  # seconds for the OCI runtime
+AFTER_EXIT = 0.5  # seconds without output after the command's exit; background processes may keep its output open
+MAX_COMPLAINT = 4096  # bytes of the runtime's error message
+CANNOT_RUN, NOT_FOUND = 126, 127  # exit codes
+_PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
+
+
+class CannotStart(Exception):
+    """The command could not be started. The message comes from the OCI runtime or the kernel."""
+
+
+class Command:
+    """The running command: its process, its input and its outputs."""
+
+    outlives_us = False
+    patience = float("inf")  # seconds that it may have to wait for the client to read its output
+    complaint = ""  # for the client, with the exit code
+
+    def __init__(self, pid: int, stdin: int | None, outputs: dict[int, bytes], *, terminal: bool) -> None:
+        self.pid = pid
+        self.ended = os.pidfd_open(pid)  # readable when it has ended
+        self.stdin = stdin
+        self.outputs = outputs  # descriptor → kind of frame
+        self.terminal = terminal
+        for descriptor in outputs if stdin is None else {stdin, *outputs}:
+            os.set_blocking(descriptor, False)
+
+    def exit_code(self) -> int | None:
+        """Returns the exit code, or None while the command runs."""
+        found, status = os.waitpid(self.pid, os.WNOHANG)
+        if not found:
+            return None
+        code = os.waitstatus_to_exitcode(status)
+        return code if code >= 0 else 128 - code
+
+    def read(self, descriptor: int) -> list[Frame]:
+        """Reads the available output of a descriptor. Removes it from `outputs` at the end of the output."""
+        kind = self.outputs[descriptor]
+        try:
+            data = os.read(descriptor, MAX_CONTENT)
+        except BlockingIOError:
+            return []
+        except OSError as error:
+            if error.errno != errno.EIO:  # EIO: no process has the terminal open any more
+                raise
+            data = b""
+        if not data:
+            del self.outputs[descriptor]
+            if descriptor != self.stdin:
+                os.close(descriptor)
+            return []
+        return [Frame(kind, data)]
+
+    def leave(self) -> None:
+        """Gives up after `patience`."""
+
+    def write(self, data: bytes) -> int:
+        """Writes to the command's input. Returns how many bytes were consumed; all of them if the input is closed."""
+        if self.stdin is None:
+            return len(data)
+        try:
+            return os.write(self.stdin, data)
+        except BlockingIOError:
+            return 0
+        except OSError:  # the command has ended or closed its standard input
+            self.close_input()
+            return len(data)
+
+    def close_input(self) -> None:
+        if self.stdin is not None and self.stdin not in self.outputs:
+            os.close(self.stdin)
+        self.stdin = None
+
+    def resize(self, rows: int, columns: int) -> None:
+        if self.terminal and self.stdin is not None:
+            set_size(self.stdin, rows, columns)
+
+    def signal(self, number: int) -> None:
+        """Sends a signal to the command's process group, as a terminal does."""
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(self.pid, number)
+
+
+class Holder:
+    """Connects one command with its client until the command has ended and the client knows its exit code."""
+
+    def __init__(self, listener: socket.socket, command: Command | Attached) -> None:
+        self._listener = listener
+        self._command = command
+        self._talk = Conversation()
+        self._connection: socket.socket | None = None
+        self._lost_at = time.monotonic()
+        self._input: deque[bytes | None] = deque()  # None: end of input
+        self._exit_code: int | None = None
+        self._quiet_since = 0.0  # when output was last read, or last held back
+        self._had_room_at = time.monotonic()  # for output
+        self._told = False
+        self._alone = False  # the client detached, and the command runs on without it
+        self._hung_up = False
+
+    def run(self) -> None:
+        while not self._is_over():
+            self._step()
+            self._tell_exit()
+        if self._exit_code is None:
+            self._command.signal(signal.SIGHUP)  # as if a terminal closed, even if the command has none
+
+    def _is_over(self) -> bool:
+        if self._alone:
+            return self._exit_code is not None or (self._command.outlives_us and not self._talk.has_outgoing)
+        if self._told and self._talk.settled:
+            return True
+        return self._hung_up or (self._connection is None and time.monotonic() - self._lost_at > PATIENCE)
+
+    def _step(self) -> None:
+        command, connection = self._command, self._connection
+        readers: list[int] = [self._listener.fileno()]
+        writers: list[int] = []
+        if connection is not None:
+            readers.append(connection.fileno())
+            if self._talk.has_outgoing:
+                writers.append(connection.fileno())
+        if self._exit_code is None:
+            readers.append(command.ended)
+        reads_output = self._talk.room or self._alone
+        if reads_output:
+            readers += command.outputs
+            self._had_room_at = time.monotonic()
+        elif time.monotonic() - self._had_room_at > command.patience:
+            command.leave()
+        if self._input and command.stdin is not None:
+            writers.append(command.stdin)
+        readable, writable, _ = select.select(readers, writers, (), AFTER_EXIT if self._exit_code is not None else 5.0)
+        if command.ended in readable:
+            self._exit_code = command.exit_code()
+        if command.ended in readable or not reads_output:
+            self._quiet_since = time.monotonic()
+        for descriptor in [one for one in readable if one in command.outputs]:
+            self._pass_on(descriptor)
+        if connection is not None and connection.fileno() in writable:
+            self._send(connection)
+        if connection is not None and connection is self._connection and connection.fileno() in readable:
+            self._receive(connection)
+        if self._listener.fileno() in readable:
+            self._accept()
+        self._feed()
+
+    def _pass_on(self, descriptor: int) -> None:
+        for frame in self._command.read(descriptor):
+            self._quiet_since = time.monotonic()
+            if not self._alone:
+                self._talk.say(*frame)
+
+    def _tell_exit(self) -> None:
+        """Sends the exit code when all output was read, or after a pause if background processes keep it open."""
+        if self._exit_code is None or self._told:
+            return
+        if not self._command.outputs or time.monotonic() - self._quiet_since >= AFTER_EXIT:
+            self._talk.say(talk.EXIT, bytes([self._exit_code & 0xFF]) + self._command.complaint.encode())
+            self._told = True
+
+    # ------------------------------------------------------------------------------------------------------ connections
+
+    def _accept(self) -> None:
+        """Accepts a connection. It replaces the previous one, which the client has given up."""
+        if self._connection is not None:
+            self._connection.close()
+        self._connection, _ = self._listener.accept()
+        self._connection.setblocking(False)
+        self._talk.connected()
+
+    def _lose(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+        self._connection, self._lost_at = None, time.monotonic()
+
+    def _send(self, connection: socket.socket) -> None:
+        try:
+            self._talk.sent(connection.send(self._talk.outgoing))
+        except BlockingIOError:
+            return
+        except OSError:
+            self._lose()
+
+    def _receive(self, connection: socket.socket) -> None:
+        try:
+            data = connection.recv(4 * MAX_CONTENT)
+            frames = self._talk.hear(data)
+        except BlockingIOError:
+            return
+        except (OSError, BrokenConversation):
+            data, frames = b"", []
+        if not data:
+            self._lose()
+        for frame in frames:
+            self._obey(frame)
+
+    def _obey(self, frame: Frame) -> None:
+        command = self._command
+        if frame.kind == talk.INPUT:
+            self._input.append(frame.content)
+            return
+        if frame.kind == talk.END_OF_INPUT:
+            self._input.append(None)
+            return
+        if frame.kind == talk.WINDOW_SIZE:
+            command.resize(*talk.SIZE.unpack(frame.content))
+        elif frame.kind == talk.SIGNAL and self._exit_code is None:
+            command.signal(frame.content[0])
+        elif frame.kind == talk.DETACH:
+            self._alone = True
+        elif frame.kind == talk.HANG_UP:
+            self._hung_up = True
+        self._talk.done()
+
+    def _feed(self) -> None:
+        """Writes as much queued input as the command accepts."""
+        while self._input:
+            data = self._input[0]
+            if data is None:
+                if self._command.terminal:  # a terminal cannot be closed for input; Ctrl-D signals the end
+                    self._command.write(b"\x04")
+                else:
+                    self._command.close_input()
+            else:
+                taken = self._command.write(data)
+                if taken < len(data):
+                    self._input[0] = data[taken:]
+                    return
+            self._input.popleft()
+            self._talk.done()
+
+
+# ------------------------------------------------------------------------------------------------------------------- start
+
+
+def set_size(terminal: int, rows: int, columns: int) -> None:
+    fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
+
+
+def start(orders: Orders) -> Command | Attached:
+    """Starts the command. Raises CannotStart."""
+    if orders.control:
+        os.set_inheritable(MONITOR, False)
+        monitor = socket.socket(fileno=MONITOR)
+        made = Attached(monitor, orders.control, orders.first_process, stdin=orders.stdin, terminal=orders.terminal)
+        made.resize(orders.rows, orders.columns)
+        return made
+    if not orders.in_container:
+        return _start_here(orders)
+    if orders.terminal:
+        return _start_with_console(orders)
+    (stdin, outputs), theirs = _pipes(orders.stdin)
+    runtime = _spawn(orders.command, theirs)
+    complaints = next(one for one, kind in outputs.items() if kind == talk.ERROR_OUTPUT)
+    return Command(_left_by(runtime, orders, complaints), stdin, outputs, terminal=False)
+
+
+def _start_here(orders: Orders) -> Command:
+    if not orders.terminal:
+        (stdin, outputs), theirs = _pipes(orders.stdin)
+        return Command(_spawn(orders.command, theirs), stdin, outputs, terminal=False)
+    ours, other = pty.openpty()
+    set_size(ours, orders.rows, orders.columns)
+    name = os.ttyname(other)
+    # The first terminal that a new session opens becomes its controlling terminal.
+    actions = [(os.POSIX_SPAWN_OPEN, 0, name, os.O_RDWR, 0), *((os.POSIX_SPAWN_DUP2, 0, number) for number in (1, 2))]
+    pid = os.posix_spawnp(orders.command[0], orders.command, os.environ, file_actions=actions, setsid=True)
+    os.close(other)
+    return Command(pid, ours, {ours: talk.OUTPUT}, terminal=True)
+
+
+def _start_with_console(orders: Orders) -> Command:
+    with socket.socket(socket.AF_UNIX) as console:
+        console.bind(orders.console)
+        console.listen(1)
+        console.settimeout(START_TIMEOUT)
+        reading, writing = os.pipe()
+        nothing = os.open(os.devnull, os.O_RDWR)
+        runtime = _spawn(orders.command, (nothing, writing, writing))
+        pid = _left_by(runtime, orders, reading)
+        connection, _ = console.accept()
+        with connection:
+            _, (terminal,), _, _ = socket.recv_fds(connection, 4096, 1)
+        os.close(reading)
+    set_size(terminal, orders.rows, orders.columns)
+    return Command(pid, terminal, {terminal: talk.OUTPUT}, terminal=True)
+
+
+def _pipes(with_input: bool) -> tuple[tuple[int | None, dict[int, bytes]], tuple[int, int, int]]:
+    """Creates the pipes of a command. Returns (our ends, the command's ends)."""
+    their_input, our_input = os.pipe() if with_input else (os.open(os.devnull, os.O_RDONLY), None)
+    our_output, their_output = os.pipe()
+    our_errors, their_errors = os.pipe()
+    outputs = {our_output: talk.OUTPUT, our_errors: talk.ERROR_OUTPUT}
+    return (our_input, outputs), (their_input, their_output, their_errors)
+
+
+def _spawn(command: list[str], descriptors: tuple[int, int, int]) -> int:
+    """Starts a program in a new session and closes our copies of its descriptors. Raises CannotStart."""
+    actions = [(os.POSIX_SPAWN_DUP2, descriptor, number) for number, descriptor in enumerate(descriptors)]
+    try:
+        return os.posix_spawnp(command[0], command, os.environ, file_actions=actions, setsid=True)
+    except OSError as error:
+        raise CannotStart(f"exec: {command[0]}: {(error.strerror or str(error)).lower()}") from error
+    finally:
+        for descriptor in set(descriptors):
+            os.close(descriptor)
+
+
+def _left_by(runtime: int, orders: Orders, complaints: int) -> int:
+    """Waits until the OCI runtime exits. Returns the pid of the process that it started. Raises CannotStart."""
+    ended = os.pidfd_open(runtime)
+    if not select.select([ended], (), (), START_TIMEOUT)[0]:
+        os.killpg(runtime, signal.SIGKILL)
+    os.close(ended)
+    _, status = os.waitpid(runtime, 0)
+    if status != 0:
+        from agent.host.processes import kill_descendants  # slow to import
+
+        kill_descendants(os.getpid())  # a killed runtime may have started the command already
+        said = os.read(complaints, MAX_COMPLAINT) if select.select([complaints], (), (), 0)[0] else b""
+        silent = f"the OCI runtime ended with status {status}, or took more than {START_TIMEOUT:g} s"
+        raise CannotStart(said.decode(errors="replace") or silent)
+    with open(orders.pid) as file:  # noqa: PTH123 – pathlib takes longer to import than all the rest
+        return int(file.read())
+
+
+def tell_failure(listener: socket.socket, complaint: str) -> socket.socket:
+    """Tells the first client why the command could not start. Returns the connection.
+
+    The exit codes are those of Docker and of shells.
+    """
+    from swarm.errors import NotFound  # imported here because it is slow and rarely needed
+
+    from agent.runtime.monitor import explain
+
+    error = explain(complaint, "the command cannot be executed")
+    conversation = Conversation()
+    conversation.say(talk.EXIT, bytes([NOT_FOUND if isinstance(error, NotFound) else CANNOT_RUN]) + str(error).encode())
+    listener.settimeout(PATIENCE)
+    connection, _ = listener.accept()
+    connection.settimeout(PATIENCE)
+    conversation.connected()
+    while not conversation.settled:
+        connection.sendall(conversation.outgoing)
+        conversation.sent(len(conversation.outgoing))
+        data = connection.recv(MAX_CONTENT)
+        if not data:
+            break
+        conversation.done(len(conversation.hear(data)))
+    return connection
+
+
+def main() -> None:
+    if ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
+        sys.exit("cannot become a child subreaper")
+    signal.signal(signal.SIGPIPE, signal.SIG_IGN)
+    orders = Orders(**json.load(sys.stdin))
+    os.closerange(MONITOR + 1 if orders.control else LISTENER + 1, 1 << 20)
+    listener = socket.socket(fileno=LISTENER)
+    os.set_inheritable(LISTENER, False)
+    try:
+        # The variables keep the connection open until the files are removed.
+        try:
+            command = start(orders)
+        except CannotStart as error:
+            _connection = tell_failure(listener, str(error))
+        else:
+            holder = Holder(listener, command)
+            holder.run()
+    finally:
+        for path in (orders.socket, orders.process, orders.pid, orders.console):
+            with contextlib.suppress(OSError):
+                os.unlink(path)  # noqa: PTH108 – as above
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,199 @@
+"""Creates the network for a build's `RUN` steps. They can reach what the host can reach, but not the host itself.
+
+Each build has a network namespace with one interface on its own bridge. The host forwards its packets and masquerades
+the source address, as it does for tasks. Firewall rules block the host's own services and the ports of all managers and
+agents.
+
+The build uses our DNS resolver, which forwards queries to the host's name servers. The build could not ask them
+directly if they listen only on the host's loopback interface.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import random
+import socket
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+from swarm import names
+from swarm.errors import InternalError, ResourceExhausted
+
+from agent.network.container import interfaces as task_kernel
+from agent.network.container.interfaces import Tools
+from agent.network.container.rules import task_tables
+from agent.network.dns.protocol import RESOLVER_ADDRESS
+from agent.network.host import devices
+from agent.network.host.forwarding import IPV4, Forwarding
+from agent.network.kernel import namespaces, rtnetlink
+from agent.network.kernel.netlink import NetlinkSocket
+from agent.network.kernel.nft import NftContexts
+from agent.network.kernel.ruleset import Chain, Table, removal, replacement
+from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, DEFAULT_MTU
+from agent.network.wiring import Interface, Wiring
+
+HOST_RESOLV_CONF = Path("/etc/resolv.conf")
+NAMESERVER = RESOLVER_ADDRESS
+# Link-local addresses cannot collide with networks that a build may need.
+_ADDRESSES = ipaddress.IPv4Network("169.254.64.0/18")
+_ADDRESSES_EACH = 4  # per build: network, bridge, build, broadcast
+MAX_NUMBER = _ADDRESSES.num_addresses // _ADDRESSES_EACH
+_CLUSTER_PORTS = (names.ENROLMENT_PORT, names.CLUSTER_PORT, names.AGENT_PORT)
+
+
+def bridge_name(number: int) -> str:
+    return f"{BUILD_BRIDGE_PREFIX}{number}"
+
+
+def wiring(number: int) -> Wiring:
+    """Returns the wiring of a build's namespace, which has one interface."""
+    gateway = _ADDRESSES[number * _ADDRESSES_EACH + 1]
+    address = gateway + 1
+    interface = Interface(
+        network_id="",
+        name="eth0",
+        port=f"swbport{number}",
+        bridge=bridge_name(number),
+        vni=0,
+        cidr=f"{address}/30",
+        mac=names.endpoint_mac(str(address)),
+        mtu=DEFAULT_MTU,
+        gateway=str(gateway),
+        ingress=False,
+    )
+    return Wiring(f"build-{number}", "", (interface,))
+
+
+def host_table(number: int) -> Table:
+    """Returns the host's firewall rules for a build."""
+    bridge = f'"{bridge_name(number)}"'
+    address = wiring(number).interfaces[0].address
+    ports = ", ".join(str(port) for port in _CLUSTER_PORTS)
+    return Table(
+        "ip",
+        f"swarm_build_{number}",
+        chains={
+            "host": Chain(
+                (f"iifname {bridge} meta l4proto tcp reject with tcp reset", f"iifname {bridge} reject"),
+                "type filter hook input priority -10; policy accept;",
+            ),
+            "outside": Chain(
+                (
+                    f"iifname {bridge} tcp dport {{ {ports} }} reject with tcp reset",
+                    f"iifname {bridge} udp dport {names.VXLAN_PORT} reject",  # a build could pose as this node
+                    f"oifname {bridge} ct state new drop",
+                ),
+                "type filter hook forward priority -10; policy accept;",
+            ),
+            "source": Chain(
+                (f"iifname {bridge} ip saddr {address} oifname != {bridge} masquerade",),
+                "type nat hook postrouting priority 100; policy accept;",
+            ),
+        },
+    )
+
+
+class BuildNetworks:
+    """Creates and removes the networks of builds.
+
+    Each namespace has a file in `directory`, so that a restarted daemon can remove the networks of interrupted builds.
+    """
+
+    def __init__(self, directory: Path, resolv_conf: Path = HOST_RESOLV_CONF) -> None:
+        self._directory = directory
+        self._resolv_conf = resolv_conf
+        self._open: set[int] = set()
+
+    @contextlib.asynccontextmanager
+    async def open(self, scratch: Path) -> AsyncIterator[Path]:
+        """Yields the namespace for one build and removes it afterwards. Raises InternalError and ResourceExhausted."""
+        threads = namespaces.NamespaceThreads(1)
+        tools = Tools(threads, NftContexts(2))
+        try:
+            number = self._free_number(await threads.run(_interfaces))
+            path = self._directory / str(number)
+            self._open.add(number)
+            try:
+                await threads.run(_make, tools, Forwarding(self._directory.parent, tools.contexts), path, number)
+                with self._resolving(path, scratch):
+                    yield path
+            finally:
+                await threads.run(_remove, tools, path, number)
+                self._open.discard(number)
+        except OSError as error:
+            raise InternalError(f"the network of a build cannot be made: {error.strerror or error}") from error
+        finally:
+            await asyncio.to_thread(_close, tools)
+
+    @contextlib.contextmanager
+    def _resolving(self, path: Path, scratch: Path) -> Iterator[None]:
+        """Runs a resolver for the namespace at `path`."""
+        from agent.network.dns.server import Resolver  # with dnslib 1 MB, and most hosts never build
+
+        with contextlib.closing(Resolver(scratch, self._resolv_conf, random.Random())) as resolver:
+            description = {"namespace": str(path), "inode": path.stat().st_ino, "networks": [], "outside": True}
+            failed = resolver.update({"containers": {path.name: description}})
+            if failed:
+                raise InternalError(f"the resolver of a build cannot listen: {failed[path.name]}")
+            yield
+
+    def _free_number(self, interfaces: set[str]) -> int:
+        """Returns a number that no build on this host uses, including builds of other `swarmd` processes."""
+        for number in range(MAX_NUMBER):
+            if number not in self._open and bridge_name(number) not in interfaces:
+                return number
+        raise ResourceExhausted(f"{MAX_NUMBER} builds run on this host; wait until one has ended")
+
+    async def clear(self) -> None:
+        """Removes the networks that a killed daemon left behind."""
+        left = [path for path in self._directory.glob("*") if path.name.isdigit()]
+        if not left:
+            return
+        threads = namespaces.NamespaceThreads(1)
+        tools = Tools(threads, NftContexts(2))
+        try:
+            for path in left:
+                await threads.run(_remove, tools, path, int(path.name))
+        finally:
+            await asyncio.to_thread(_close, tools)
+
+
+def _close(tools: Tools) -> None:
+    tools.contexts.close()
+    tools.threads.close()
+
+
+def _interfaces() -> set[str]:
+    return {name for _, name in socket.if_nameindex()}
+
+
+def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int) -> None:
+    forwarding.enable(IPV4)
+    devices.unfilter_our_bridges()
+    wired = wiring(number)
+    interface = wired.interfaces[0]
+    bridge = bridge_name(number)
+    with NetlinkSocket() as netlink:
+        mac = names.endpoint_mac(interface.gateway)
+        netlink.execute(
+            [rtnetlink.add_bridge(bridge, mac, interface.mtu), rtnetlink.set_alias(bridge, f"{ALIAS}build {number}")]
+        )
+        index = socket.if_nametoindex(bridge)
+        netlink.execute(
+            [
+                rtnetlink.set_link(index, f"start the bridge {bridge}", up=True),
+                rtnetlink.add_address(index, f"{interface.gateway}/30", bridge),
+            ]
+        )
+    with contextlib.suppress(FileNotFoundError):  # a kernel without IPv6
+        namespaces.write_sysctl(f"net.ipv6.conf.{bridge}.disable_ipv6", "1")
+    task_kernel.program_host(tools, replacement(host_table(number)))
+    task_kernel.build(tools, path, wired, {}, "".join(replacement(table) for table in task_tables(wired, {}, {})))
+
+
+def _remove(tools: Tools, path: Path, number: int) -> None:
+    """Removes a build's network. Ignores parts that do not exist."""
+    task_kernel.tear_down(path, [wiring(number).interfaces[0].port, bridge_name(number)])
+    task_kernel.program_host(tools, removal(host_table(number)))

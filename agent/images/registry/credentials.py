@@ -1,0 +1,158 @@
+"""The logins with which this node pulls, pushes and builds.
+
+If there are several for a registry, the first of these is used:
+
+1. the login of the request: that of a person, or of the service that needs the image;
+2. the swarm's login (`swarmctl login`), which the managers send with each session;
+3. a login of this host (`docker login`, `podman login`), in the files where buildah looks for them.
+
+If the registry refuses the first or second one, pulls and lookups try the host's, which a credential helper may renew.
+
+The file with all of them is a temporary one. buildah picks the login of each registry that it talks to, mirrors included.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import logging
+import os
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+from swarm.errors import InvalidArgument, SwarmError
+from swarm.host.docker_logins import docker_config, encoded, login_from, read_config, server_of
+from swarm.specs.registries import registry_name
+from swarm.v1.types_pb2 import LoginSpec
+
+from agent.images.registry.short_names import user_home
+
+log = logging.getLogger(__name__)
+
+OwnLogins = Callable[[], Awaitable[Iterable[LoginSpec]]]  # asked only if an image must be pulled
+SESSION_TIMEOUT = 10.0  # seconds to wait for the managers' logins after a start
+
+
+class Logins:
+    """`use` sets the swarm's logins. Between `expect` and `use`, readers wait for a while."""
+
+    def __init__(self) -> None:
+        self._swarm: dict[str, LoginSpec] = {}
+        self._known = asyncio.Event()
+        self._known.set()
+
+    def expect(self) -> None:
+        """The managers will send the logins soon."""
+        self._known.clear()
+
+    def use(self, logins: Iterable[LoginSpec]) -> None:
+        self._swarm = {login.name: login for login in logins}
+        self._known.set()
+
+    async def of_swarm(self) -> Mapping[str, LoginSpec]:
+        """The swarm's logins, by registry."""
+        try:
+            async with asyncio.timeout(SESSION_TIMEOUT):
+                await self._known.wait()
+        except TimeoutError:
+            log.warning("no manager has sent the logins for registries yet; going on without")
+        return self._swarm
+
+    async def find(self, registry: str) -> LoginSpec | None:
+        """The login for a registry, of the swarm or else of this host. Raises SwarmError if a program does not give it."""
+        name = registry_name(registry)
+        found = (await self.of_swarm()).get(name)
+        return found or await login_from(await _of_host(name), name)
+
+    async def fallback(self, registry: str, auth: str) -> str:
+        """The host's login as an `auth`, after the registry has refused `auth` or the swarm's. Empty if it has no other."""
+        name = registry_name(registry)
+        refused = auth or auth_of((await self.of_swarm()).values(), name)
+        try:
+            login = await login_from(await _of_host(name), name) if refused else None
+        except SwarmError as error:
+            log.warning("%s", error)
+            return ""
+        other = auth_of([login] if login else [], name)
+        return other if other != refused else ""
+
+    async def file(self, registry: str = "", auth: str = "", given: Iterable[LoginSpec] = ()) -> dict[str, Any]:
+        """The content of a file for buildah with all logins. Those of the request are `given`, and `auth` for `registry`.
+
+        Raises InvalidArgument if `auth` is malformed."""
+        logins = {**await self.of_swarm(), **{registry_name(login.name): login for login in given}}
+        if auth:
+            username, password = check_auth(auth)
+            logins[registry_name(registry)] = LoginSpec(username=username, password=password)
+        merged = await _of_host(registry and registry_name(registry))
+        for table in merged.values():  # even a login for a part of the registry would precede ours
+            for key in [key for key in table if registry_name(key) in logins]:
+                del table[key]
+        merged["auths"].update({server_of(name): encoded(login) for name, login in logins.items()})
+        return merged
+
+
+async def no_logins() -> Iterable[LoginSpec]:
+    return ()
+
+
+def auth_of(logins: Iterable[LoginSpec], registry: str) -> str:
+    """The login for a registry as base64 of `user:password`. Empty if there is none."""
+    name = registry_name(registry)
+    found = next((login for login in logins if login.name == name), None)
+    return "" if found is None else base64.b64encode(f"{found.username}:{found.password}".encode()).decode()
+
+
+def check_auth(auth: str) -> tuple[str, str]:
+    """Returns (user, password) from base64 of `user:password`. Raises InvalidArgument if it is malformed."""
+    try:
+        user, colon, password = base64.b64decode(auth, validate=True).decode().partition(":")
+    except ValueError as error:
+        raise InvalidArgument("the registry's credentials are not base64 of user:password") from error
+    if not colon or not user:
+        raise InvalidArgument("the registry's credentials are not base64 of user:password")
+    return user, password
+
+
+def host_files() -> list[Path]:
+    """The files where buildah looks for logins, the most important first."""
+    home = user_home()
+    runtime = os.environ.get("XDG_RUNTIME_DIR")
+    first = Path(f"{runtime}/containers" if runtime else f"/run/containers/{os.getuid()}", "auth.json")
+    return [
+        Path(os.environ.get("REGISTRY_AUTH_FILE") or first),
+        Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config", "containers/auth.json"),
+        docker_config(home),
+    ]
+
+
+async def _of_host(registry: str) -> dict[str, Any]:
+    """The logins of all the host's files. If several have one for a registry, the first file's is taken.
+
+    buildah does not know `credsStore`, so this asks that program: for `registry`, or for all if that is empty."""
+    merged: dict[str, Any] = {"auths": {}, "credHelpers": {}}
+    for path in host_files():
+        try:
+            config = read_config(path)
+        except InvalidArgument as error:
+            log.warning("%s", error)
+            continue
+        if config.get("credsStore") and isinstance(config.get("auths"), dict):
+            for key, entry in config["auths"].items():  # Docker leaves an empty entry for each stored login
+                if not entry and registry in ("", registry_name(key)):
+                    config["auths"][key] = await _stored(config, registry_name(key))
+        for name, table in merged.items():
+            found = config.get(name)
+            merged[name] = {**found, **table} if isinstance(found, dict) else table
+    return merged
+
+
+async def _stored(config: Mapping[str, Any], registry: str) -> dict[str, str]:
+    """The entry for `auths`. Empty if the program fails, because public images need no login."""
+    try:
+        login = await login_from(config, registry)
+    except SwarmError as error:
+        log.warning("%s", error)
+        return {}
+    return encoded(login) if login else {}

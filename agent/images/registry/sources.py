@@ -1,0 +1,105 @@
+"""Finds out where an image comes from: from its registry, or from the mirrors that the host's configuration names.
+
+buildah reads the same files for pulls, and `containers-registries.conf(5)` and `containers-certs.d(5)` describe them. So the
+lookup of a digest and a pull ask the same servers in the same way.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.specs.references import parse_image_reference
+
+from agent.images.reference import Reference, parse
+from agent.images.registry.short_names import DROP_INS, USER_CONFIGURATION, user_home
+
+HOST_CONFIGURATION = Path("/etc/containers")
+_CERTIFICATES = "certs.d"
+
+
+@dataclass(frozen=True)
+class Source:
+    """A registry or mirror that has the image."""
+
+    reference: Reference  # the image's name there
+    insecure: bool = False  # the server may have any certificate, or none
+
+
+def configuration_files() -> list[Path]:
+    """Returns the configuration files for registries. Later ones override earlier ones.
+
+    If the user has a registries.conf, the host's files do not count.
+    """
+    user = user_home() / USER_CONFIGURATION
+    directories = [user] if (user / "registries.conf").is_file() else [HOST_CONFIGURATION, user]
+    files = [
+        path
+        for directory in directories
+        for path in (directory / "registries.conf", *sorted((directory / DROP_INS).glob("*.conf")))
+    ]
+    return [path for path in files if path.is_file()]
+
+
+def sources_of(wanted: Reference, texts: Iterable[str]) -> list[Source]:
+    """Returns where to look for an image: first in the mirrors, last in its own registry.
+
+    `texts` are those of the configuration files. Raises FailedPrecondition if they block the registry or are malformed.
+    """
+    try:
+        registries: dict[str, Any] = {}
+        for text in texts:  # within one file, the first entry for a prefix counts
+            registries |= {_prefix(entry): entry for entry in reversed(tomllib.loads(text).get("registry", []))}
+        name = wanted.pullable
+        fitting = [prefix for prefix in registries if _rest(name, prefix) is not None]
+        if not fitting:
+            return [Source(wanted)]
+        prefix = max(fitting, key=len)
+        registry, rest = registries[prefix], _rest(name, prefix) or ""
+        if registry.get("blocked"):
+            raise FailedPrecondition(f"image {wanted}: this host's configuration blocks the registry {prefix}")
+        return [_source(wanted, entry, rest) for entry in _endpoints(registry, bool(wanted.digest))]
+    except (tomllib.TOMLDecodeError, AttributeError, TypeError, InvalidArgument) as error:
+        raise FailedPrecondition(
+            f"image {wanted}: this host's configuration of registries is wrong: {error}"
+        ) from error
+
+
+def _prefix(registry: dict[str, Any]) -> str:
+    return str(registry.get("prefix") or registry.get("location", "")).rstrip("/")
+
+
+def _rest(name: str, prefix: str) -> str | None:
+    """Returns what follows the prefix in the name of an image. None if the prefix does not match."""
+    if prefix.startswith("*."):  # any subdomain
+        host, suffix, rest = name.partition(prefix[1:])
+        return rest if suffix and "/" not in host and rest[:1] in ("", "/", ":", "@") else None
+    rest = name.removeprefix(prefix)
+    return rest if prefix and rest != name and rest[:1] in ("", "/", ":", "@") else None
+
+
+def _endpoints(registry: dict[str, Any], by_digest: bool) -> Iterator[dict[str, Any]]:
+    unused = "tag-only" if by_digest else "digest-only"
+    for mirror in registry.get("mirror", []):
+        if mirror.get("pull-from-mirror") != unused and (by_digest or not registry.get("mirror-by-digest-only")):
+            yield mirror
+    yield registry
+
+
+def _source(wanted: Reference, endpoint: dict[str, Any], rest: str) -> Source:
+    location = str(endpoint.get("location", "")).rstrip("/")
+    if not location:
+        return Source(wanted, bool(endpoint.get("insecure")))
+    if not parse_image_reference(f"{location}{rest}").domain:
+        raise InvalidArgument(f"{location!r} does not begin with the address of a registry")
+    return Source(parse(f"{location}{rest}"), bool(endpoint.get("insecure")))
+
+
+def certificates_of(registry: str) -> Path | None:
+    """Returns the directory with the certificates for a registry, if there is one."""
+    places = (user_home() / USER_CONFIGURATION, HOST_CONFIGURATION, Path("/etc/docker"))
+    return next((path for place in places if (path := place / _CERTIFICATES / registry).is_dir()), None)

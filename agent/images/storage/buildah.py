@@ -1,0 +1,323 @@
+"""Runs buildah as a subprocess, yields its output line by line and turns its failures into SwarmErrors.
+
+Each node has its own store, configuration files and temporary directory, even if several nodes of a lab run on one
+machine. buildah uses the administrator's configuration in /etc/containers, and we add what is missing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import re
+import secrets
+import shutil
+import signal
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from swarm.errors import (
+    DeadlineExceeded,
+    InternalError,
+    InvalidArgument,
+    ResourceExhausted,
+    SwarmError,
+)
+from swarm.host.process import kill_group, missing_program
+from swarm.identity.peers import TlsFiles, write_atomically
+
+from agent.host.disk import check_room, disk_error
+from agent.images.interface import ErrorLine
+from agent.images.messages import explain, progress_of, separated
+from agent.images.reference import PUBLIC_REGISTRY, Reference
+from agent.images.registry import short_names
+from agent.images.registry.sources import HOST_CONFIGURATION, certificates_of, configuration_files
+
+RETRY_OPTIONS = ("--retry", "2", "--retry-delay", "500ms")  # few and quick, because callers retry as well
+PULL_TIMEOUT = 1800.0  # seconds for one image
+BUILD_TIMEOUT = 3600.0
+LOGIN_TIMEOUT = 20.0  # to ask a registry whether it accepts a login
+LOCAL_TIMEOUT = 120.0  # for commands that need no registry
+WRITING = ("build", "pull")  # commands that add images; `load` pulls from an archive
+ROOM_PERIOD = 0.1  # seconds between two checks of the disk; a hostile archive can unpack to a GiB in a second
+MAX_LINE = 64 * 1024
+_COMPLAINT_LINES = 12
+# If these lead to no file, buildah fails even without a registry. `Logins` reads the files and passes their logins on.
+_LOGIN_VARIABLES = ("DOCKER_CONFIG", "REGISTRY_AUTH_FILE")
+
+Explained = Callable[[str, str], SwarmError]  # (subject, buildah's error output) → the error to raise
+
+
+class Buildah:
+    """Runs buildah on one store. `root` is on disk; a reboot clears `run_root`."""
+
+    def __init__(self, root: Path, run_root: Path, tls: TlsFiles) -> None:
+        self._root = root
+        self._run_root = run_root
+        self._tls = tls
+        self._configuration = run_root.with_name(run_root.name + "-configuration")
+        self._temporary = root.with_name(root.name + "-temporary")
+        self.default_registry = ""
+
+    @property
+    def temporary(self) -> Path:
+        """A directory for temporary files on the store's disk."""
+        with _as_swarm_error(self._temporary):
+            self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
+        return self._temporary
+
+    def registry_options(self, reference: Reference) -> list[str]:
+        """Returns the TLS options for the registry of a reference."""
+        if reference.registry == self.default_registry and self._tls.exists():
+            return ["--cert-dir", str(self._certificates())]
+        return ["--tls-verify=false"] if reference.is_loopback else []
+
+    def _certificates(self) -> Path:
+        """Returns a directory with the node's certificate under the file names that buildah expects.
+
+        The files are links, so that a renewed certificate takes effect at once. buildah ignores certs.d if it gets a
+        directory, so this one also links the host's certificates for the default registry.
+        """
+        directory = self._configuration / "certificates"
+        wanted = {"client.cert": self._tls.certificate, "client.key": self._tls.key, "ca.crt": self._tls.ca}
+        with _as_swarm_error(directory):
+            if (of_host := certificates_of(self.default_registry)) is not None:
+                wanted |= {f"host-{path.name}": path for path in of_host.iterdir()}
+            directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+            for link in directory.iterdir():
+                if link.name not in wanted:
+                    link.unlink(missing_ok=True)
+            for name, target in wanted.items():
+                link = directory / name
+                if not link.is_symlink() or link.readlink() != target:
+                    link.unlink(missing_ok=True)
+                    with contextlib.suppress(FileExistsError):  # another pull has just created it
+                        link.symlink_to(target)
+        return directory
+
+    def policy_options(self) -> list[str]:
+        """Returns the option for image signatures. Without a policy on the host, unsigned images are accepted."""
+        if (HOST_CONFIGURATION / "policy.json").exists():
+            return []
+        path = self._configuration / "policy.json"
+        _write_once(path, json.dumps({"default": [{"type": "insecureAcceptAnything"}]}))
+        return ["--signature-policy", str(path)]
+
+    def _global_options(self, driver: str) -> list[str]:
+        # Ignore the short names that podman recorded on this host.
+        aliases = self._configuration / "short-name-aliases.conf"
+        _write_once(aliases, "")
+        # Without this option the store bind-mounts its directory on itself and leaves the mount behind.
+        options = ["--storage-opt", "overlay.skip_mount_home=true"] if driver == "overlay" else []
+        return [
+            *("--root", str(self._root), "--runroot", str(self._run_root), "--storage-driver", driver, *options),
+            *("--short-name-alias-conf", str(aliases)),
+        ]
+
+    def short_names(self) -> dict[str, str]:
+        """Returns the environment for a build, in which short image names refer to the default registry."""
+        home = self._configuration / "home"
+        with _as_swarm_error(home):
+            texts = self.host_registries()
+            short_names.prepare_home(home, self.default_registry or PUBLIC_REGISTRY, texts, short_names.user_home())
+        return {"HOME": str(home)}
+
+    @staticmethod
+    def host_registries() -> list[str]:
+        """Returns the texts of the host's configuration files for registries."""
+        return [path.read_text(errors="replace") for path in configuration_files()]
+
+    @contextlib.contextmanager
+    def auth_file(self, logins: Mapping[str, Any]) -> Iterator[list[str]]:
+        """Yields the option that passes logins (`Logins.file`) to buildah."""
+        with self._private_file(json.dumps(logins).encode()) as path:
+            yield ["--authfile", str(path)]
+
+    @contextlib.contextmanager
+    def secret_files(self, secrets: Mapping[str, bytes]) -> Iterator[list[str]]:
+        """Yields the options that pass secrets to a build. Raises InvalidArgument."""
+        with contextlib.ExitStack() as files:
+            words = []
+            for name, content in secrets.items():
+                if not name or "," in name:
+                    raise InvalidArgument(f'"{name}" cannot be the id of a secret')
+                words.append(f"--secret=id={name},src={files.enter_context(self._private_file(content))}")
+            yield words
+
+    @contextlib.contextmanager
+    def _private_file(self, content: bytes) -> Iterator[Path]:
+        """A temporary file in memory. Every user of the host can read command lines, but only root can read this file."""
+        path = self._configuration / f"auth-{secrets.token_hex(16)}.json"
+        with _as_swarm_error(path):
+            path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            write_atomically(path, content)
+        try:
+            yield path
+        finally:
+            path.unlink(missing_ok=True)
+
+    def forget_logins(self) -> None:
+        """Removes the files with logins and secrets that a killed daemon left."""
+        for path in self._configuration.glob("auth-*"):
+            path.unlink(missing_ok=True)
+
+    async def run(
+        self,
+        driver: str,
+        words: Sequence[str],
+        subject: str,
+        *,
+        timeout: float = LOCAL_TIMEOUT,
+        explained: Explained = explain,
+    ) -> str:
+        """Runs buildah to its end and returns its stdout. If it fails, raises the error from `explained`."""
+        said = self.lines(driver, words, subject, timeout=timeout, only_stdout=True, explained=explained)
+        return "\n".join([line async for line in said])
+
+    async def lines(
+        self,
+        driver: str,
+        words: Sequence[str],
+        subject: str,
+        *,
+        timeout: float,
+        only_stdout: bool = False,
+        environment: Mapping[str, str] | None = None,
+        explained: Explained = explain,
+        directory: Path | None = None,
+    ) -> AsyncGenerator[str, None]:
+        """Runs buildah and yields its output line by line. Kills it with its children if the caller stops iterating.
+
+        `environment` is added to ours, and `directory` is the working directory. If buildah fails, `explained` gets
+        `subject` and the last lines of stderr and returns the error to raise.
+        """
+        arguments = ["buildah", *self._global_options(driver), *words]
+        # Each run has its own temporary directory, so that we can clean up after a killed buildah.
+        temporary = self.temporary / secrets.token_hex(16)
+        settings = {"TMPDIR": str(temporary), "BUILDAH_ISOLATION": "chroot", "LC_ALL": "C", **(environment or {})}
+        with _as_swarm_error(temporary):
+            temporary.mkdir(mode=0o700)
+        try:
+            process = await asyncio.create_subprocess_exec(
+                *arguments,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE,
+                env=_environment(settings),
+                cwd=directory,
+                start_new_session=True,
+            )
+        except BaseException as error:
+            shutil.rmtree(temporary, ignore_errors=True)
+            if isinstance(error, FileNotFoundError):
+                raise missing_program(arguments[0]) from error
+            if isinstance(error, (OSError, RuntimeError)):  # as in `swarm.host.process`
+                reason = error.strerror if isinstance(error, OSError) else error
+                raise ResourceExhausted(f"{subject}: the program `buildah` could not be started: {reason}") from error
+            raise
+        queue: asyncio.Queue[str | None] = asyncio.Queue(1000)
+        complaints: list[str] = []
+
+        async def pump(stream: asyncio.StreamReader, show: bool) -> None:
+            async for line in _lines(stream):
+                for part in separated(line) if stream is process.stderr else [line]:
+                    if stream is process.stderr:
+                        complaints.append(part)
+                        del complaints[:-_COMPLAINT_LINES]
+                    shown = ErrorLine(progress_of(part)) if stream is process.stderr else part
+                    if show and shown:
+                        await queue.put(shown)
+            await queue.put(None)
+
+        assert process.stdout is not None and process.stderr is not None
+        pumps = [
+            asyncio.ensure_future(pump(process.stdout, True)),
+            asyncio.ensure_future(pump(process.stderr, not only_stdout)),
+        ]
+        tasks = [*pumps, asyncio.ensure_future(self._keep_room(process, words[0], complaints))]
+        # The timeout must not surround the `yield`, because it would interrupt the caller's code.
+        deadline = asyncio.get_running_loop().time() + timeout
+        try:
+            open_streams = len(pumps)
+            while open_streams:
+                async with asyncio.timeout_at(deadline):
+                    line = await queue.get()
+                if line is None:
+                    open_streams -= 1
+                else:
+                    yield line
+            async with asyncio.timeout_at(deadline):
+                code = await process.wait()
+        except TimeoutError:
+            raise DeadlineExceeded(
+                f"{subject}: `buildah {words[0]}` did not end within {timeout:g} s and was killed"
+            ) from None
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.shield(_end(process))
+            shutil.rmtree(temporary, ignore_errors=True)
+        if code != 0:
+            raise await self._tidied(driver, words[0], explained(subject, "\n".join(complaints)))
+
+    async def _keep_room(self, process: asyncio.subprocess.Process, command: str, complaints: list[str]) -> None:
+        """Kills buildah before it fills the disk, and adds the complaint that it would have had."""
+        while command in WRITING:
+            try:
+                check_room(self._root)
+            except ResourceExhausted:
+                complaints.append(f"Error: {self._root}: no space left on device")
+                await kill_group(process)
+                return
+            await asyncio.sleep(ROOM_PERIOD)
+
+    async def _tidied(self, driver: str, command: str, error: SwarmError) -> SwarmError:
+        """Returns `error`. If the disk had no room, it first deletes the unfinished layer, as any command on the store does."""
+        if command in WRITING and isinstance(error, ResourceExhausted):
+            with contextlib.suppress(SwarmError):
+                await self.run(driver, ["images", "--quiet"], "the images")
+        return error
+
+
+async def _end(process: asyncio.subprocess.Process) -> None:
+    """Kills buildah if it still runs, and the background processes that build steps started."""
+    await kill_group(process)
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+
+
+async def _lines(stream: asyncio.StreamReader) -> AsyncIterator[str]:
+    """Yields lines of any length. Lines over MAX_LINE come in pieces. A carriage return also ends a line."""
+    rest = b""
+    while piece := await stream.read(MAX_LINE):
+        *complete, rest = re.split(rb"[\r\n]+", rest + piece)
+        if len(rest) > MAX_LINE:
+            complete, rest = [*complete, rest], b""
+        for line in complete:
+            if line:
+                yield line.decode(errors="replace")
+    if rest:
+        yield rest.decode(errors="replace")
+
+
+def _write_once(path: Path, text: str) -> None:
+    with _as_swarm_error(path):
+        if not path.exists() or path.read_text() != text:
+            path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            write_atomically(path, text.encode())
+
+
+@contextlib.contextmanager
+def _as_swarm_error(place: Path) -> Iterator[None]:
+    """Turns an OSError about the files at `place` into a SwarmError."""
+    try:
+        yield
+    except OSError as error:
+        raise disk_error(error, place, InternalError(f"{place} cannot be made: {error.strerror or error}")) from error
+
+
+def _environment(settings: Mapping[str, str]) -> dict[str, str]:
+    inherited = {name: value for name, value in os.environ.items() if name not in _LOGIN_VARIABLES}
+    return {**inherited, **settings}

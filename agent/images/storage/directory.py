@@ -1,0 +1,115 @@
+"""The image store's directory, and buildah, which changes it. All operations on images share these."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import tempfile
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
+from contextlib import aclosing, contextmanager
+from pathlib import Path
+
+from swarm.errors import InvalidArgument, SwarmError
+from swarm.identity.peers import TlsFiles
+
+from agent.host import disk
+from agent.images.messages import explain
+from agent.images.reference import Reference, parse
+from agent.images.registry.credentials import Logins
+from agent.images.storage.buildah import Buildah, Explained
+from agent.images.storage.layers import Layers
+from agent.images.storage.pruning import Traffic
+from agent.images.storage.rootfs import RootFilesystems, choose_driver
+
+
+class Storage:
+    """For one state directory. `prepare` is called once, before the first use.
+
+    `default_registry` is HOST[:PORT], or "", or a function that returns one of these.
+    """
+
+    def __init__(
+        self,
+        state_dir: Path,
+        run_dir: Path,
+        tls: TlsFiles,
+        default_registry: str | Callable[[], str],
+        prepare: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.directory = state_dir / "images"
+        self.buildah = Buildah(self.directory, run_dir / "images", tls)
+        self.logins = Logins()
+        self.traffic = Traffic()
+        self._rootfs_directory = state_dir / "rootfs"
+        self._lasting_directory = state_dir / "engine" / "rootfs"
+        self._default_registry = default_registry
+        self._prepare = prepare
+        self._store: tuple[Layers, RootFilesystems] | None = None
+        self._opening = asyncio.Lock()
+
+    def use_registry(self, name: str) -> None:
+        """Sets the default registry, which short names refer to."""
+        self._default_registry = name
+
+    def reference(self, text: str) -> Reference:
+        """The full name that `text` means."""
+        chosen = self._default_registry
+        self.buildah.default_registry = chosen if isinstance(chosen, str) else chosen()
+        return parse(text, self.buildah.default_registry)
+
+    async def open(self) -> tuple[Layers, RootFilesystems]:
+        """What is stored. Creates the directories if they are not there."""
+        async with self._opening:
+            if self._store is None:
+                try:
+                    self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+                    for directory in (self._rootfs_directory, self._lasting_directory):
+                        directory.mkdir(parents=True, exist_ok=True, mode=0o711)
+                except OSError as error:
+                    raise disk_error(error, self.directory) from error
+                self.buildah.forget_logins()
+                await self._prepare()
+                layers = Layers(self.directory, await choose_driver(self.directory, self._rootfs_directory))
+                self._store = layers, RootFilesystems(self._rootfs_directory, layers, self._lasting_directory)
+            return self._store
+
+    async def moving(
+        self,
+        words: list[str],
+        subject: str,
+        timeout: float,
+        *,
+        environment: Mapping[str, str] | None = None,
+        explained: Explained = explain,
+        directory: Path | None = None,
+    ) -> AsyncGenerator[str, None]:
+        """Runs a buildah command and yields its output. No images are pruned meanwhile."""
+        layers, _ = await self.open()
+        said = self.buildah.lines(
+            layers.driver,
+            words,
+            subject,
+            timeout=timeout,
+            environment=environment,
+            explained=explained,
+            directory=directory,
+        )
+        async with self.traffic.moving(), aclosing(said) as lines:
+            async for line in lines:
+                yield line
+
+    @contextmanager
+    def scratch(self) -> Iterator[Path]:
+        """Yields a temporary directory on the store's disk."""
+        try:
+            scratch = Path(tempfile.mkdtemp(dir=self.buildah.temporary))
+        except OSError as error:
+            raise disk_error(error, self.directory) from error
+        try:
+            yield scratch
+        finally:
+            shutil.rmtree(scratch, ignore_errors=True)
+
+
+def disk_error(error: OSError, place: Path) -> SwarmError:
+    return disk.disk_error(error, place, InvalidArgument(f"{place} cannot be used: {error.strerror}"))

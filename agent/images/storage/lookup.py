@@ -1,0 +1,96 @@
+"""Finds stored images by what users write: a name, a digest, an id or the beginning of an id.
+
+`parse` turns a name into a full reference; it knows the default registry.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+
+from swarm.errors import InUse, NotFound
+
+from agent.images.reference import Reference, image_id
+from agent.images.storage.layers import Layers, Record
+
+_ID_LENGTH = 64
+_SHORT_ID = re.compile(r"(?:sha256:)?([0-9a-f]{3,11})")  # two digits would make `db` an id
+
+Parse = Callable[[str], Reference]
+
+
+def by_reference(layers: Layers, wanted: Reference) -> Record | None:
+    """Returns the image with this digest, or else with this name."""
+    if wanted.digest:
+        return layers.by_digest(wanted.digest)
+    return layers.by_name(wanted.pullable)
+
+
+def by_text(layers: Layers, text: str, parse: Parse) -> Record:
+    """Finds an image by its id, a unique beginning of its id, or a name. Raises NotFound."""
+    return by_id_or_name(layers, text, parse)[0]
+
+
+def names_to_remove(layers: Layers, text: str, parse: Parse, *, force: bool) -> tuple[Record, list[str]]:
+    """Returns the image and those of its names that `image rm TEXT` removes. Raises NotFound or InUse."""
+    record, wanted = by_id_or_name(layers, text, parse)
+    if wanted is None:
+        return record, _all_of(record.visible_names, text, force)
+    if wanted.pullable not in record.names:
+        # The user named the image by its digest, but it is stored under other names. buildah would remove the last of
+        # them, so choose among those of the same repository.
+        names = [name for name in record.visible_names if name.startswith((f"{wanted.name}:", f"{wanted.name}@"))]
+        if not names:
+            raise _unknown(wanted)
+        return record, [wanted.tagged] if wanted.tagged in names else _all_of(names, text, force)
+    # If only names with a digest would be left in this repository, remove them too.
+    names = [wanted.pullable]
+    left = [name for name in record.visible_names if name not in names]
+    if all(name.startswith(f"{wanted.name}@") for name in left):
+        names = list(record.visible_names)
+    return record, names
+
+
+def _all_of(names: Sequence[str], text: str, force: bool) -> list[str]:
+    """Returns the names to remove. Raises InUse if there are several and `force` is not set.
+
+    The user gave an id or a digest and may not know about all names.
+    """
+    if len(names) > 1 and not force:
+        raise InUse(f"image {text} has several names: {', '.join(names)}; remove them by name, or use --force")
+    return list(names)
+
+
+def by_id_or_name(layers: Layers, text: str, parse: Parse) -> tuple[Record, Reference | None]:
+    """Returns the image, and its parsed name if `text` is not an id. Raises NotFound."""
+    record = _by_id(layers, text)
+    if record is not None:
+        return record, None
+    wanted = parse(text)
+    record = by_reference(layers, wanted)
+    if record is not None:
+        return record, wanted
+    # A few digits may also be a name, so names come first.
+    short = _SHORT_ID.fullmatch(text)
+    record = layers.by_id(short[1]) if short else None
+    if record is None or (record.names and not record.visible_names):
+        raise _unknown(wanted)
+    return record, None
+
+
+def _by_id(layers: Layers, text: str) -> Record | None:
+    """Returns the image if `text` is its id or the beginning of its id, else None.
+
+    Raises NotFound if no image matches and `text` cannot be a name.
+    """
+    beginning = image_id(text)
+    record = layers.by_id(beginning) if beginning else None
+    if record is not None and (record.visible_names or not record.names):
+        return record
+    if beginning and (text != beginning or len(beginning) == _ID_LENGTH):
+        raise NotFound(f"no image on this node has the id {text}; `swarmctl image ls` shows what is")
+    return None
+
+
+def _unknown(wanted: Reference) -> NotFound:
+    return NotFound(f"image {wanted} is not on this node; `swarmctl image ls` shows what is")

@@ -1,0 +1,114 @@
+"""Chooses unused images, and makes sure that none is removed while it is needed.
+
+Images are pruned by `swarmctl image prune` and when the disk fills up (`room`). Two rules protect images:
+
+* Images that containers use are never chosen (`unneeded`).
+* Pruning and other image operations exclude each other (`Traffic`). Other operations are pulls, builds, loads, saves
+  and pushes, and the time between fetching an image for a container and mounting it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import asynccontextmanager
+
+from swarm.errors import InUse
+
+from agent.images.storage.layers import KEPT, Record
+
+WAIT = 30.0  # seconds that pruning waits for other image operations
+
+
+def unneeded(
+    records: Collection[Record], used: Collection[str], parents: Mapping[str, str], *, every: bool
+) -> list[Record]:
+    """Returns the images without a tag, or with `every` all images, except those whose id is in `used`.
+
+    An image has no tag if a newer image took its name, if it is a step of a build, or if it was pulled by digest.
+
+    The build steps of an image that stays are kept too. They share its layers, so they take no extra space, and they
+    speed up the next build. `parents` maps each layer to the layer below it.
+    """
+    chosen = [record for record in records if record.id not in used and (every or not any(map(_is_tag, record.names)))]
+    chosen_ids = {record.id for record in chosen}
+    beneath: set[str] = set()
+    for record in records:
+        if record.id not in chosen_ids:
+            layer = record.layer
+            while layer and layer not in beneath:
+                beneath.add(layer)
+                layer = parents.get(layer, "")
+    return [record for record in chosen if record.names or record.layer not in beneath]
+
+
+def nameless(records: Collection[Record], parents: Mapping[str, str]) -> list[Record]:
+    """Returns the images without a name on which no other image is built."""
+    found = sorted((record for record in records if not record.names), key=lambda record: record.created_at)
+    newest = {record.layer: record for record in found}  # steps that change no files share their layer
+    beneath: set[str] = {record.layer for record in records if record.names}
+    for record in records:
+        layer = parents.get(record.layer, "")
+        while layer and layer not in beneath:
+            beneath.add(layer)
+            layer = parents.get(layer, "")
+    return [record for layer, record in newest.items() if layer not in beneath]
+
+
+def replaceable(
+    records: Collection[Record], used: Collection[str], parents: Mapping[str, str], last_used: Callable[[Record], float]
+) -> list[Record]:
+    """Returns the unused images that can be removed automatically, least recently used first.
+
+    It leaves out images that have only tags, because they may have been built here and exist nowhere else.
+    """
+    only_here = {record.id for record in records if record.visible_names and all(map(_is_tag, record.visible_names))}
+    return sorted(unneeded(records, {*used, *only_here}, parents, every=True), key=last_used)
+
+
+def _is_tag(name: str) -> bool:
+    return "@" not in name and not name.startswith(KEPT)
+
+
+class Traffic:
+    """A lock between pruning and other image operations. The others can run concurrently, but not during pruning."""
+
+    def __init__(self) -> None:
+        self._moving = 0
+        self._arrived = asyncio.Event()  # set while no other operation runs
+        self._arrived.set()
+        self._go = asyncio.Event()  # set while no pruning runs
+        self._go.set()
+        self._pruning = asyncio.Lock()
+
+    @asynccontextmanager
+    async def moving(self) -> AsyncIterator[None]:
+        """Surrounds an operation that needs images. Waits until pruning has ended. May be nested."""
+        while not self._go.is_set():
+            await self._go.wait()
+        self._moving += 1
+        self._arrived.clear()
+        try:
+            yield
+        finally:
+            self._moving -= 1
+            if not self._moving:
+                self._arrived.set()
+
+    @asynccontextmanager
+    async def stopped(self, wait: float = WAIT) -> AsyncIterator[None]:
+        """Surrounds pruning. Waits until no other operation runs. Raises InUse after `wait` seconds."""
+        async with self._pruning:
+            try:
+                async with asyncio.timeout(wait):
+                    while self._moving:
+                        await self._arrived.wait()
+            except TimeoutError:
+                raise InUse(
+                    "images are being pulled, built or sent on this host, and none is removed meanwhile; try again later"
+                ) from None
+            self._go.clear()
+            try:
+                yield
+            finally:
+                self._go.set()

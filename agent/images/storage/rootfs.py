@@ -1,0 +1,197 @@
+"""Creates a writable root filesystem for each container: an overlay mount over the layers of its image.
+
+Those of tasks exist once: after a restart of the host they are made anew. Those of containers that people run by hand keep
+what the container wrote, until they are removed.
+
+STATE/rootfs/ID or STATE/engine/rootfs/ID contains:
+
+* `merged`: the mount point. If the host does not support overlays here, it holds a copy of the image instead.
+* `upper` and `work`: the files that the container writes
+* `image`: the id of the image, so that a restarted agent knows which images are in use
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from pathlib import Path
+
+from swarm.errors import InternalError, NotFound, SwarmError, is_disk_full, is_host_exhausted
+from swarm.host.process import run
+
+from agent.host import mounting
+from agent.host.disk import REMOVAL_TIMEOUT
+from agent.host.layout import is_local
+from agent.host.mounting import OverlayMounter, mount_error
+from agent.images.storage.layers import Layers, Record
+
+COPY_TIMEOUT = 600.0
+VOLATILE = "volatile"  # skips syncing; a crash of the host destroys the overlay
+PLAIN = "index=off,redirect_dir=off,metacopy=off"  # so that `upper` contains all that differs from the image
+
+
+class RootFilesystems:
+    """The root filesystems of tasks below `directory`, and those of other containers below `lasting`."""
+
+    def __init__(self, directory: Path, layers: Layers, lasting: Path | None = None) -> None:
+        self._directory = directory
+        self._lasting = lasting or directory / ".lasting"
+        self._layers = layers
+        self._mounter = OverlayMounter(layers.root / "overlay")
+
+    def place(self, container_id: str) -> Path:
+        if not container_id or "/" in container_id or container_id.startswith("."):
+            raise InternalError(f"{container_id!r} is not a container id")
+        return (self._lasting if is_local(container_id) else self._directory) / container_id
+
+    async def mount(self, container_id: str, record: Record, *, brief: bool = False) -> Path:
+        """Mounts the root filesystem, if it is not mounted yet, and returns its path. Cleans up after a failure.
+
+        `brief`: see `ImageStore.mount`."""
+        place = self.place(container_id)
+        merged, overlay = place / "merged", self._layers.driver == "overlay"
+        options = VOLATILE
+        if is_local(container_id):
+            options = f"{VOLATILE},{PLAIN}" if brief else PLAIN
+        if place.exists():
+            if merged.is_mount():
+                return merged
+            if is_local(container_id) and (place / "image").exists():
+                if overlay:
+                    await self._mount_overlay(place, record, options)
+                return merged
+            await self.remove(container_id)  # left from before a reboot; a volatile overlay cannot be mounted again
+        try:
+            await asyncio.to_thread(_prepare, place)
+            if overlay:
+                self._copy_root_attributes(place, record)
+                await self._mount_overlay(place, record, options)
+            elif record.layer:
+                await self._copy(self._layers.tree(record.layer), merged)
+            (place / "image").write_text(record.id)
+        except BaseException as error:
+            await asyncio.shield(self.remove(container_id))
+            if isinstance(error, OSError):
+                raise mount_error(error, place) from error
+            raise
+        return merged
+
+    def _copy_root_attributes(self, place: Path, record: Record) -> None:
+        """The container sees the owner and mode of `upper` on its root directory."""
+        for lower in self._layers.lower_directories(record.layer)[:1]:
+            top = (self._layers.root / "overlay" / lower).stat()
+            os.chown(place / "upper", top.st_uid, top.st_gid)
+            mode = top.st_mode & 0o7777
+            # 555 is the store's default if the image does not set a mode. Other engines use 755.
+            (place / "upper").chmod(0o755 if mode == 0o555 else mode)
+
+    async def _mount_overlay(self, place: Path, record: Record, options: str) -> None:
+        lower = self._layers.lower_directories(record.layer)
+        if not lower:
+            (place / "empty").mkdir(exist_ok=True)
+            lower = [str(place / "empty")]
+        await self._mounter.mount(lower, place / "upper", place / "work", place / "merged", options)
+
+    async def _copy(self, tree: Path, merged: Path) -> None:
+        done = await run(["cp", "-a", "--reflink=auto", f"{tree}/.", str(merged)], timeout=COPY_TIMEOUT, check=False)
+        if done.exit_code != 0:
+            raise _copy_error(done.complaint, merged)
+
+    async def unmount(self, container_id: str) -> None:
+        """Unmounts a root filesystem and keeps everything written to it. Does nothing if it is not mounted."""
+        place = self.place(container_id)
+        try:
+            await asyncio.to_thread(mounting.unmount, place / "merged")
+        except OSError as error:
+            raise InternalError(f"the root filesystem {place} cannot be unmounted: {error}") from error
+
+    async def remove(self, container_id: str) -> None:
+        """Removes a root filesystem with everything written to it. Does nothing if it does not exist."""
+        place = self.place(container_id)
+        try:
+            await asyncio.to_thread(_remove, place)
+        except RecursionError:  # Python's rmtree fails if a container nested directories very deeply
+            await run(["rm", "-rf", place], timeout=REMOVAL_TIMEOUT)
+        except OSError as error:
+            raise InternalError(f"the root filesystem {place} cannot be removed: {error}") from error
+
+    def ids(self) -> set[str]:
+        """Returns the ids of all tasks with a root filesystem, including unmounted ones that a crash of the host left."""
+        points = mounting.mount_points(Path("/proc/self/mountinfo").read_text(), self._directory)
+        mounted = {point.relative_to(self._directory).parts[0] for point in points}
+        left = {path.name for path in self._directory.iterdir()} if self._directory.is_dir() else set()
+        return mounted | {name for name in left if not name.startswith(".")}
+
+    def image_of(self, container_id: str) -> str:
+        """Returns the id of the image below a root filesystem. Raises NotFound."""
+        try:
+            return (self.place(container_id) / "image").read_text()
+        except FileNotFoundError as error:
+            raise NotFound(f"container {container_id} has no files on this node") from error
+
+    def image_users(self) -> dict[str, set[str]]:
+        """Returns a map from image ids (hexadecimal) to the containers that use them.
+
+        Raises InternalError if a file cannot be read. Skipping it would let pruning remove the layers of a running
+        container.
+        """
+        users: dict[str, set[str]] = {}
+        for directory in (self._directory, self._lasting):
+            for place in directory.iterdir() if directory.is_dir() else ():
+                try:
+                    users.setdefault((place / "image").read_text(), set()).add(place.name)
+                except (FileNotFoundError, NotADirectoryError):
+                    continue  # this root filesystem is being created or removed
+                except OSError as error:
+                    raise InternalError(
+                        f"which image the container {place.name} stands on cannot be read: {error.strerror}"
+                    ) from error
+        return users
+
+
+def _prepare(place: Path) -> None:
+    place.mkdir(parents=True, mode=0o711)
+    for name in ("upper", "work", "merged"):
+        (place / name).mkdir(mode=0o755)
+        (place / name).chmod(0o755)
+
+
+def _remove(place: Path) -> None:
+    mounting.unmount(place / "merged")
+    try:
+        shutil.rmtree(place)
+    except FileNotFoundError:
+        return
+
+
+def _copy_error(complaint: str, merged: Path) -> SwarmError:
+    if "No space left" in complaint:
+        return mount_error(OSError(28, "no space"), merged)
+    return InternalError(f"the root filesystem {merged} cannot be made: {complaint}")
+
+
+async def choose_driver(images: Path, probe: Path) -> str:
+    """Returns the storage driver: overlay if this disk supports it, else vfs. Existing images determine the driver.
+
+    Raises SwarmError if this cannot be tested now, for example because the disk is full.
+    """
+    for driver in ("overlay", "vfs"):
+        if (images / f"{driver}-images").is_dir():
+            return driver
+    place = probe / ".probe"
+    try:
+        await asyncio.to_thread(_remove, place)
+        await asyncio.to_thread(_prepare, place)
+        (place / "lower").mkdir()
+        await OverlayMounter(place).mount(["lower"], place / "upper", place / "work", place / "merged", VOLATILE)
+    except (OSError, SwarmError) as error:
+        refusal = error if isinstance(error, OSError) else error.__cause__
+        # Overlays may still work. Without them every container would get a copy of its image.
+        if isinstance(refusal, OSError) and (is_disk_full(refusal) or is_host_exhausted(refusal)):
+            raise mount_error(refusal, place) from error
+        return "vfs"
+    else:
+        return "overlay"
+    finally:
+        await asyncio.to_thread(_remove, place)

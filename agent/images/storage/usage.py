@@ -1,0 +1,69 @@
+"""Computes how much disk space images and the build cache take. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+
+from swarm.clock import timestamp
+from swarm.v1 import system_pb2 as system
+
+from agent.images.storage.layers import Record
+
+
+def disk_usage(
+    records: Collection[Record], sizes: Mapping[str, tuple[str, int]], users: Mapping[str, Collection[str]]
+) -> list[system.DiskUsage]:
+    """Returns the usage of images, then of the build cache, which consists of the images without a name.
+
+    Images share layers with each other and with the cache. Each layer counts once, and counts as part of an image if it
+    can. `sizes` maps each layer to (layer below it, own size), and `users` maps the ids of images to the containers
+    that use them.
+    """
+    needed = _layers([record for record in records if users.get(record.id)], sizes)
+    named = [record for record in records if record.names]
+    steps = [record for record in records if not record.names]
+    found = []
+    for type_, chosen, counted in (("Images", named, set[str]()), ("Build Cache", steps, _layers(named, sizes))):
+        items = [
+            system.DiskItem(
+                name=short_name(record.id, record.visible_names),
+                size_bytes=_size(_layers([record], sizes) - counted, sizes),
+                tasks=sorted(users.get(record.id, ())),
+                created_at=timestamp(record.created_at),
+            )
+            for record in chosen
+        ]
+        layers = _layers(chosen, sizes) - counted
+        found.append(
+            system.DiskUsage(
+                type=type_,
+                total=len(items),
+                active=sum(bool(item.tasks) for item in items),
+                size_bytes=_size(layers, sizes),
+                reclaimable_bytes=_size(layers - needed, sizes),
+                items=items,
+            )
+        )
+    return found
+
+
+def short_name(image_id: str, names: Iterable[str]) -> str:
+    """One of the image's names, as in `web:1` or `web:<none>`. The short id if it has no name."""
+    tagged = [name for name in names if "@" not in name]
+    untagged = [f"{name.partition('@')[0]}:<none>" for name in names if "@" in name]
+    return min(tagged or untagged, default=image_id.removeprefix("sha256:")[:12])
+
+
+def _layers(records: Iterable[Record], sizes: Mapping[str, tuple[str, int]]) -> set[str]:
+    """The layers of all these images."""
+    found: set[str] = set()
+    for record in records:
+        layer = record.layer
+        while layer in sizes and layer not in found:
+            found.add(layer)
+            layer = sizes[layer][0]
+    return found
+
+
+def _size(layers: Iterable[str], sizes: Mapping[str, tuple[str, int]]) -> int:
+    return sum(sizes[layer][1] for layer in layers)

@@ -1,0 +1,74 @@
+"""The contract between the local networks and the data plane."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from pathlib import Path
+from typing import Protocol
+
+from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import types_pb2 as types
+
+from agent.network.attachments import SwarmAttachments
+from agent.network.bridge_plan import LocalBridge
+from agent.network.interface import ContainerNetwork
+from agent.network.overlay_plan import Overlay
+from agent.network.wiring import OpenPort, Wiring
+
+
+class EnginePlane(Protocol):
+    """What `LinuxDataPlane` does for containers that people run by hand."""
+
+    async def resume_local(self, networks: Iterable[LocalBridge]) -> Mapping[str, Wiring]:
+        """Takes over the networks of this host. Returns the containers that an earlier process attached, by id."""
+        ...
+
+    async def add_local_network(self, network: LocalBridge) -> None: ...
+
+    async def remove_local_network(self, network_id: str) -> None: ...
+
+    async def used_subnets(self) -> Collection[str]:
+        """The subnets of this host's interfaces, routes and overlays."""
+        ...
+
+    async def link_mtu(self) -> int:
+        """The MTU of the way out of this host."""
+        ...
+
+    async def port_users(self, ports: Collection[OpenPort]) -> Mapping[OpenPort, str]:
+        """Maps those of the ports that no container can get to the reason, as in `nginx (pid 812) uses it`."""
+        ...
+
+    @property
+    def attachments(self) -> SwarmAttachments: ...
+
+    def overlays(self) -> Collection[Overlay]:
+        """The networks of the swarm that are set up here."""
+        ...
+
+    async def start(self) -> None: ...
+
+    async def reserve(self, task_id: str) -> Path: ...
+
+    async def attach(
+        self,
+        task_id: str,
+        attachments: tuple[types.NetworkAttachment, ...],
+        *,
+        hostname: str,
+        extra_hosts: tuple[str, ...] = (),
+        dns: types.DnsConfig | None = None,
+        sysctls: dict[str, str] | None = None,
+        ports: tuple[OpenPort, ...] = (),
+        endpoints: Iterable[containers.LocalEndpoint] = (),
+    ) -> ContainerNetwork: ...
+
+    async def detach(self, task_id: str) -> None: ...
+
+    async def connect(
+        self, container_id: str, attachment: types.NetworkAttachment, endpoint: containers.LocalEndpoint
+    ) -> None: ...
+
+    async def disconnect(self, container_id: str, network_id: str) -> None: ...
+
+    async def rename(self, container_id: str, old: str, new: str) -> None: ...

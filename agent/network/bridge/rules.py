@@ -1,0 +1,121 @@
+"""The host's nftables table of local networks, and the names in them.
+
+Pure. Containers reach the outside with the host's address, unless their network is internal. Others reach them only
+through published ports; containers of the same network reach each other directly. `host_rules` says the same for
+overlays, in a table of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from swarm import names
+
+from agent.network.bridge_plan import LocalBridge
+from agent.network.host.rules import PublishedPort, openings
+from agent.network.kernel.ruleset import Chain, ElementSet, Table
+from agent.network.layout import LOCAL_TABLE
+from agent.network.wiring import Wiring
+
+_POSTROUTING = "type nat hook postrouting priority 100; policy accept;"
+
+
+def local_table(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> Table:
+    """The whole table. `wirings`: the containers that people run by hand."""
+    bridges = sorted(networks, key=lambda network: network.bridge)
+    targets = {
+        PublishedPort(port.protocol, port.number, port.target, (wiring.host_port_address,), port.address): (
+            f"meta l4proto {port.protocol} dnat to {wiring.host_port_address}:{port.target}"
+        )
+        for wiring in wirings
+        for port in wiring.ports
+        if wiring.host_port_address
+    }
+    opened = openings(targets)
+    return Table(
+        "ip",
+        LOCAL_TABLE,
+        sets={
+            "ports": opened.ports,
+            **_bridge_sets(bridges),
+        },
+        chains={
+            **opened.chains,
+            "from_containers": Chain(
+                (
+                    # route_localnet is on for replies to 127.0.0.1. It must not let containers reach the host's loopback.
+                    "iifname @bridges ip daddr 127.0.0.0/8 drop",
+                    f"iifname @bridges udp dport {names.VXLAN_PORT} drop",  # a container could pose as this node
+                ),
+                "type filter hook prerouting priority -300; policy accept;",
+            ),
+            "forwarding": _forwarding("icmp"),
+            "source_nat": _source_nat(bridges),
+        },
+    )
+
+
+def local_table6(networks: Iterable[LocalBridge]) -> Table | None:
+    """The same for IPv6, but without published ports. None if no network has IPv6."""
+    bridges = sorted((one for one in networks if one.subnet6), key=lambda network: network.bridge)
+    outside = tuple(_masquerade(one, f"ip6 saddr {one.subnet6}") for one in bridges if one.gateway)
+    chains = {"forwarding": _forwarding("icmpv6"), "source_nat": Chain(outside, _POSTROUTING)}
+    return Table("ip6", LOCAL_TABLE, sets=_bridge_sets(bridges), chains=chains) if bridges else None
+
+
+def _forwarding(icmp: str) -> Chain:
+    return Chain(
+        (
+            "iifname . oifname @passages accept",
+            "iifname @closed_bridges drop",
+            "ct state established,related accept",
+            "oifname @bridges ct status dnat accept",
+            f"oifname @bridges reject with {icmp} admin-prohibited",
+        ),
+        "type filter hook forward priority 0; policy accept;",
+    )
+
+
+def _bridge_sets(bridges: list[LocalBridge]) -> dict[str, ElementSet]:
+    return {
+        "bridges": _bridges(bridges),
+        "closed_bridges": _bridges([network for network in bridges if network.internal]),
+        "passages": ElementSet("set", "ifname . ifname", {f'"{one.bridge}" . "{one.bridge}"': "" for one in bridges}),
+    }
+
+
+def _bridges(networks: Iterable[LocalBridge]) -> ElementSet:
+    return ElementSet("set", "ifname", {f'"{network.bridge}"': "" for network in networks})
+
+
+def _source_nat(networks: Iterable[LocalBridge]) -> Chain:
+    subnets = [network.subnet for network in networks]
+    rules = [f"oifname @bridges ct status dnat ip saddr {{ {', '.join(['127.0.0.0/8', *subnets])} }} masquerade"]
+    rules += [_masquerade(network, f"ip saddr {network.subnet}") for network in networks if network.gateway]
+    return Chain(tuple(rules), _POSTROUTING)
+
+
+def _masquerade(network: LocalBridge, source: str) -> str:
+    """Only for packets from the bridge: a neighbour of the host may send with an address of the same subnet."""
+    return f'iifname "{network.bridge}" oifname != "{network.bridge}" {source} masquerade'
+
+
+def local_records(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> dict[str, dict[str, Any]]:
+    """The DNS records of the local networks whose containers know each other's names, as `dns_records` has them."""
+    found: dict[str, dict[str, Any]] = {
+        network.network_id: {"name": network.name, "subnet": network.subnet, "names": {}, "reverse": {}}
+        for network in networks
+        if network.named
+    }
+    for wiring in wirings:
+        for interface in wiring.interfaces:
+            record = found.get(interface.network_id)
+            if record is None or not interface.names:
+                continue
+            record["reverse"][interface.address] = interface.names[0]
+            for name in dict.fromkeys(name.lower() for name in interface.names):
+                record["names"].setdefault(name, []).append(interface.address)
+                if interface.cidr6:
+                    record["names"][name].append(interface.cidr6.partition("/")[0])
+    return found

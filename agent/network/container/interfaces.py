@@ -1,0 +1,226 @@
+"""Creates and programs a container's namespace: interfaces, addresses, routes, sysctls, nftables.
+
+This module decides nothing: it applies a `Wiring` and the commands for its `Table`s. The functions run on a thread of
+`NamespaceThreads` that starts in the host's namespace.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import re
+import socket
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from swarm.errors import InvalidArgument
+
+from agent.network.host.devices import enable_ipv6, remove_links
+from agent.network.kernel import namespaces, rtnetlink
+from agent.network.kernel.namespaces import NamespaceThreads, write_sysctl
+from agent.network.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, Request, transact
+from agent.network.kernel.nft import NftContexts
+from agent.network.layout import (
+    INGRESS_ROUTES,
+    INGRESS_RULE_PRIORITY,
+    MARK_MASK,
+    MARK_PREFIX,
+    port_alias,
+    subject,
+)
+from agent.network.wiring import Interface, Wiring
+
+log = logging.getLogger(__name__)
+
+# Set before any interface exists, so that every interface inherits them. Unprivileged programs may use low ports and
+# ping, as in other container engines. rp_filter would drop packets to published ports, because the route back to the
+# client uses another interface.
+NAMESPACE_SYSCTLS = {
+    "net.ipv6.conf.default.disable_ipv6": "1",
+    "net.ipv4.conf.all.rp_filter": "0",
+    "net.ipv4.conf.default.rp_filter": "0",
+    "net.ipv4.ip_unprivileged_port_start": "0",
+    "net.ipv4.ping_group_range": "0 2147483647",
+}
+_SYSCTL_NAME = re.compile(r"net\.[a-z0-9_.-]+")
+LAST_RESORT_PRIORITY = 4096  # metric of a default route through the ingress network
+
+
+@dataclass(frozen=True)
+class Tools:
+    """The threads and nftables contexts that the functions here use."""
+
+    threads: NamespaceThreads
+    contexts: NftContexts
+
+
+def reserve(tools: Tools, path: Path) -> None:
+    """Creates the namespace without any interface, unless it exists. Raises OSError."""
+    if namespaces.is_namespace(path):
+        return
+    try:
+        namespaces.create(path)
+        for name, value in NAMESPACE_SYSCTLS.items():
+            with contextlib.suppress(FileNotFoundError):
+                write_sysctl(name, value)
+    except BaseException:
+        namespaces.delete(path)
+        raise
+    finally:
+        tools.threads.leave()
+
+
+def build(tools: Tools, path: Path, wiring: Wiring, sysctls: Mapping[str, str], rules: str) -> None:
+    """Sets up the whole namespace, and creates it if it was not reserved.
+
+    Cleans up after a failure. Raises OSError and SwarmError.
+    """
+    for name in sysctls:
+        if not _SYSCTL_NAME.fullmatch(name) or ".." in name:
+            raise InvalidArgument(f'sysctl "{name}": only net.… can be set in a container\'s network')
+    try:
+        reserve(tools, path)
+        with contextlib.ExitStack() as sockets:
+            with tools.threads.inside(path):
+                inner = sockets.enter_context(NetlinkSocket())
+                nft = sockets.enter_context(tools.contexts.open())
+            _join(tools, path, wiring.interfaces)
+            links = {link.name: link.index for link in rtnetlink.list_links(inner)}
+            inner.execute(_inner_requests(wiring, links))
+            nft.run(rules)
+        if sysctls:
+            with tools.threads.inside(path):
+                for name, value in sysctls.items():
+                    _set_asked(name, value)
+    except BaseException:
+        tools.threads.leave()
+        tear_down(path, [interface.port for interface in wiring.interfaces])
+        raise
+
+
+def _set_asked(name: str, value: str) -> None:
+    try:
+        write_sysctl(name, value)
+    except OSError as error:
+        raise InvalidArgument(f'sysctl "{name}" cannot be set to "{value}": {error.strerror}') from error
+
+
+def _join(tools: Tools, path: Path, interfaces: Iterable[Interface]) -> None:
+    """Creates the veth pairs, each with one end in the namespace."""
+    namespace = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        with NetlinkSocket() as outer:
+            for interface in interfaces:
+                pair = rtnetlink.add_veth(
+                    interface.port,
+                    peer=interface.name,
+                    peer_mac=interface.mac,
+                    peer_namespace=namespace,
+                    mtu=interface.mtu,
+                    master=socket.if_nametoindex(interface.bridge),
+                )
+                outer.execute([pair, rtnetlink.set_alias(interface.port, port_alias(path.name))])
+        for interface in interfaces:
+            with contextlib.suppress(FileNotFoundError):
+                write_sysctl(f"net.ipv6.conf.{interface.port}.disable_ipv6", "1")
+            if any(":" in cidr for cidr in (interface.cidr6, *interface.link_local)):
+                with tools.threads.inside(path):
+                    enable_ipv6(interface.name)
+    finally:
+        os.close(namespace)
+
+
+def _inner_requests(wiring: Wiring, links: Mapping[str, int]) -> Iterable[Request]:
+    yield rtnetlink.set_link(links["lo"], "start the loopback interface", up=True)
+    for interface in wiring.interfaces:
+        index = links[interface.name]
+        if interface.ingress and wiring.primary is not None:
+            yield rtnetlink.set_link(index, f"start {interface.name}", up=True)
+            # task_rules redirects packets that arrive here to the primary address, so replies must also come from it.
+            yield rtnetlink.add_address(index, interface.cidr, interface.name, route=False)
+            yield rtnetlink.add_route(interface.cidr, index=index, source=wiring.primary.address)
+        else:
+            yield from _address_requests(interface, index)
+    leading = wiring.default_route
+    if leading is not None:
+        priority = LAST_RESORT_PRIORITY if leading.ingress else 0
+        yield rtnetlink.add_route("", gateway=leading.gateway, index=links[leading.name], priority=priority)
+    ingress = wiring.ingress
+    if ingress is not None and ingress.gateway:
+        yield rtnetlink.add_route("", gateway=ingress.gateway, index=links[ingress.name], table=INGRESS_ROUTES)
+        yield rtnetlink.add_mark_rule(MARK_PREFIX, MARK_MASK, INGRESS_ROUTES, INGRESS_RULE_PRIORITY)
+
+
+def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:
+    """Removes and adds interfaces, so that the namespace fits `new` instead of `old`. Raises OSError."""
+    before, after = {one.port for one in old.interfaces}, {one.port for one in new.interfaces}
+    removed, added = before - after, [one for one in new.interfaces if one.port not in before]
+    with tools.threads.inside(path):
+        inner = NetlinkSocket()
+    with inner:
+        remove_ports(removed)
+        try:
+            _join(tools, path, added)
+            links = {link.name: link.index for link in rtnetlink.list_links(inner)}
+            requests = [request for one in added for request in _address_requests(one, links[one.name])]
+            leading, earlier = new.default_route, old.default_route
+            if leading is not None and (earlier is None or earlier.port != leading.port):
+                requests.append(rtnetlink.add_route("", gateway=leading.gateway, index=links[leading.name]))
+            inner.execute(requests)
+        except BaseException:
+            remove_ports(one.port for one in added)
+            raise
+
+
+def _address_requests(interface: Interface, index: int) -> Iterable[Request]:
+    yield rtnetlink.set_link(index, f"start {interface.name}", up=True)
+    for cidr in filter(None, (interface.cidr, interface.cidr6, *interface.link_local)):
+        yield rtnetlink.add_address(index, cidr, interface.name)
+    if interface.gateway6:  # each network has a default route, and the oldest interface wins
+        yield rtnetlink.add_route("", gateway=interface.gateway6, index=index, priority=index)
+
+
+def program(tools: Tools, path: Path, commands: str) -> None:
+    """Runs nftables commands inside the namespace, as one transaction."""
+    with tools.threads.inside(path), tools.contexts.open() as nft:
+        nft.run(commands)
+
+
+def rebalance(tools: Tools, transactions: Mapping[Path, bytes]) -> set[Path]:
+    """Runs a transaction of `balancers` in each namespace. Returns the namespaces in which it failed."""
+    failed = set()
+    with contextlib.ExitStack() as sockets:  # closing waits for the kernel, but only once for all
+        for path, messages in transactions.items():
+            try:
+                with tools.threads.inside(path):
+                    inner = sockets.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER))
+                transact(inner, messages, "change its virtual IPs")
+            except OSError as error:
+                log.warning("the tables of %s are written anew: %s", subject(path.name), error)
+                failed.add(path)
+    return failed
+
+
+def program_host(tools: Tools, commands: str) -> None:
+    """Runs nftables commands in the host's namespace, as one transaction."""
+    with tools.contexts.open() as nft:
+        nft.run(commands)
+
+
+def tear_down(path: Path, ports: Iterable[str]) -> None:
+    """Removes the interfaces and the namespace. Does nothing if they are gone."""
+    remove_ports(ports)
+    namespaces.delete(path)
+
+
+def remove_ports(ports: Iterable[str]) -> None:
+    """Removes the host's ends of veth pairs in one step. The containers' ends go with them."""
+    indexes = []
+    for port in ports:
+        with contextlib.suppress(OSError):  # gone already
+            indexes.append(socket.if_nametoindex(port))
+    if indexes:
+        with NetlinkSocket() as netlink:
+            remove_links(netlink, indexes)

@@ -1,0 +1,186 @@
+"""The nftables tables inside a container's namespace: virtual IPs, DNS redirection, and replies from published ports.
+
+Pure: turns a view and a wiring into `Table`s.
+
+Virtual IPs: the output hook sends each new connection to one of the service's serving tasks in turn, and conntrack
+keeps it there. A packet that is still addressed to a virtual IP after that has no backend and is rejected at once. The
+prerouting and forward hooks do the same for packets that the container routes, as a VPN gateway does.
+
+Published ports: a packet arrives with the client's own address, from the bridge of the node that the client connected
+to. The packet's source MAC identifies that node and sets the connection's mark. Replies carry the mark, which routes
+them out of the ingress interface. There the egress hook addresses them to the node's bridge.
+
+Each node has a conntrack zone, because the same client address and port may arrive through two nodes at once. The nat
+chain on input lets conntrack tell the replies apart. The destination becomes the container's first address, because UDP
+servers answer from it and some programs listen only there.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from swarm import names
+
+from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
+from agent.network.interface import NetworkView
+from agent.network.kernel.ruleset import Chain, ElementSet, Table, balanced
+from agent.network.layout import (
+    MARK_MASK,
+    MARK_PREFIX,
+    TABLE,
+    node_mark,
+    node_zone,
+    rotation,
+)
+from agent.network.wiring import Interface, Wiring
+
+Backends = Mapping[str, tuple[str, ...]]  # virtual IP → addresses of the serving tasks
+
+NUMBERS_AHEAD = 32  # containers know node numbers in blocks of this size, so most nodes that join change no container
+
+
+@dataclass(frozen=True)
+class Rules:
+    """All that the tables of one container follow from."""
+
+    wiring: Wiring
+    virtual_ips: Mapping[str, Backends]  # by network
+    macs: Mapping[int, str]
+
+    def tables(self) -> tuple[Table, ...]:
+        return task_tables(self.wiring, self.virtual_ips, self.macs)
+
+    def backends(self) -> Backends:
+        return _backends(self.wiring, self.virtual_ips)
+
+    def same_but_for_backends(self, other: Rules) -> bool:
+        same_nodes = self.macs is other.macs or self.wiring.ingress is None or self.macs == other.macs
+        return same_nodes and self.wiring is other.wiring
+
+
+def chain_of(virtual_ip: str) -> str:
+    return f"vip_{socket.inet_aton(virtual_ip).hex()}"
+
+
+def _backends(wiring: Wiring, virtual_ips: Mapping[str, Backends]) -> Backends:
+    found: dict[str, tuple[str, ...]] = {}
+    for interface in wiring.interfaces:
+        if not interface.ingress:
+            found.update(virtual_ips.get(interface.network_id, {}))
+    return found
+
+
+def balancing(view: NetworkView) -> dict[str, Backends]:
+    """The virtual IPs of each network, by network id. All containers on a network share them."""
+    found: dict[str, Backends] = {}
+    for overlay in view.overlays:
+        serving: dict[str, list[str]] = {}
+        for endpoint in overlay.endpoints:
+            if endpoint.serving:
+                serving.setdefault(endpoint.service_id, []).append(endpoint.address)
+        found[overlay.network.id] = {
+            service.virtual_ip: tuple(sorted(serving.get(service.service_id, ())))
+            for service in overlay.services
+            if service.virtual_ip
+        }
+    return found
+
+
+def withdrawn(old: Mapping[str, Backends], new: Mapping[str, Backends]) -> dict[str, set[str]]:
+    """Returns, by network, the backends that no virtual IP uses any more."""
+    found = {}
+    for network_id, services in old.items():
+        before = _all_backends(services.values())
+        gone = before - _all_backends(new.get(network_id, {}).values())
+        if gone:
+            found[network_id] = gone
+    return found
+
+
+def _all_backends(backends: Iterable[tuple[str, ...]]) -> set[str]:
+    return {address for addresses in backends for address in addresses}
+
+
+def bridge_macs(view: NetworkView) -> dict[int, str]:
+    """The bridge MAC of every node, including this one, by node number."""
+    numbers = {peer.number for peer in view.peers if peer.number} | {view.node_number}
+    if len(numbers) > NUMBERS_AHEAD:
+        blocks = {number // NUMBERS_AHEAD for number in numbers}
+        numbers = {block * NUMBERS_AHEAD + offset for block in blocks for offset in range(NUMBERS_AHEAD)} - {0}
+    return {number: names.bridge_mac(number) for number in sorted(numbers)}
+
+
+def task_tables(wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mapping[int, str]) -> tuple[Table, ...]:
+    """All tables of one container's namespace."""
+    chains: dict[str, Chain] = {}
+    leading: dict[str, str] = {}
+    addresses: dict[str, str] = {}
+    start = rotation(wiring.task_id)
+    for address, backends in _backends(wiring, virtual_ips).items():  # `balancers` must write the same
+        addresses[address] = ""
+        if backends:
+            name = chain_of(address)
+            chains[name] = Chain((f"dnat to {balanced(backends, start)}",))
+            leading[address] = f"goto {name}"
+    chains["output_nat"] = Chain(
+        (
+            *(
+                f"ip daddr {RESOLVER_ADDRESS} {protocol} dport 53 dnat to {RESOLVER_ADDRESS}:{RESOLVER_PORT}"
+                for protocol in ("udp", "tcp")
+            ),
+            "ip daddr vmap @vips",
+        ),
+        "type nat hook output priority -100; policy accept;",
+    )
+    refusals = ["ip daddr @addresses meta l4proto tcp reject with tcp reset", "ip daddr @addresses reject"]
+    chains["forward_nat"] = Chain(("ip daddr vmap @vips",), "type nat hook prerouting priority -100; policy accept;")
+    chains["forward_filter"] = Chain(tuple(refusals), "type filter hook forward priority 0; policy accept;")
+    ingress = wiring.ingress
+    if ingress is not None:
+        refusals.append(f'oifname "{ingress.name}" ct direction original ct state new reject')
+        chains |= _arrival(ingress, wiring.primary, macs)
+    chains["output_filter"] = Chain(tuple(refusals), "type filter hook output priority 0; policy accept;")
+    table = Table(
+        "ip",
+        TABLE,
+        sets={
+            "vips": ElementSet("map", "ipv4_addr : verdict", leading),
+            "addresses": ElementSet("set", "ipv4_addr", addresses),
+        },
+        chains=chains,
+    )
+    return (table,) if ingress is None else (table, _departure(ingress, macs))
+
+
+def _arrival(ingress: Interface, primary: Interface | None, macs: Mapping[int, str]) -> dict[str, Chain]:
+    zones = ", ".join(f"{mac} : {node_zone(number)}" for number, mac in macs.items())
+    marks = ", ".join(f"{mac} : {node_mark(number):#x}" for number, mac in macs.items())
+    arriving = f'iifname "{ingress.name}"'
+    chains = {
+        "arrival_zone": Chain(
+            (f"{arriving} ct original zone set ether saddr map {{ {zones} }}",),
+            "type filter hook prerouting priority -300; policy accept;",
+        ),
+        "arrival_mark": Chain(
+            (f"{arriving} ct state new ct mark set ether saddr map {{ {marks} }}",),
+            "type filter hook prerouting priority -150; policy accept;",
+        ),
+        "input_nat": Chain((), "type nat hook input priority 100; policy accept;"),
+        "reply_mark": Chain(
+            (f"ct direction reply ct mark and {MARK_MASK:#x} == {MARK_PREFIX:#x} meta mark set ct mark",),
+            "type route hook output priority -150; policy accept;",
+        ),
+    }
+    if primary is not None:
+        rule = f"{arriving} ip daddr {ingress.address} dnat to {primary.address}"
+        chains["arrival_nat"] = Chain((rule,), "type nat hook prerouting priority -100; policy accept;")
+    return chains
+
+
+def _departure(ingress: Interface, macs: Mapping[int, str]) -> Table:
+    choices = ", ".join(f"{node_mark(number):#x} : {mac}" for number, mac in macs.items())
+    rule = f"ether daddr set meta mark map {{ {choices} }}"
+    hook = f'type filter hook egress device "{ingress.name}" priority 0; policy accept;'
+    return Table("netdev", TABLE, chains={"egress": Chain((rule,), hook)})

@@ -1,0 +1,322 @@
+"""The network namespaces of this host's containers.
+
+Each complete container has a record of its wiring. After a crash, the next agent adopts the containers that have a
+record and removes the others. Tasks have their records in `RUN/network/tasks` and their namespaces in `RUN/netns`.
+Containers that people run by hand have theirs below `RUN/e`, so that no clean-up of tasks finds them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from swarm.errors import InternalError
+
+from agent.host.layout import is_local
+from agent.network.container import balancers
+from agent.network.container import interfaces as task_kernel
+from agent.network.container.interfaces import Tools
+from agent.network.container.rules import Rules
+from agent.network.host import devices, verification
+from agent.network.kernel import conntrack, namespaces
+from agent.network.kernel.conntrack import TcpSocket
+from agent.network.kernel.namespaces import NamespaceThreads
+from agent.network.kernel.ruleset import Table, difference, replacement
+from agent.network.layout import is_port, rotation, subject
+from agent.network.wiring import Interface, Wiring
+
+AT_ONCE = 64  # containers whose virtual IPs change in one job; each takes a file descriptor
+
+
+@dataclass
+class Attached:
+    """An attached container: its wiring and the rules in its namespace (None if unknown)."""
+
+    wiring: Wiring
+    inode: int
+    rules: Rules | None = None
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def tables(self) -> tuple[Table, ...]:
+        return self.rules.tables() if self.rules is not None else ()
+
+
+@dataclass(frozen=True)
+class Place:
+    """Where the containers of one owner have their namespaces and records."""
+
+    namespaces: Path
+    records: Path
+
+    def remove(self) -> None:
+        """Removes all namespaces and records."""
+        for path in self.namespaces.glob("*"):
+            namespaces.delete(path)
+        for record in self.records.glob("*"):
+            record.unlink(missing_ok=True)
+        for directory in (self.namespaces, self.records, self.records.parent):
+            with contextlib.suppress(FileNotFoundError):
+                directory.rmdir()
+
+
+RulesOf = Callable[[Wiring], Rules]
+
+
+class Containers:
+    """`attached` has the complete containers by id, `building` those that are being attached."""
+
+    def __init__(self, run_dir: Path, tools: Tools) -> None:
+        self.tasks = Place(run_dir / "netns", run_dir / "network" / "tasks")
+        self.local = Place(run_dir / "e" / "netns", run_dir / "e" / "network")
+        self.attached: dict[str, Attached] = {}
+        self.building: dict[str, Wiring] = {}
+        self._tools = tools
+        self._threads = tools.threads
+        self._detached_ports: list[str] = []
+        self._removing = asyncio.Lock()
+
+    def namespace(self, container_id: str) -> Path:
+        return self._place(container_id).namespaces / container_id
+
+    def _record(self, container_id: str) -> Path:
+        return self._place(container_id).records / f"{container_id}.json"
+
+    def _place(self, container_id: str) -> Place:
+        return self.local if is_local(container_id) else self.tasks
+
+    def wirings(self) -> dict[str, Wiring]:
+        return {container_id: attached.wiring for container_id, attached in self.attached.items()}
+
+    def local_wirings(self) -> dict[str, Wiring]:
+        """The containers that people run by hand."""
+        return {container_id: wiring for container_id, wiring in self.wirings().items() if is_local(container_id)}
+
+    def described(self, attached: Attached) -> dict[str, object]:
+        """What the resolver must know of a container."""
+        wiring = attached.wiring
+        return {
+            "namespace": str(self.namespace(wiring.task_id).absolute()),
+            "inode": attached.inode,
+            "networks": [interface.network_id for interface in wiring.interfaces if not interface.ingress],
+            "nameservers": list(wiring.nameservers),
+            "search": list(wiring.search),
+            "ipv6": any(interface.cidr6 for interface in wiring.interfaces),
+            "outside": wiring.reaches_outside,
+            "stack": wiring.stack,
+            "links": wiring.linked(),
+        }
+
+    def interfaces(self) -> list[Interface]:
+        return [interface for attached in self.attached.values() for interface in attached.wiring.interfaces]
+
+    # ------------------------------------------------------------------------------------------------------ adoption
+
+    def adopt(self) -> None:
+        """Finds the containers that have a record and a namespace, and removes all others. Runs on a thread."""
+        self.attached = {**_adopted(self.tasks), **_adopted(self.local)}
+        kept = {interface.port for interface in self.interfaces()}
+        task_kernel.remove_ports(
+            link.name for link in devices.our_links() if is_port(link.alias) and link.name not in kept
+        )
+
+    # ------------------------------------------------------------------------------------------------------ changes
+
+    async def reserve(self, container_id: str) -> Path:
+        path = self.namespace(container_id)
+        if container_id not in self.attached:
+            with as_swarm_error(f"{subject(container_id)}: its network namespace cannot be made"):
+                await self._threads.run(task_kernel.reserve, self._tools, path)
+        return path
+
+    async def build(self, wiring: Wiring, sysctls: Mapping[str, str], rules_of: RulesOf) -> None:
+        """Sets up the container's namespace and records it. Cleans up after a failure."""
+        container_id = wiring.task_id
+        path = self.namespace(container_id)
+        rules = rules_of(wiring)
+        commands = "".join(replacement(table) for table in rules.tables())
+        try:
+            with as_swarm_error(f"{subject(container_id)}: its network cannot be set up"):
+                await self._threads.run(task_kernel.build, self._tools, path, wiring, sysctls, commands)
+                # Write the record last: after a crash, the next agent removes namespaces that have no record.
+                inode = path.stat().st_ino
+                self._write(wiring)
+        except BaseException:
+            # The thread completes the build even if the caller was cancelled.
+            with as_swarm_error(f"{subject(container_id)}: its network cannot be removed"):
+                await self._threads.run(task_kernel.tear_down, path, [one.port for one in wiring.interfaces])
+            raise
+        self.attached[container_id] = Attached(wiring, inode, rules)
+
+    def _write(self, wiring: Wiring) -> None:
+        record = self._record(wiring.task_id)
+        temporary = record.with_suffix(".new")
+        record.parent.mkdir(parents=True, exist_ok=True)
+        temporary.write_text(wiring.to_json())
+        temporary.replace(record)
+
+    async def program(self, container_ids: list[str], rules_of: RulesOf) -> list[BaseException]:
+        """Updates the tables of these containers. Goes on if one fails, and returns the errors."""
+        rest: list[str] = []
+        for start in range(0, len(container_ids), AT_ONCE):
+            rest += await self._rebalance(container_ids[start : start + AT_ONCE], rules_of)
+        results = await asyncio.gather(*(self._write_tables(id_, rules_of) for id_ in rest), return_exceptions=True)
+        return [result for result in results if result is not None]
+
+    async def _rebalance(self, container_ids: list[str], rules_of: RulesOf) -> list[str]:
+        """Updates the containers in which only virtual IPs change. Returns the others."""
+        rest: list[str] = []
+        transactions: dict[Path, bytes] = {}
+        changing: dict[Path, tuple[Attached, Rules]] = {}
+        async with contextlib.AsyncExitStack() as locks:
+            for container_id in sorted(container_ids):
+                attached = await locks.enter_async_context(self._locked(container_id))
+                if attached is None:
+                    continue
+                old, new = attached.rules, rules_of(attached.wiring)
+                if old is None or not old.same_but_for_backends(new):
+                    rest.append(container_id)
+                elif messages := balancers.transaction(old.backends(), new.backends(), rotation(container_id)):
+                    path = self.namespace(container_id)
+                    transactions[path], changing[path], attached.rules = messages, (attached, new), None
+                else:
+                    attached.rules = new
+            failed = await self._threads.run(task_kernel.rebalance, self._tools, transactions) if transactions else ()
+            for path, (attached, new) in changing.items():
+                if path in failed:
+                    rest.append(attached.wiring.task_id)
+                else:
+                    attached.rules = new
+        return rest
+
+    async def _write_tables(self, container_id: str, rules_of: RulesOf) -> None:
+        async with self._locked(container_id) as attached:
+            if attached is None:
+                return
+            rules = rules_of(attached.wiring)
+            before = {table.identity: table for table in attached.tables()}
+            commands = "".join(difference(before.get(table.identity), table) for table in rules.tables())
+            if commands:
+                attached.rules = None
+                await self._threads.run(task_kernel.program, self._tools, self.namespace(container_id), commands)
+            attached.rules = rules
+
+    async def rewire(self, container_id: str, change: Callable[[Wiring], Wiring]) -> None:
+        """Adds and removes interfaces of a container that may run."""
+        async with self._locked(container_id) as attached:
+            if attached is None:
+                return
+            old, new = attached.wiring, change(attached.wiring)
+            with as_swarm_error(f"{subject(container_id)}: its network cannot be changed"):
+                await self._threads.run(task_kernel.rewire, self._tools, self.namespace(container_id), old, new)
+                self._write(new)
+            attached.wiring = new
+
+    async def detach(self, container_id: str, forget: Callable[[], Awaitable[None]]) -> bool:
+        """Removes the container's namespace and interfaces. Returns whether it was attached. `forget` makes the resolver
+        close its sockets in the namespace, which would keep it alive."""
+        path = self.namespace(container_id)
+        attached = self.attached.pop(container_id, None)
+        if attached is None:  # only reserved, or already gone
+            with as_swarm_error(f"{subject(container_id)}: its network namespace cannot be removed"):
+                await self._threads.run(namespaces.delete, path)
+            return False
+        async with attached.lock:
+            with as_swarm_error(f"{subject(container_id)}: the record of its network cannot be removed"):
+                self._record(container_id).unlink(missing_ok=True)
+            await forget()
+            self._detached_ports += [interface.port for interface in attached.wiring.interfaces]
+            async with self._removing:
+                # Remove all ports that were detached during the previous removal in one step.
+                ports, self._detached_ports = self._detached_ports, []
+                with as_swarm_error(f"{subject(container_id)}: its network cannot be removed"):
+                    await self._threads.run(task_kernel.remove_ports, ports)
+            with as_swarm_error(f"{subject(container_id)}: its network namespace cannot be removed"):
+                await self._threads.run(namespaces.delete, path)
+        return True
+
+    async def forget_flows(self, withdrawn: Mapping[str, set[str]]) -> None:
+        """Makes conntrack forget the containers' flows to backends. `withdrawn`: the backends by network."""
+        for container_id in list(self.attached):
+            async with self._locked(container_id) as attached:
+                path = self.namespace(container_id)
+                if attached is None or not path.exists():  # it is being detached
+                    continue
+                gone = set().union(*(withdrawn.get(one.network_id, set()) for one in attached.wiring.interfaces))
+                if gone:
+                    await self._threads.run(_forget_inside, self._threads, path, gone)
+
+    @contextlib.asynccontextmanager
+    async def _locked(self, container_id: str) -> AsyncIterator[Attached | None]:
+        """Yields the container while nothing else changes it; None if it is gone."""
+        attached = self.attached.get(container_id)
+        if attached is None:
+            yield None
+            return
+        async with attached.lock:
+            yield attached if self.attached.get(container_id) is attached else None
+
+    async def changed_tables(self) -> list[str]:
+        """A sentence for each table in a container that another program changed."""
+        found = []
+        for container_id in list(self.attached):
+            async with self._locked(container_id) as attached:
+                for table in attached.tables() if attached is not None else ():
+                    if await self._threads.run(verify_table, self._tools, self.namespace(container_id), table):
+                        found.append(f"the nftables table {table.identity} of {subject(container_id)} was changed")
+        return found
+
+    async def sockets(self, container_id: str) -> list[TcpSocket]:
+        if container_id not in self.attached:
+            return []
+        with as_swarm_error(f"{subject(container_id)}: its connections cannot be counted"):
+            return await self._threads.run(_list_tcp_inside, self._threads, self.namespace(container_id))
+
+
+def _adopted(place: Place) -> dict[str, Attached]:
+    found: dict[str, Attached] = {}
+    for record in place.records.glob("*"):
+        wiring = _read(record)
+        path = place.namespaces / wiring.task_id if wiring is not None else None
+        if wiring is not None and path is not None and namespaces.is_namespace(path):
+            found[wiring.task_id] = Attached(wiring, path.stat().st_ino)
+        else:
+            record.unlink(missing_ok=True)
+    for path in place.namespaces.glob("*"):
+        if path.name not in found:
+            namespaces.delete(path)
+    return found
+
+
+def _read(record: Path) -> Wiring | None:
+    try:
+        return Wiring.from_json(record.read_text()) if record.suffix == ".json" else None
+    except (ValueError, KeyError, TypeError):
+        return None
+
+
+def verify_table(tools: Tools, namespace: Path | None, table: Table) -> list[str]:
+    """The parts of the table that differ in the container's or, without `namespace`, the host's namespace."""
+    with tools.threads.inside(namespace) if namespace else contextlib.nullcontext(), tools.contexts.open() as nft:
+        return verification.differing_parts(nft, table)
+
+
+def _forget_inside(threads: NamespaceThreads, path: Path, backends: set[str]) -> None:
+    with threads.inside(path):
+        conntrack.forget(backends)
+
+
+def _list_tcp_inside(threads: NamespaceThreads, path: Path) -> list[TcpSocket]:
+    with threads.inside(path):
+        return conntrack.list_tcp()
+
+
+@contextlib.contextmanager
+def as_swarm_error(what: str) -> Iterator[None]:
+    """Turns an OSError into an InternalError with a message for the user."""
+    try:
+        yield
+    except OSError as error:
+        raise InternalError(f"{what}: {error.strerror or error}") from error

@@ -1,0 +1,263 @@
+"""The agent's client for the resolver: starts it, sends it changes, and restarts it when it dies.
+
+The client sends only differences. After a new connection it sends everything. If a message fails, it reconnects, and
+restarts the resolver if that fails too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Mapping
+from pathlib import Path
+
+from swarm.errors import SwarmError, Unavailable, is_host_exhausted
+from swarm.host.python import python
+
+from agent.host import processes
+from agent.network.dns.protocol import PID, STATE, VERSION, Message, read_message, socket_path, write_message
+from agent.network.dns.records import Record
+
+START_SECONDS = 20.0
+REPLY_SECONDS = 10.0
+STREAM_LIMIT = 1 << 20
+
+log = logging.getLogger(__name__)
+
+
+class ResolverClient:
+    """The connection to one resolver. Methods may run concurrently; their messages are sent in turn."""
+
+    def __init__(self, run_dir: Path, log_path: Path, resolv_conf: Path) -> None:
+        self._run_dir = run_dir
+        self._log_path = log_path
+        self._resolv_conf = resolv_conf  # the host's file, which names the upstream servers
+        self._networks_known = False  # until the first view, the resolver keeps its saved networks
+        self._lock = asyncio.Lock()
+        self._connection: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        self._networks: dict[str, Record] = {}
+        self._containers: dict[str, Message] = {}
+        self._failed: dict[str, str] = {}  # containers that the resolver could not serve, and why
+        self._wanted_networks: dict[str, Record] = {}
+        self._local_networks: dict[str, Record] = {}
+        self._wanted_containers: dict[str, Message] = {}
+
+    async def start(self, containers: Mapping[str, Message]) -> None:
+        """Connects to the resolver. Starts it if it is not running or has another version.
+
+        The resolver keeps its saved networks until `set_networks` is called. Raises Unavailable.
+        """
+        self._wanted_containers = dict(containers)
+        async with self._lock:
+            await self._connect()
+
+    async def set_networks(self, networks: Mapping[str, Record]) -> None:
+        self._wanted_networks = dict(networks)
+        if not self._networks_known:
+            self._networks_known = True
+            async with self._lock:
+                await self._ask(self._everything())
+        await self._tell()
+
+    async def set_local_networks(self, networks: Mapping[str, Record]) -> None:
+        """Sets the names in the networks of this host alone. `set_networks` does not touch them."""
+        self._local_networks = dict(networks)
+        await self._tell()
+
+    async def set_container(self, container_id: str, container: Message | None) -> None:
+        """Sets or, with None, removes a container.
+
+        `container`: see `Containers.described`. Raises Unavailable, also if the resolver cannot serve the container,
+        because nothing would retry that before the next change.
+        """
+        if container is None:
+            self._wanted_containers.pop(container_id, None)
+            self._failed.pop(container_id, None)
+        else:
+            self._wanted_containers[container_id] = container
+        await self._tell()
+        if container_id in self._failed and container is not None:
+            raise Unavailable(f"the resolver cannot answer in the container: {self._failed[container_id]}")
+
+    async def asked(self) -> set[str]:
+        """The large services that containers asked for. This waits, so it has its own connection. Raises OSError."""
+        async with asyncio.timeout(REPLY_SECONDS):
+            reader, writer = await asyncio.open_unix_connection(socket_path(self._run_dir), limit=STREAM_LIMIT)
+            with contextlib.closing(writer):
+                await write_message(writer, {"op": "asked"})
+                reply = await read_message(reader)
+        if reply is None or not reply.get("ok"):
+            raise ConnectionError("the resolver does not answer")
+        return set(reply["services"])
+
+    async def ended(self) -> None:
+        """Waits until the resolver ends. Returns at once if there is none."""
+        process = _find(self._run_dir)
+        if process is not None:
+            with process:
+                await process.ended()
+
+    async def refresh(self) -> None:
+        """Makes sure that the resolver runs and has the current state."""
+        async with self._lock:
+            await self._ask({"op": "ping"})
+        await self._tell()
+
+    async def _tell(self) -> None:
+        async with self._lock:
+            networks = _changes(self._networks, {**self._wanted_networks, **self._local_networks})
+            containers = _changes(self._containers, self._wanted_containers)
+            # Without a connection we do not know what the resolver received, for example after a timeout.
+            if not networks and not containers and self._connection is not None:
+                return
+            reply = await self._ask({"op": "update", "networks": networks, "containers": containers})
+            if reply.get("restarted"):
+                return  # the new connection sent everything
+            self._told(networks, containers, reply)
+
+    def _told(
+        self, networks: Mapping[str, Record | None], containers: Mapping[str, Message | None], reply: Message
+    ) -> None:
+        """Records what was sent, because the wanted state may have changed since."""
+        failed = reply.get("failed", {})
+        for network_id, record in networks.items():
+            _keep(self._networks, network_id, record)
+        for container_id, container in containers.items():
+            self._failed.pop(container_id, None)
+            if container_id not in failed:
+                _keep(self._containers, container_id, container)
+        for container_id, reason in failed.items():
+            self._failed[container_id] = reason
+            log.warning("task %s: its resolver could not be opened: %s", container_id, reason)
+
+    async def _ask(self, message: Message) -> Message:
+        try:
+            return await self._exchange(message)
+        except (OSError, ValueError) as error:
+            log.warning("the resolver does not answer and is started again: %s", error or "timeout")
+        await self._connect()
+        return {"restarted": True}
+
+    async def _exchange(self, message: Message) -> Message:
+        if self._connection is None:
+            raise ConnectionError("not connected")
+        reader, writer = self._connection
+        try:
+            async with asyncio.timeout(REPLY_SECONDS):
+                await write_message(writer, message)
+                reply = await read_message(reader)
+        except BaseException:
+            self._disconnect()  # a late reply must not answer the next message
+            raise
+        if reply is None or not reply.get("ok"):
+            self._disconnect()
+            raise ConnectionError(str(reply.get("error")) if reply else "the connection ended")
+        return reply
+
+    async def _connect(self) -> None:
+        """Connects to the resolver, starts it if necessary, and sends it everything."""
+        self._disconnect()
+        try:
+            await self._open()
+            hello = await self._exchange({"op": "ping"})
+            if hello.get("version") != VERSION:
+                await self._exchange({"op": "stop"})
+                raise ConnectionError(f"version {hello.get('version')} is replaced")
+        except (OSError, ValueError) as error:
+            if is_host_exhausted(error):  # the resolver itself may be healthy
+                raise Unavailable(f"the resolver of {self._run_dir} cannot be asked: {error}") from error
+            try:
+                await self._launch()
+                await self._open()
+            except OSError as error:
+                raise Unavailable(f"the resolver of {self._run_dir} does not answer: {error}") from error
+        everything = self._everything()
+        try:
+            reply = await self._exchange(everything)
+        except (OSError, ValueError) as error:
+            raise Unavailable(f"the resolver of {self._run_dir} does not answer: {error}") from error
+        self._networks, self._containers = {}, {}
+        self._told(everything.get("networks", {}), everything["containers"], reply)
+
+    def _everything(self) -> Message:
+        return {
+            "op": "update",
+            "complete": ["containers", "networks"] if self._networks_known else ["containers"],
+            "containers": dict(self._wanted_containers),
+            "networks": {**self._wanted_networks, **self._local_networks},
+        }
+
+    async def _open(self) -> None:
+        async with asyncio.timeout(REPLY_SECONDS):
+            self._connection = await asyncio.open_unix_connection(socket_path(self._run_dir), limit=STREAM_LIMIT)
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection[1].close()
+            self._connection = None
+
+    async def _launch(self) -> None:
+        """Starts the process and waits until it is ready. It keeps running when the agent ends."""
+        await self._end()
+        self._run_dir.mkdir(parents=True, exist_ok=True)
+        arguments = [
+            *python("-m", "agent.network.resolver"),
+            *("--run-dir", str(self._run_dir.absolute()), "--resolv-conf", str(self._resolv_conf.absolute())),
+        ]
+        try:
+            (await processes.start(arguments, self._log_path, timeout=START_SECONDS)).close()
+        except SwarmError as error:
+            raise Unavailable(f"the resolver did not start: {error}; see {self._log_path}") from error
+
+    async def _end(self) -> None:
+        """Ends a resolver that uses the run directory but does not answer. Finds it by its pid file."""
+        process = _find(self._run_dir)
+        if process is not None:
+            with process:
+                await process.terminate(REPLY_SECONDS)
+
+    async def stop(self, *, remove: bool) -> None:
+        """Disconnects from the resolver. With `remove`, ends it and removes its files."""
+        async with self._lock:
+            if remove:
+                with contextlib.suppress(OSError, ValueError):
+                    if self._connection is None:
+                        await self._open()
+                    await self._exchange({"op": "stop"})
+                await self._end()
+                for name in (STATE, PID, socket_path(self._run_dir).name):
+                    (self._run_dir / name).unlink(missing_ok=True)
+            self._disconnect()
+
+
+def running_resolver(run_dir: Path) -> int | None:
+    """The pid of the resolver of this run directory; None if there is none."""
+    process = _find(run_dir)
+    if process is None:
+        return None
+    with process:
+        return process.pid
+
+
+def _find(run_dir: Path) -> processes.Handle | None:
+    """Finds the resolver's process. Raises InternalError if it cannot check the process."""
+
+    def ours(pid: int) -> bool:  # the pid may belong to another program by now
+        arguments = processes.command_line(pid)
+        return "agent.network.resolver" in arguments and str(run_dir.absolute()) in arguments
+
+    return processes.find(processes.read_pid(run_dir / PID), ours)
+
+
+def _changes(told: Mapping[str, Message], wanted: Mapping[str, Message]) -> dict[str, Message | None]:
+    changed: dict[str, Message | None] = {key: value for key, value in wanted.items() if told.get(key) != value}
+    changed.update((key, None) for key in told if key not in wanted)
+    return changed
+
+
+def _keep(kept: dict[str, Message], key: str, value: Message | None) -> None:
+    if value is None:
+        kept.pop(key, None)
+    else:
+        kept[key] = value

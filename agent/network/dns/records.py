@@ -1,0 +1,106 @@
+"""Builds the DNS records of each network from a view, as plain JSON values.
+
+Pure. A service's name and aliases resolve to its virtual IP, or to its serving tasks if it has none. `tasks.NAME`
+always resolves to the serving tasks. A container's hostname resolves as soon as the task has an address, because
+members of a cluster must find each other before they are healthy. If a service and a hostname share a name, the service
+wins.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarm.v1 import types_pb2 as types
+
+from agent.network.dns.protocol import RESOLVER_ADDRESS
+from agent.network.interface import NetworkView, OverlayView
+
+Record = dict[str, Any]
+
+
+def network_records(view: NetworkView) -> dict[str, Record]:
+    """The records of every network except ingress, by network id."""
+    return {overlay.network.id: _records(overlay) for overlay in view.overlays if not overlay.network.spec.ingress}
+
+
+def _records(overlay: OverlayView) -> Record:
+    hostnames: dict[str, list[str]] = {}
+    reverse: dict[str, str] = {}
+    serving: dict[str, list[str]] = {}
+    for endpoint in overlay.endpoints:
+        if endpoint.serving:
+            serving.setdefault(endpoint.service_id, []).append(endpoint.address)
+        if endpoint.hostname:
+            hostnames.setdefault(endpoint.hostname.lower(), []).append(endpoint.address)
+            reverse[endpoint.address] = endpoint.hostname
+    names: dict[str, list[str]] = {}
+    for service in overlay.services:
+        tasks = sorted(serving.get(service.service_id, ()))
+        for name in dict.fromkeys((service.name.lower(), *(alias.lower() for alias in service.aliases))):
+            names.setdefault(name, []).extend([service.virtual_ip] if service.virtual_ip else tasks)
+            names.setdefault(f"tasks.{name}", []).extend(tasks)
+        if service.virtual_ip:
+            reverse[service.virtual_ip] = service.name
+    return {
+        "name": overlay.network.spec.name,
+        "subnet": overlay.network.subnet,
+        "names": {name: sorted(addresses) for name, addresses in {**hostnames, **names}.items()},
+        "reverse": reverse,
+        **(_large_services(overlay) if overlay.large else {}),
+    }
+
+
+def _large_services(overlay: OverlayView) -> Record:
+    keys = {large.service_id: f"{large.network_id}/{large.service_id}" for large in overlay.large}
+    names: dict[str, list[str]] = {}
+    for service in overlay.services:
+        for name in (service.name, *service.aliases) if service.service_id in keys else ():
+            names.setdefault(name.lower(), []).append(keys[service.service_id])
+    return {"large": names, "sampled": [keys[large.service_id] for large in overlay.large if not large.whole]}
+
+
+def resolv_conf(dns: types.DnsConfig | None, host: str) -> str:
+    """The container's /etc/resolv.conf. `host`: the host's file; its search domains apply if the service has none."""
+    search = _search_list(dns, host)
+    options = list(dns.options) if dns is not None else []
+    if not _sets_ndots(dns):
+        options.append("ndots:0")  # a service's name wins over the same name in a search domain
+    lines = [f"nameserver {RESOLVER_ADDRESS}"]
+    if search:
+        lines.append(f"search {' '.join(search)}")
+    lines.append(f"options {' '.join(options)}")
+    return "\n".join(lines) + "\n"
+
+
+def searched_by_resolver(dns: types.DnsConfig | None, host: str) -> list[str]:
+    """The search domains that the resolver applies for the container. With `ndots:0`, musl ignores them."""
+    return [] if _sets_ndots(dns) else _search_list(dns, host)
+
+
+def _sets_ndots(dns: types.DnsConfig | None) -> bool:
+    return dns is not None and any(option.startswith("ndots:") for option in dns.options)
+
+
+def _search_list(dns: types.DnsConfig | None, host: str) -> list[str]:
+    search = list(dns.search) if dns is not None and dns.search else _search_domains(host)
+    return [] if search == ["."] else search
+
+
+def _search_domains(text: str) -> list[str]:
+    found: list[str] = []
+    for line in text.splitlines():
+        words = line.split("#")[0].split()
+        if words and words[0] in ("search", "domain"):
+            found = words[1:]
+    return found
+
+
+def hosts_file(hostname: str, addresses: tuple[str, ...], extra: tuple[str, ...]) -> str:
+    """The container's /etc/hosts. `extra`: "ADDRESS NAME …" lines."""
+    lines = [
+        "127.0.0.1\tlocalhost",
+        "::1\tlocalhost ip6-localhost ip6-loopback",
+        *("\t".join(line.split(maxsplit=1)) for line in extra),
+        *(f"{address}\t{hostname}" for address in addresses if hostname),
+    ]
+    return "\n".join(lines) + "\n"

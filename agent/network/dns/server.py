@@ -1,0 +1,368 @@
+"""The DNS resolver for containers: `python -m agent.network.resolver`.
+
+Each host runs one resolver as a separate process, so that names resolve while the agent restarts. A thread enters each
+container's namespace to open the resolver's sockets there. The host's name servers are asked from the host. Those that
+the user names are asked from the container's namespace, because their addresses have their meaning there.
+
+The agent sends the list of containers and the names of their networks over a Unix socket (resolver_wire). The resolver
+saves them to disk and loads them when it restarts. Keep the imports few: this process runs on every host all the time.
+
+Only `swarmd` starts it, with pairs of an option and its value:
+
+    --run-dir DIR           for its socket, its pid file and its state
+    --resolv-conf FILE      names the upstream servers
+    --ready-fd NUMBER       gets a line when the resolver answers; optional
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import ipaddress
+import json
+import logging
+import os
+import random
+import signal
+import socket
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from agent.network.dns.demand import Demand
+from agent.network.dns.protocol import (
+    PID,
+    RESOLVER_ADDRESS,
+    RESOLVER_PORT,
+    STATE,
+    VERSION,
+    Message,
+    read_message,
+    socket_path,
+    write_message,
+)
+from agent.network.dns.responses import (
+    NetworkNames,
+    answer,
+    as_alias,
+    exists,
+    failure,
+    has_records,
+    large_services,
+    searches,
+)
+from agent.network.dns.sockets import Clients
+from agent.network.dns.upstream import HostResolvers, OpenSocket, forward, is_asked_from_host, read_dns, write_dns
+from agent.network.kernel.namespaces import NamespaceThreads
+
+MAX_OUTSTANDING = 1000  # concurrent questions to upstream servers
+MAX_CONTAINER_OUTSTANDING = 100  # the same for one container, so that it cannot block the others
+MAX_CONTAINER_STREAMS = 50  # TCP connections of one container
+IDLE_SECONDS = 10.0  # before an idle TCP client is disconnected
+BACKLOG = 100
+
+log = logging.getLogger("swarm.resolver")
+
+
+class Container:
+    """One container: its two sockets and the agent's description of it."""
+
+    def __init__(
+        self, resolver: Resolver, description: Message, datagrams: socket.socket, stream: socket.socket
+    ) -> None:
+        self._resolver = resolver
+        self.description = description
+        self._datagrams = datagrams
+        self._outstanding = 0
+        self._streams = 0
+        self._listeners = (
+            resolver.clients.serve_datagrams(datagrams, self._answer_datagram),
+            resolver.clients.serve_connections(stream, self._answer_stream),
+        )
+
+    def close(self) -> None:
+        """Closes the sockets, which would otherwise keep the namespace alive."""
+        for listener in self._listeners:
+            listener.close()
+
+    async def _answer_datagram(self, query: bytes, client: Any) -> None:
+        may_wait = self._outstanding < MAX_CONTAINER_OUTSTANDING
+        reply = self._resolver.answer(self.description, query, stream=False, may_wait=may_wait)
+        if reply is None:
+            reply = await self._ask_upstream(query)
+        if reply:
+            with contextlib.suppress(OSError):  # the container may be gone by now
+                self._datagrams.sendto(reply, client)
+
+    async def _ask_upstream(self, query: bytes) -> bytes:
+        if self._outstanding >= MAX_CONTAINER_OUTSTANDING or self._resolver.outstanding >= MAX_OUTSTANDING:
+            return failure(query)
+        self._outstanding += 1
+        self._resolver.outstanding += 1
+        try:
+            return await self._resolver.upstream(self.description, query, stream=False)
+        finally:
+            self._outstanding -= 1
+            self._resolver.outstanding -= 1
+
+    async def _answer_stream(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._streams >= MAX_CONTAINER_STREAMS:
+            return
+        self._streams += 1
+        try:
+            while True:
+                async with asyncio.timeout(IDLE_SECONDS):
+                    query = await read_dns(reader)
+                reply = self._resolver.answer(self.description, query, stream=True)
+                if reply is None:
+                    reply = await self._resolver.upstream(self.description, query, stream=True)
+                if not reply:
+                    return
+                await write_dns(writer, reply)
+                await asyncio.sleep(0)  # else a client that sends without a pause would starve the others
+        except (OSError, EOFError):
+            return  # the client left or was idle
+        finally:
+            self._streams -= 1
+
+
+def _listen(threads: NamespaceThreads, namespace: Path) -> tuple[socket.socket, socket.socket]:
+    with threads.inside(namespace):
+        datagrams = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        stream = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+        try:
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            datagrams.bind((RESOLVER_ADDRESS, RESOLVER_PORT))
+            stream.bind((RESOLVER_ADDRESS, RESOLVER_PORT))
+            stream.listen(BACKLOG)
+        except OSError:
+            datagrams.close()
+            stream.close()
+            raise
+        return datagrams, stream
+
+
+def _open_inside(
+    threads: NamespaceThreads, namespace: Path, family: socket.AddressFamily, kind: socket.SocketKind
+) -> socket.socket:
+    with threads.inside(namespace):
+        return socket.socket(family, kind)
+
+
+class Resolver:
+    """The known networks and containers, and the connection with the agent. It answers on the running asyncio loop."""
+
+    # A swarmd of feature level 4 imports this class at its first build, perhaps from upgraded files. It calls
+    # `loop.run` on a thread and `loop.stop` afterwards. Remove this when upgrades from that level end.
+    loop = SimpleNamespace(run=lambda: None, stop=lambda: None)
+
+    def __init__(self, run_dir: Path, resolv_conf: Path, rng: random.Random) -> None:
+        self.clients = Clients()
+        self.stopping = asyncio.Event()  # the process should end
+        self.outstanding = 0  # questions over UDP that wait for `upstream`
+        self._run_dir = run_dir
+        self._rng = rng
+        self._threads = NamespaceThreads(1)
+        self._host = HostResolvers(resolv_conf)
+        self._networks: dict[str, NetworkNames] = {}
+        self._described: dict[str, Message] = {}  # networks as the agent sent them
+        self._containers: dict[str, Container] = {}
+        self._demand = Demand()
+
+    # ----------------------------------------------------------------------------------------------------- answers
+
+    def answer(self, container: Message, query: bytes, *, stream: bool, may_wait: bool = True) -> bytes | None:
+        """The reply; None if it must come from `upstream`."""
+        networks, stack = self._scope(container)
+        large = large_services(query, networks, stack)
+        if self._demand.ask(large) and may_wait:
+            return None
+        reply = answer(query, networks, self._rng, stream=stream, stack=stack, links=container.get("links"))
+        return failure(query) if reply is None and large & self._demand.sampled else reply
+
+    def _scope(self, container: Message) -> tuple[list[NetworkNames], str]:
+        return [self._networks[one] for one in container["networks"] if one in self._networks], container.get(
+            "stack", ""
+        )
+
+    async def upstream(self, container: Message, query: bytes, *, stream: bool) -> bytes:
+        """The reply to a question that waits for a large service or for an upstream server."""
+        await self._demand.wait(large_services(query, *self._scope(container)))
+        reply = self.answer(container, query, stream=stream, may_wait=False)
+        if reply is not None:
+            return reply
+        reply = await self._forward(container, query, stream=stream)
+        if reply is not None and has_records(reply):
+            return reply
+        for search in searches(query, container.get("search", ())) if reply is not None else ():
+            found = await self._forward(container, search, stream=stream)
+            if found is None:
+                break
+            if exists(found):
+                return as_alias(query, found, stream=stream)
+        if reply is not None and exists(reply):
+            return reply
+        # An alias exists, whatever the upstream server says. Clients would remember an NXDOMAIN for its addresses too.
+        networks, stack = self._scope(container)
+        links = container.get("links")
+        own = answer(query, networks, self._rng, stream=stream, stack=stack, links=links, may_forward=False)
+        return own or reply or failure(query)
+
+    async def _forward(self, container: Message, query: bytes, *, stream: bool) -> bytes | None:
+        def opener(server: str) -> OpenSocket:
+            if is_asked_from_host(server, container):
+                return socket.socket
+            inside = partial(_open_inside, self._threads, Path(container["namespace"]))
+            return lambda family, kind: self._threads.call(inside, family, kind)
+
+        named = tuple(server for server in container.get("nameservers", ()) if server != RESOLVER_ADDRESS)
+        if named:
+            return await forward(query, named, stream=stream, opener=opener)
+        # Without this check, DNS would be a way out of internal networks.
+        return await forward(query, self._host.servers() if container.get("outside", True) else (), stream=stream)
+
+    # ----------------------------------------------------------------------------------------------------- updates
+
+    def update(self, message: Message) -> dict[str, str]:
+        """Applies an update from the agent. Returns the containers that cannot be served, with the reasons."""
+        networks: dict[str, Message | None] = message.get("networks", {})
+        containers: dict[str, Message | None] = message.get("containers", {})
+        complete = message.get("complete", ())
+        if "networks" in complete:
+            networks = {**dict.fromkeys(self._described), **networks}
+        if "containers" in complete:
+            containers = {**dict.fromkeys(self._containers), **containers}
+        for network_id, record in networks.items():
+            self._forget_network(network_id)
+            if record is not None:
+                self._described[network_id] = record
+                self._networks[network_id] = _network_names(record)
+        self._demand.update({key for network in self._networks.values() for key in network.sampled})
+        failed: dict[str, str] = {}
+        for container_id, description in containers.items():
+            try:
+                self._set_container(container_id, description)
+            except OSError as error:
+                failed[container_id] = str(error)
+        self._save()
+        return failed
+
+    def _forget_network(self, network_id: str) -> None:
+        self._described.pop(network_id, None)
+        self._networks.pop(network_id, None)
+
+    def _set_container(self, container_id: str, description: Message | None) -> None:
+        present = self._containers.get(container_id)
+        if present is not None and description is not None and present.description["inode"] == description["inode"]:
+            present.description = description
+            return
+        if present is not None:
+            present.close()
+            del self._containers[container_id]
+        if description is not None:
+            sockets = self._threads.call(_listen, self._threads, Path(description["namespace"]))
+            self._containers[container_id] = Container(self, description, *sockets)
+
+    # ----------------------------------------------------------------------------------------------------- persistence
+
+    def _save(self) -> None:
+        state = {
+            "networks": self._described,
+            "containers": {key: container.description for key, container in self._containers.items()},
+        }
+        path = self._run_dir / STATE
+        temporary = path.with_suffix(".new")
+        try:
+            temporary.write_text(json.dumps(state))
+            temporary.replace(path)
+        except OSError as error:  # the resolver still answers, and the next update saves again
+            log.warning("what there is to answer cannot be kept: %s", error)
+
+    def restore(self) -> None:
+        """Loads the state that an earlier process saved.
+
+        Ignores a file that it does not understand, for example from another version: the agent sends everything again.
+        """
+        try:
+            state = json.loads((self._run_dir / STATE).read_text())
+            failed = self.update({"networks": state["networks"], "containers": state["containers"]})
+        except FileNotFoundError:
+            return
+        except (ValueError, KeyError, TypeError, AttributeError) as error:
+            log.warning("what an earlier resolver kept cannot be understood: %r", error)
+            return
+        for container_id, reason in failed.items():
+            log.info("container %s is not served: %s", container_id, reason)
+
+    # ----------------------------------------------------------------------------------------------------- conversation
+
+    async def converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serves one connection from the agent."""
+        try:
+            while (message := await read_message(reader)) is not None:
+                operation = message.get("op")
+                reply: Message = {"ok": True, "version": VERSION, "pid": os.getpid()}
+                if operation == "update":
+                    reply["failed"] = self.update(message)
+                elif operation == "asked":
+                    reply["services"] = await self._demand.take()
+                elif operation == "stop":
+                    self.stopping.set()
+                elif operation != "ping":
+                    reply = {"ok": False, "error": f"unknown operation {operation!r}"}
+                await write_message(writer, reply)
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            log.warning("the agent's connection ended: %s", error)
+
+    def close(self) -> None:
+        """Ends all connections and sockets."""
+        while self._containers:
+            self._containers.popitem()[1].close()
+        self.clients.cancel()
+        self._threads.close()
+
+
+def _network_names(record: Message) -> NetworkNames:
+    subnet, large, sampled = ipaddress.IPv4Network(record["subnet"]), record.get("large", {}), record.get("sampled", ())
+    return NetworkNames(record["name"], subnet, record["names"], record["reverse"], large, sampled)
+
+
+async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -> int:
+    """Runs until a signal or the agent's `stop`. A second process for the same run directory exits at once."""
+    run_dir.mkdir(parents=True, exist_ok=True)
+    with (run_dir / PID).open("a+") as pid_file:
+        try:
+            fcntl.flock(pid_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            log.error("another resolver serves %s already", run_dir)
+            return 1
+        pid_file.truncate(0)
+        pid_file.write(f"{os.getpid()}\n")
+        pid_file.flush()
+        resolver = Resolver(run_dir, resolv_conf, random.Random())
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, resolver.stopping.set)
+        resolver.restore()
+        path = socket_path(run_dir)
+        listener = resolver.clients.serve_connections(_listen_for_agent(path), resolver.converse)
+        if ready_fd is not None:
+            with contextlib.suppress(BrokenPipeError):  # the parent process has gone
+                os.write(ready_fd, b"ready\n")
+            os.close(ready_fd)
+        await resolver.stopping.wait()
+        signal.set_wakeup_fd(-1)  # the agent's SIGTERM may follow its `stop`, when the loop has closed this socket
+        listener.close()
+        resolver.close()
+        path.unlink(missing_ok=True)
+        return 0
+
+
+def _listen_for_agent(path: Path) -> socket.socket:
+    path.unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(str(path))
+    path.chmod(0o600)
+    listener.listen(BACKLOG)
+    return listener

@@ -1,0 +1,235 @@
+"""The host's nftables table: published ports, access to the outside, and isolation of the overlays.
+
+Pure: turns a view into a `Table`.
+
+Published ports: the host forwards a packet to a healthy task and keeps the client's source address. The reply returns
+through this host, because the task remembers which bridge the packet came from (task_rules). The host replaces the
+source address only if the reply could not return: for 127.0.0.0/8 and for addresses inside overlays, which can mean
+something else on other hosts. A port without a healthy task refuses connections.
+
+Isolation: overlays cannot reach each other, and the outside reaches them only through published ports. We do not change
+other tables of the host, so a firewall that drops forwarded packets must allow our bridges.
+
+Tunnels: they are not encrypted, so the host accepts tunnel packets only from the addresses of other swarm nodes.
+Containers' packets leave with their host's address, so containers may not send tunnel packets at all.
+
+Connections: one address may have only a limited number of connections to each of the swarm's own ports. gRPC cannot
+limit this, because it sees no caller before its first call. Packets above the limit are dropped, not refused. So if many
+hosts behind one address join at once, TCP repeats their attempts until others have finished.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from swarm import names
+from swarm.v1 import types_pb2 as types
+
+from agent.network.interface import NetworkView
+from agent.network.kernel.ruleset import Chain, ElementSet, Table, balanced
+from agent.network.layout import BUILD_BRIDGE_PREFIX, LOCAL_BRIDGE_PREFIX, TABLE, bridge_name, rotation
+from agent.network.overlay_plan import Overlay
+from agent.network.wiring import Wiring
+
+EVERYWHERE = "0.0.0.0/0"
+# Rules look it up with `ip protocol`. For `meta l4proto`, nftables 1.0.6 swaps the bytes of one byte, which new kernels refuse.
+_PORT = "inet_proto . inet_service . ipv4_addr"
+# Open connections that one address may have to a port of this host. The enrolment port has 1,000 for all addresses
+# (`swarm.rpc.servers`); the others have no such limit.
+CONNECTIONS = {names.ENROLMENT_PORT: 100, names.CLUSTER_PORT: 1_000, names.AGENT_PORT: 1_000}
+# Open connections of all this host's containers to these ports of other nodes. They leave with the host's address, so
+# they must leave enough for its agent.
+CONNECTIONS_OF_CONTAINERS = 500
+
+
+@dataclass(frozen=True, order=True)
+class PublishedPort:
+    """A published port of this host and its backends."""
+
+    protocol: str
+    number: int
+    target: int
+    backends: tuple[str, ...]
+    address: str = ""  # open at this address or subnet only
+
+    @property
+    def key(self) -> str:
+        return f"{self.protocol} . {self.number} . {self.address or EVERYWHERE}"
+
+    @property
+    def chain(self) -> str:
+        where = f"_{self.address}".translate(str.maketrans("./", "__")) if self.address else ""
+        return f"port_{self.protocol}_{self.number}{where}"
+
+
+@dataclass(frozen=True)
+class Openings:
+    """The parts of a table that lead from ports of the host to containers."""
+
+    ports: ElementSet
+    refused: ElementSet
+    chains: Mapping[str, Chain]
+
+
+def protocol_name(protocol: int) -> str:
+    """The name of a PortProtocol in nftables."""
+    return "udp" if protocol == int(types.PORT_PROTOCOL_UDP) else "tcp"
+
+
+def published_ports(view: NetworkView, wirings: Mapping[str, Wiring]) -> tuple[PublishedPort, ...]:
+    """All published ports of this host. `wirings`: the containers on this host, by task id."""
+    found: dict[tuple[str, int], PublishedPort] = {}
+    for overlay in view.overlays:
+        if not overlay.network.spec.ingress:
+            continue
+        backends: dict[str, list[str]] = {}
+        for endpoint in overlay.endpoints:
+            if endpoint.serving:
+                backends.setdefault(endpoint.service_id, []).append(endpoint.address)
+        for service in overlay.services:
+            for port in service.ports:
+                if port.published_port and port.mode != types.PUBLISH_MODE_HOST:
+                    _add(found, port, backends.get(service.service_id, ()))
+    serving = {endpoint.task_id: endpoint.serving for overlay in view.overlays for endpoint in overlay.endpoints}
+    for host_port in view.host_ports:
+        wiring = wirings.get(host_port.task_id)
+        if wiring is not None and serving.get(host_port.task_id, True) and wiring.host_port_address:
+            _add(found, host_port.port, [wiring.host_port_address])
+        elif (protocol_name(host_port.port.protocol), host_port.port.published_port) not in found:
+            _add(found, host_port.port, ())
+    return tuple(sorted(found.values()))
+
+
+def _add(found: dict[tuple[str, int], PublishedPort], port: types.PortConfig, backends: Iterable[str]) -> None:
+    protocol = protocol_name(port.protocol)
+    published = PublishedPort(protocol, port.published_port, port.target_port, tuple(sorted(backends)), port.host_ip)
+    found[protocol, port.published_port] = published
+
+
+def publishers(view: NetworkView) -> dict[tuple[str, int], str]:
+    """Maps the published ports of this host to those who publish them, as in `service "web"`."""
+    found = {
+        (protocol_name(one.port.protocol), one.port.published_port): f"task {one.task_id}" for one in view.host_ports
+    }
+    for overlay in view.overlays:
+        for service in overlay.services if overlay.network.spec.ingress else ():
+            for port in service.ports:
+                if port.published_port and port.mode != types.PUBLISH_MODE_HOST:
+                    found[protocol_name(port.protocol), port.published_port] = f'service "{service.name}"'
+    return found
+
+
+def openings(targets: Mapping[PublishedPort, str]) -> Openings:
+    """`targets`: the rule that each port leads to; empty if the port has no backend."""
+    chains = {port.chain: Chain((rule,)) for port, rule in targets.items() if rule}
+    chains["published"] = Chain(("ip protocol . th dport . ip daddr vmap @ports",))
+    # Other hosts can forge packets to 127.0.0.1. The kernel drops them, but not if we change their destination before.
+    for hook, condition in (("prerouting", "ip daddr != 127.0.0.0/8 "), ("output", "")):
+        chains[f"{hook}_nat"] = Chain(
+            (f"{condition}fib daddr type local jump published",), f"type nat hook {hook} priority -100; policy accept;"
+        )
+    leading = {port.key: f"goto {port.chain}" for port, rule in targets.items() if rule}
+    return Openings(
+        ElementSet("map", f"{_PORT} : verdict; flags interval", leading),
+        ElementSet("set", f"{_PORT}; flags interval", {port.key: "" for port, rule in targets.items() if not rule}),
+        chains,
+    )
+
+
+def host_table(
+    ports: Iterable[PublishedPort], overlays: Iterable[Overlay], tunnel_ends: Iterable[str], node_id: str
+) -> Table:
+    """The whole table of a host. `tunnel_ends`: the addresses of the other nodes."""
+    realised = sorted(overlays, key=lambda overlay: overlay.vni)
+    targets: dict[PublishedPort, str] = {}
+    for port in ports:
+        if port.backends:
+            backend = balanced(port.backends, rotation(f"{node_id} {port.key}"))
+            # Every host has the addresses of our gateways. A subnet must not open the port there.
+            condition = "ip daddr != @gateways " if port.address else ""
+            targets[port] = f"{condition}meta l4proto {port.protocol} dnat to {backend}:{port.target}"
+        else:
+            targets[port] = ""
+    opened = openings(targets)
+    tunnel_port = realised[0].port if realised else names.VXLAN_PORT
+    chains = {**opened.chains, **_filters(tunnel_port), "source_nat": _postrouting(realised)}
+    return Table(
+        "ip",
+        TABLE,
+        sets={
+            "ports": opened.ports,
+            "refused": opened.refused,
+            "gateways": ElementSet(
+                "set", "ipv4_addr", {one.gateway.partition("/")[0]: "" for one in realised if one.gateway}
+            ),
+            "tunnel_ends": ElementSet("set", "ipv4_addr", dict.fromkeys(tunnel_ends, "")),
+            "callers": ElementSet("set", "ipv4_addr . inet_service; flags dynamic"),  # filled by the rules
+            "bridges": _bridges(realised),
+            "closed_bridges": _bridges([overlay for overlay in realised if overlay.internal]),
+            "ingress_bridges": _bridges([overlay for overlay in realised if overlay.ingress]),
+            "passages": ElementSet(
+                "set", "ifname . ifname", {f"{_quoted(one)} . {_quoted(one)}": "" for one in realised}
+            ),
+        },
+        chains=chains,
+    )
+
+
+def _quoted(overlay: Overlay) -> str:
+    return f'"{bridge_name(overlay.vni)}"'
+
+
+def _bridges(overlays: list[Overlay]) -> ElementSet:
+    return ElementSet("set", "ifname", {_quoted(overlay): "" for overlay in overlays})
+
+
+def _filters(tunnel_port: int) -> dict[str, Chain]:
+    # The tables of local networks and of builds close only the standard port.
+    others = () if tunnel_port == names.VXLAN_PORT else (f'"{LOCAL_BRIDGE_PREFIX}*"', f'"{BUILD_BRIDGE_PREFIX}*"')
+    own_ports = ", ".join(map(str, CONNECTIONS))
+    return {
+        "from_containers": Chain(
+            (
+                # route_localnet is on for replies to 127.0.0.1. It must not let containers reach the host's loopback.
+                "iifname @bridges ip daddr 127.0.0.0/8 drop",
+                *(f"iifname {bridges} udp dport {tunnel_port} drop" for bridges in ("@bridges", *others)),
+            ),
+            "type filter hook prerouting priority -300; policy accept;",
+        ),
+        "local_input": Chain(
+            (
+                f"udp dport {tunnel_port} ip saddr != @tunnel_ends drop",
+                "iifname @closed_bridges drop",
+                *(
+                    f"tcp dport {port} ct state new add @callers {{ ip saddr . tcp dport ct count over {limit} }} drop"
+                    for port, limit in CONNECTIONS.items()
+                ),
+                "ct state new meta l4proto tcp ip protocol . th dport . ip daddr @refused reject with tcp reset",
+                "ct state new meta l4proto udp ip protocol . th dport . ip daddr @refused reject",
+            ),
+            "type filter hook input priority 0; policy accept;",
+        ),
+        "forwarding": Chain(
+            (
+                "iifname . oifname @passages accept",  # frames within one bridge, if the host filters them
+                "iifname @closed_bridges drop",
+                "ct state established,related accept",
+                f"iifname @bridges ip daddr @tunnel_ends tcp dport {{ {own_ports} }} "
+                f"ct count over {CONNECTIONS_OF_CONTAINERS} drop",
+                "oifname @bridges ct status dnat accept",
+                "oifname @bridges reject with icmp admin-prohibited",
+                "iifname @ingress_bridges reject with icmp admin-prohibited",
+            ),
+            "type filter hook forward priority 0; policy accept;",
+        ),
+    }
+
+
+def _postrouting(overlays: list[Overlay]) -> Chain:
+    returning = ["127.0.0.0/8", *sorted({overlay.subnet for overlay in overlays})]
+    rules = [f"oifname @bridges ct status dnat ip saddr {{ {', '.join(returning)} }} masquerade"]
+    outside = sorted({overlay.subnet for overlay in overlays if overlay.gateway and not overlay.ingress})
+    if outside:
+        rules.append(f"iifname @bridges oifname != @bridges ip saddr {{ {', '.join(outside)} }} masquerade")
+    return Chain(tuple(rules), "type nat hook postrouting priority 100; policy accept;")

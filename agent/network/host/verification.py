@@ -1,0 +1,105 @@
+"""Compares the kernel with what the data plane programmed, and describes the differences.
+
+To compare nftables tables, `differing_parts` installs the expected table a second time: under another name, and dormant,
+so that no packet passes it. The kernel's own listings of both tables are then comparable.
+
+The functions run on a thread in the namespace that they look at.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from swarm.errors import InternalError
+
+from agent.network.host.devices import BRIDGE_FILTER, filters_all_bridges
+from agent.network.kernel import rtnetlink
+from agent.network.kernel.netlink import NetlinkSocket
+from agent.network.kernel.nft import Nft
+from agent.network.kernel.ruleset import Table, removal, replacement
+from agent.network.layout import ours
+from agent.network.overlay_plan import HostChanges, Overlay
+from agent.network.wiring import Interface
+
+_PART = re.compile(r"^\t(chain|set|map) (\w+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
+_ADDED = re.compile(r"(?<=flags dynamic\n).*", re.DOTALL)
+
+
+def differing_parts(nft: Nft, table: Table) -> list[str]:
+    """The names of the table's chains and sets that are missing, wrong or unknown."""
+    copy = replace(table, name=f"{table.name}_expected")
+    create = f"add table {copy.identity}\n"
+    try:
+        nft.run(removal(copy) + replacement(copy).replace(create, f"{create.rstrip()} {{ flags dormant; }}\n"))
+        expected = _parts(nft.run(f"list table {copy.identity}"))
+        try:
+            found = _parts(nft.run(f"list table {table.identity}"))
+        except InternalError:  # the table does not exist
+            found = {}
+    finally:
+        nft.run(removal(copy))
+    return sorted(name for name in {*expected, *found} if expected.get(name) != found.get(name))
+
+
+def _parts(listing: str) -> dict[str, list[str]]:
+    """The words of each chain, and the sorted elements of each set: the kernel lists some sets in the order of insertion.
+    Elements that the rules themselves added do not count."""
+    return {
+        name: text.split() if kind == "chain" else _elements(_ADDED.sub("", text))
+        for kind, name, text in _PART.findall(listing)
+    }
+
+
+def _elements(text: str) -> list[str]:
+    return sorted(" ".join(one.split()) for one in re.split("[,{}]", text))
+
+
+def describe_changes(changes: HostChanges, overlays: Iterable[Overlay]) -> Iterator[str]:
+    """Describes the changes that the kernel's overlay devices need."""
+    names = {overlay.vni: overlay.name for overlay in overlays}
+    for overlay in changes.added_overlays:
+        yield f"the devices of network {overlay.name} are missing"
+    for overlay in changes.changed_overlays:
+        yield f"the devices of network {overlay.name} are incomplete or were changed"
+    for vni in changes.removed_overlays:
+        yield f"there are devices of a network with VXLAN id {vni} that this node does not need"
+    rebuilt = {overlay.vni for overlay in (*changes.added_overlays, *changes.changed_overlays)}
+    for vni, learning in changes.learning:
+        if vni in names and vni not in rebuilt:
+            yield f"learning was turned {'off' if learning else 'on'} for the tunnel device of network {names[vni]}"
+    entries = [entry[0] for entry in (*changes.added_forwards, *changes.added_neighbours)]
+    entries += [entry[0] for entry in (*changes.removed_forwards, *changes.removed_neighbours)]
+    for vni, count in Counter(entries).items():
+        if vni in names and vni not in rebuilt:
+            yield f"{count} addresses of other nodes' containers in network {names[vni]} are missing or wrong"
+
+
+def wrong_sysctls() -> Iterator[str]:
+    if filters_all_bridges():
+        yield f"the sysctl {BRIDGE_FILTER} is 1 instead of 0; another program changed it"
+
+
+def loose_ports(interfaces: Iterable[Interface]) -> Iterator[str]:
+    """Describes containers' interfaces that are gone or not connected to the bridge of their network."""
+    with NetlinkSocket() as netlink:
+        links = {link.name: link for link in rtnetlink.list_links(netlink) if ours(link.alias)}
+    for interface in interfaces:
+        port, bridge = links.get(interface.port), links.get(interface.bridge)
+        if port is None:
+            yield f"the interface {interface.address} of a container is gone; restart its task"
+        elif bridge is None or port.master != bridge.index:
+            yield f"the interface {interface.address} of a container is not connected to its network"
+
+
+def connect_ports(interfaces: Iterable[Interface]) -> None:
+    """Connects containers' interfaces to their bridges again."""
+    with NetlinkSocket() as netlink:
+        links = {link.name: link for link in rtnetlink.list_links(netlink) if ours(link.alias)}
+        for interface in interfaces:
+            port, bridge = links.get(interface.port), links.get(interface.bridge)
+            if port is not None and bridge is not None and port.master != bridge.index:
+                what = f"connect {interface.port} to {interface.bridge}"
+                netlink.execute([rtnetlink.set_link(port.index, what, up=True, master=bridge.index)])

@@ -1,0 +1,69 @@
+"""Finds the programs of this host that use ports. Run it on a thread in the host's namespace.
+
+Message layout: linux/inet_diag.h.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+
+from swarm.specs.ports import PortKey
+
+from agent.network.kernel.conntrack import LISTEN, SOCK_DIAG_BY_FAMILY
+from agent.network.kernel.netlink import NETLINK_SOCK_DIAG, NetlinkSocket
+
+_PROTOCOLS = {"tcp": (socket.IPPROTO_TCP, LISTEN), "udp": (socket.IPPROTO_UDP, 7)}  # 7: UDP sockets without a peer
+_INODE_OFFSET = 68  # idiag_inode in struct inet_diag_msg
+
+
+def find_programs(ports: Collection[PortKey]) -> dict[PortKey, str]:
+    """Maps those of the ports that are in use to the programs that use them, as in `sshd (pid 812)`."""
+    inodes: dict[int, PortKey] = {}
+    found: dict[PortKey, str] = {}
+    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
+        for protocol in sorted({protocol for protocol, _ in ports}):
+            number, state = _PROTOCOLS[protocol]
+            for family in (socket.AF_INET, socket.AF_INET6):
+                request = struct.pack("=BBBxI48x", family, number, 0, 1 << state)
+                for body in netlink.dump(SOCK_DIAG_BY_FAMILY, request):
+                    port = protocol, struct.unpack_from(">H", body, 4)[0]
+                    if port in ports:
+                        found[port] = "another program"
+                        inodes[struct.unpack_from("=I", body, _INODE_OFFSET)[0]] = port
+    return {**found, **_owners(frozenset(inodes.items()))}
+
+
+@lru_cache(maxsize=8)
+def _owners(inodes: frozenset[tuple[int, PortKey]]) -> Mapping[PortKey, str]:
+    """The programs that hold these sockets. Cached, because it looks at all open files of the host."""
+    wanted = {f"socket:[{inode}]": port for inode, port in inodes if inode}
+    found: dict[PortKey, str] = {}
+    for process in Path("/proc").glob("[0-9]*") if wanted else ():
+        with suppress(OSError):  # the process has just ended
+            for descriptor in (process / "fd").iterdir():
+                with suppress(OSError):
+                    port = wanted.get(str(descriptor.readlink()))
+                    if port is not None and port not in found:
+                        found[port] = f"{(process / 'comm').read_text().strip()} (pid {process.name})"
+    return found
+
+
+def can_listen(protocol: str, number: int, address: str) -> bool:
+    """Whether a program could use the port now. Raises OSError if this host does not have the address."""
+    kind = socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM
+    with socket.socket(socket.AF_INET, kind) as trying:
+        if protocol == "tcp":
+            trying.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # closed connections do not count
+        try:
+            trying.bind((address, number))
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            return False
+    return True

@@ -1,0 +1,140 @@
+"""Puts the swarm's networks into the host's kernel: overlay devices, published ports, and the tables for both.
+
+It remembers what it programmed and writes only differences. After a failed step, the next call reads the kernel again or
+rewrites the whole table. It has no locks: `plane` calls one step at a time. The steps raise OSError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from agent.network.bridge.plane import LocalPlane
+from agent.network.container import interfaces
+from agent.network.container.interfaces import Tools
+from agent.network.container.rules import Backends, Rules, balancing, bridge_macs, withdrawn
+from agent.network.container.sandboxes import Containers, verify_table
+from agent.network.host import devices, verification
+from agent.network.host.port_claims import PortClaims
+from agent.network.host.rules import PublishedPort, host_table, published_ports
+from agent.network.interface import NetworkView
+from agent.network.kernel import conntrack
+from agent.network.kernel.ruleset import Table, difference
+from agent.network.layout import TABLE
+from agent.network.overlay import traffic
+from agent.network.overlay_plan import HostState, Overlay, Tunnels, changes, desired, overlay_of
+from agent.network.wiring import Wiring
+
+
+class SwarmPlane:
+    """Lives as long as one membership. `overlays` has the networks that are set up here, by id."""
+
+    def __init__(self, tools: Tools, containers: Containers, local: LocalPlane) -> None:
+        self._tools = tools
+        self._threads = tools.threads
+        self._containers = containers
+        self._local = local
+        self.claims = PortClaims(tools.contexts)
+        self.overlays: dict[str, Overlay] = {}
+        self._virtual_ips: dict[str, Backends] = {}
+        self._macs: dict[int, str] = {}
+        self._tunnels = Tunnels()
+        self._port_backends: set[tuple[str, str]] = set()  # published ports, each with one of its backends
+        self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be forgotten
+        self._open_udp: set[str] = set()  # published UDP ports that have a backend and no untranslated flows
+        self._host: HostState | None = None  # None: unknown, read the kernel
+        self._host_table: Table | None = None
+        self._usage_table: Table | None = None
+
+    async def program_overlays(self, view: NetworkView) -> None:
+        if not self._tunnels.fit(view):
+            self._tunnels, self._macs = Tunnels.of(view), bridge_macs(view)
+        under = await self._threads.run(devices.underlay, view.address)
+        overlays = {
+            one.network.id: overlay_of(view, one, under.mtu, local=under.local)
+            for one in view.overlays
+            if one.network.vni
+        }
+        # Keep a network that the view no longer lists while a container here is still attached to it.
+        for wiring in (*self._containers.wirings().values(), *self._containers.building.values()):
+            for interface in wiring.interfaces:
+                known = self.overlays.get(interface.network_id)
+                if known is not None:
+                    overlays.setdefault(interface.network_id, known)
+        wanted = desired(view, overlays, self._tunnels)
+        if self._host is None:
+            self._host = await self._threads.run(devices.read, tuple(overlays.values()))
+        difference_ = changes(self._host, wanted)
+        if wanted.learning and (difference_.added_overlays or difference_.changed_overlays):
+            self._usage_table = None  # the kernel removes a chain together with its device
+        if difference_:
+            self._host = None
+            await self._threads.run(devices.carry_out, difference_)
+        self._host, self.overlays = wanted, overlays
+        table = traffic.usage_table(wanted.overlays[vni] for vni in wanted.learning)
+        if table != self._usage_table:
+            self._usage_table = None
+            await self._threads.run(interfaces.program_host, self._tools, traffic.installation(table))
+            self._usage_table = table
+
+    def balance(self, view: NetworkView) -> None:
+        """Takes the view's virtual IPs for `rules_of`, and notes the backends that they lost."""
+        virtual_ips = balancing(view)
+        for network_id, backends in withdrawn(self._virtual_ips, virtual_ips).items():
+            self._withdrawn.setdefault(network_id, set()).update(backends)
+        self._virtual_ips = virtual_ips
+
+    def rules_of(self, wiring: Wiring) -> Rules:
+        return Rules(wiring, self._virtual_ips, self._macs)
+
+    async def program_host_table(self, view: NetworkView) -> None:
+        ports = published_ports(view, self._containers.wirings())
+        self.claims.containers = self._local.ports()
+        ports = await self._threads.run(self.claims.claim, ports)
+        table = host_table(ports, self.overlays.values(), self._tunnels.ends.values(), view.node_id)
+        commands = difference(self._host_table, table)
+        if self._host_table is None:  # the kernel may have had no rules for a while
+            self._open_udp = set()
+        if commands:
+            self._host_table = None
+            await self._threads.run(interfaces.program_host, self._tools, commands)
+            self._host_table = table
+        await self._forget_port_flows(ports)
+
+    async def _forget_port_flows(self, ports: Collection[PublishedPort]) -> None:
+        """Conntrack keeps a flow where its first packet went: to a backend that is withdrawn, or to no backend at all."""
+        backends = {(port.key, address) for port in ports for address in port.backends}
+        open_udp = {port.key: port.number for port in ports if port.protocol == "udp" and port.backends}
+        gone = {address for _, address in self._port_backends - backends}
+        opened = {number for key, number in open_udp.items() if key not in self._open_udp}
+        self._port_backends |= backends  # in case the next step fails
+        if gone or opened:
+            await self._threads.run(conntrack.forget, gone, opened)
+        self._port_backends, self._open_udp = backends, set(open_udp)
+
+    async def forget_flows(self) -> None:
+        """Makes conntrack forget the containers' flows to backends that were withdrawn since the last call."""
+        if self._withdrawn:
+            await self._containers.forget_flows(self._withdrawn)
+            self._withdrawn = {}
+
+    async def called_services(self, view: NetworkView) -> set[str]:
+        """The large services that got packets from this host since the last call."""
+        if self._usage_table is None or not self._usage_table.chains:
+            return set()
+        return traffic.services_at(await self._threads.run(traffic.take_called, self._tools.contexts), view)
+
+    def forget_kernel(self) -> None:
+        """The next view reads the devices again and rewrites the tables."""
+        self._host = self._host_table = self._usage_table = None
+
+    async def differences(self) -> list[str]:
+        """A sentence for each device and each part of the tables that another program changed."""
+        found: list[str] = []
+        if self._host is not None:
+            present = await self._threads.run(devices.read, tuple(self.overlays.values()))
+            found += verification.describe_changes(changes(present, self._host), self.overlays.values())
+        for table in (self._host_table, self._usage_table):
+            if table is not None and table.chains:
+                parts = await self._threads.run(verify_table, self._tools, None, table)
+                found += [f"{part} of the host's nftables table {TABLE} was changed" for part in parts]
+        return found

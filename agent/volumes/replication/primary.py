@@ -1,0 +1,388 @@
+"""Keeps the copies up to date of all volumes whose home is this node, and tells the managers what this node has.
+
+Each such volume has a task of its own. It makes a round (`rounds`) every minute, or as the volume's settings say. If the
+volume leaves this node, the last round waits until no container uses it. Then the copies have everything, and say so.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+import grpc
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.clock import Clock, duration, seconds_of
+from swarm.contents import term_of
+from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
+
+from agent.host.layout import is_local
+from agent.runtime.interface import ContainerPhase
+from agent.session.mirror import Mirror
+from agent.volumes.copies import About, copied_to
+from agent.volumes.replication.freezing import Freezer
+from agent.volumes.replication.generations import note_successor, take_up
+from agent.volumes.replication.snapshots import next_label
+from agent.volumes.store import VolumeStore
+
+log = logging.getLogger(__name__)
+
+EVERY = 60.0  # seconds between two rounds, unless the volume says otherwise
+RETRY = 10.0  # seconds after a failed round
+REST = 30  # after a failed round, the next one waits this many times as long as the containers were frozen
+CHECK_PERIOD = 10.0  # seconds between two looks at what this node has
+MOVE_PERIOD = 2.0  # the same while a volume moves away
+TELL_PERIOD = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
+OVERDUE = 5.0  # seconds by which a copy may be late before its home seems lost
+COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
+SOON = 1.0  # seconds after a round that another node refused because it had not heard of the volume yet
+MAX_DESCRIPTION = 60 << 10  # bytes; the managers accept 64 KiB
+NEVER = float("inf")
+
+
+@dataclass
+class Progress:
+    """How far the copies of one volume are. Times are monotonic."""
+
+    began: float = -NEVER  # when the last round began
+    reached: frozenset[str] = frozenset()  # the nodes that it reached
+    problem: str = ""
+    too_early: bool = (
+        False  # the last round was the first that a node refused, because it had not heard of its copy yet
+    )
+    froze: float = 0.0  # seconds
+    moved: int = 0  # bytes that this round has sent to the next home
+    sent_ahead_to: str = ""  # see `HeldVolume`
+    size: int = 0  # bytes of a volume that moves
+    settled: Timestamp = field(
+        default_factory=Timestamp
+    )  # `leaving_since` of the last round, after which nothing uses it
+
+    def due(self, volume: types.Volume) -> float:
+        """When the next round begins."""
+        targets = frozenset(copied_to(volume))
+        is_settled = volume.home.HasField("leaving_since") and volume.home.leaving_since == self.settled
+        if not targets or is_settled or volume.home.conflict:
+            return NEVER
+        if self.too_early:
+            return self.began + SOON
+        if self.problem:
+            return self.began + max(RETRY, 0.0 if volume.home.next_node_id else REST * self.froze)
+        if volume.home.HasField("leaving_since") or not targets <= self.reached:
+            return -NEVER
+        return self.began + (seconds_of(volume.spec.copies.every) or EVERY)
+
+
+class Homes:
+    """`tell` sends the node's description, which contains `held()`, to the managers."""
+
+    def __init__(
+        self,
+        store: VolumeStore,
+        freezer: Freezer,
+        *,
+        clock: Clock,
+        node_id: str,
+        mirror: Callable[[], Mirror],
+        connect: Callable[[dispatcher.NodePeer], grpc.aio.Channel],
+        tell: Callable[[], None],
+    ) -> None:
+        self._store = store
+        self._freezer = freezer
+        self._clock = clock
+        self._node_id = node_id
+        self._mirror = mirror
+        self._connect = connect
+        self._tell = tell
+        self.is_leased: Callable[[str], bool] = lambda volume_id: False
+        self._progress: dict[str, Progress] = {}  # by volume id
+        self._changed = asyncio.Event()
+        self._told: Sequence[types.HeldVolume] = ()
+        self._told_at = -NEVER
+        self._told_contents: Sequence[types.Contents] = ()
+        self.used, self.missing = store.used(), store.missing()  # as the managers were told
+        for used in self.used:  # older versions made no notes
+            if not used.by_hand:
+                store.expected.add(used.name)
+            with suppress(OSError):  # the next container tries again
+                store.history.ensure(used.name)
+
+    def assigned(self) -> None:
+        """Call this after new assignments. It costs nothing on a node without volumes."""
+        if self.used or self._told or self._progress or self._mirror().every(types.Volume):
+            self.changed()
+
+    def changed(self) -> None:
+        """Call this when a volume has changed, or a copy has arrived."""
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        running: dict[str, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as group:
+            while True:
+                changed = self._changed  # also notices changes during this pass
+                await self._adopt()
+                mine = self.mine()
+                for volume in mine:
+                    if volume.id not in running or running[volume.id].done():
+                        running[volume.id] = group.create_task(self._keep(volume.id))
+                held, used = await asyncio.to_thread(lambda: (self.held(), self._store.used()))
+                missing, versions = await asyncio.to_thread(lambda: (self._store.missing(), self._store.contents()))
+                age = self._clock.monotonic() - self._told_at
+                versions = list(map(_without_progress, versions))
+                is_news = (used, missing, versions) != (self.used, self.missing, self._told_contents)
+                if is_news or differs(self._told, held, age) or self._has_untold_last_copy(held):
+                    self._told, self._told_at, self.used, self.missing = held, self._clock.monotonic(), used, missing
+                    self._told_contents = versions
+                    self._tell()
+                if not changed.is_set():
+                    await self._wait(MOVE_PERIOD if any(each.home.next_node_id for each in mine) else CHECK_PERIOD)
+
+    def _has_untold_last_copy(self, held: Sequence[types.HeldVolume]) -> bool:
+        return any(
+            is_last_copy(each, volume, self._clock.wall())
+            for each in held
+            if each not in self._told and (volume := self._mirror().find(types.Volume, each.volume_id))
+        )
+
+    async def _adopt(self) -> None:
+        """Takes up volumes without waiting for a new task: containers may use them already, or their service is stopped."""
+        store, mirror = self._store, self._mirror()
+        for volume in list(mirror.every(types.Volume)):
+            home, name = volume.home, volume.spec.name
+            try:
+                if home.node_id == self._node_id:
+                    is_in_place = home.generation == 1 or home.filled or home.keeps_own or volume in self.mine()
+                    is_here = store.path(name).exists() if is_in_place else store.copies.complete(name)
+                    if is_here and not home.HasField("leaving_since") and not self._is_taken_up(volume):
+                        await take_up(store, volume, self._node_id, self._clock)
+                elif home.node_id and store.history.read(name) is not None:
+                    peer = mirror.peers.get(home.node_id)
+                    await asyncio.to_thread(note_successor, store, volume, home.node_id if peer is None else peer.name)
+            except (SwarmError, OSError) as error:
+                log.warning("the volume %s cannot be copied yet: %s", name, error)
+
+    def _is_taken_up(self, volume: types.Volume) -> bool:
+        about = self._store.history.read(volume.spec.name)
+        return about is not None and about.version.term == term_of(volume, self._store.epoch())
+
+    def held(self) -> Sequence[types.HeldVolume]:
+        """What this node has of volumes that have a home. Reads files."""
+        found = {
+            about.volume: types.HeldVolume(
+                name=about.volume,
+                volume_id=about.volume_id,
+                generation=about.generation,
+                contents_at=about.contents_at,
+                settled=about.left_at if about.HasField("left_at") else None,
+            )
+            for about in self._store.copies.held()
+        }
+        copied_here = {
+            each.spec.name for each in self._mirror().every(types.Volume) if self._node_id in copied_to(each)
+        }
+        for about in self._store.own():
+            copy = found.get(about.volume)
+            if copy is None or (copy.generation <= about.generation and about.volume not in copied_here):
+                found[about.volume] = self._own(about)
+        return [found[name] for name in sorted(found)]
+
+    def _own(self, about: About) -> types.HeldVolume:
+        progress = self._progress.get(about.volume_id, Progress())
+        held = types.HeldVolume(name=about.volume, generation=about.generation, problem=progress.problem)
+        held.volume_id = about.volume_id
+        held.moved_bytes, held.size_bytes = progress.moved, progress.size
+        held.sent_ahead_to = progress.sent_ahead_to
+        held.leased = self.is_leased(about.volume_id)
+        if progress.froze:
+            held.froze.CopyFrom(duration(round(progress.froze + 0.05, 1)))
+        if progress.settled.ToNanoseconds():
+            held.settled.CopyFrom(progress.settled)
+        return held
+
+    # ---------------------------------------------------------------------------------------------------------- rounds
+
+    def mine(self) -> list[types.Volume]:
+        """The volumes whose home is this node, and that a container has used here."""
+        here = [volume for volume in self._mirror().every(types.Volume) if volume.home.node_id == self._node_id]
+        own = {about.volume_id: about.generation for about in self._store.own()} if here else {}
+        return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
+
+    async def _wait(self, seconds: float) -> None:
+        """Waits until something changes, but at most `seconds`."""
+        try:
+            async with asyncio.timeout(seconds if seconds < NEVER else None):
+                await self._changed.wait()
+        except TimeoutError:
+            return
+
+    async def _keep(self, volume_id: str) -> None:
+        """Makes rounds for one volume while its home is here."""
+        progress = self._progress.setdefault(volume_id, Progress())
+        while volume := next((volume for volume in self.mine() if volume.id == volume_id), None):
+            if progress.sent_ahead_to != volume.home.next_node_id:
+                progress.sent_ahead_to = ""
+            delay = progress.due(volume) - self._clock.monotonic()
+            if delay <= 0 and volume.home.HasField("leaving_since") and self._has_stopping_tasks(volume):
+                delay = SOON
+            if delay > 0:
+                if not copied_to(volume) or volume.home.conflict:
+                    progress.problem, progress.reached = "", frozenset()
+                await self._wait(delay)
+                continue
+            progress.began, before = self._clock.monotonic(), progress.problem
+            try:
+                await self._round(volume, progress)
+            except (SwarmError, OSError) as error:
+                progress.problem, progress.too_early = str(error), False
+            if progress.problem and progress.problem != before:
+                log.warning("the volume %s was not copied: %s", volume.spec.name, progress.problem)
+            self.changed()
+        del self._progress[volume_id]
+
+    def _has_stopping_tasks(self, volume: types.Volume) -> bool:
+        """Whether a volume that leaves this node only waits for its tasks. They may have a long grace period."""
+        users = self._store.users(volume.spec.name)
+        return bool(users) and not any(map(is_local, users))
+
+    async def _round(self, volume: types.Volume, progress: Progress) -> None:
+        from agent.volumes.replication.rounds import copy_round
+        from agent.volumes.replication.transfer import Target
+
+        name, home, peers = volume.spec.name, volume.home, self._mirror().peers
+        progress.moved = 0
+        if not home.HasField("leaving_since"):
+            progress.size = (await self._store.size(name) or 0) if home.next_node_id else 0
+        paces = {} if home.HasField("leaving_since") else {home.next_node_id: partial(self._pace, volume, progress)}
+        targets = {
+            id_: Target(f"node {peers[id_].name}", partial(self._connect, peers[id_]), paces.get(id_))
+            for id_ in copied_to(volume)
+            if id_ in peers
+        }
+        if home.HasField("leaving_since"):
+            if home.next_node_id in targets:  # stopped tasks do not wait for the other copies
+                targets = {home.next_node_id: targets[home.next_node_id]}
+            async with self._store.unused(name) as source:
+                start = await self._label(volume)
+                start.left_at.CopyFrom(home.leaving_since)
+                made = await copy_round(start, source, targets, nullcontext, self._clock)
+        else:
+            commands = volume.spec.copies
+
+            def still() -> AbstractAsyncContextManager[None]:
+                if commands.before:
+                    return self._prepared(self._store.users(name), commands)
+                return self._freezer.frozen(lambda: self._store.users(name))
+
+            made = await copy_round(
+                await self._label(volume),
+                self._store.path(name),
+                targets,
+                still,
+                self._clock,
+                changing=bool(commands.before),
+                scratch=self._store.scratch,
+            )
+        progress.reached = frozenset(targets) - frozenset(made.problems)
+        problem = "; ".join(str(problem) for problem in made.problems.values())
+        if problem != progress.problem and any(isinstance(each, Conflict) for each in made.problems.values()):
+            self._store.history.fork(name)  # or further rounds would carry the position past that of the better copy
+        is_unheard = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
+        progress.too_early = is_unheard and not (progress.too_early or progress.problem)
+        progress.problem = "" if progress.too_early else problem
+        if unknown := [id_ for id_ in copied_to(volume) if id_ not in peers]:
+            progress.problem = f"the address of node {unknown[0]} is not known yet"
+        progress.froze = made.froze
+        progress.sent_ahead_to = ""
+        if home.next_node_id in made.ahead and not home.HasField("leaving_since"):
+            # A move needs neither the other copies nor a frozen pass, which a busy database may never complete.
+            progress.sent_ahead_to, progress.problem, progress.reached = home.next_node_id, "", frozenset(targets)
+        if home.HasField("leaving_since") and not (problem or progress.problem):
+            progress.settled.CopyFrom(home.leaving_since)
+
+    async def _label(self, volume: types.Volume) -> About:
+        """What the copies of the next round are. Raises OSError."""
+        label = await next_label(self._store, volume.spec.name, self._freezer)
+        label.generation = volume.home.generation
+        return label
+
+    async def _pace(self, volume: types.Volume, progress: Progress, size: int) -> None:
+        """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was given up."""
+        current = self._mirror().find(types.Volume, volume.id)
+        if current is None or volume.home.next_node_id not in copied_to(current):
+            raise FailedPrecondition("the move was given up")
+        progress.moved += size
+        if current.home.rate and not current.home.HasField("leaving_since"):
+            await asyncio.sleep(size / current.home.rate)
+
+    @asynccontextmanager
+    async def _prepared(self, users: Sequence[str], commands: types.VolumeCopies) -> AsyncIterator[None]:
+        """Runs the volume's commands in its containers, before and after a copy."""
+        running = []
+        for user in users:
+            state = await self._freezer.runtime_of(user).state(user)
+            if state is not None and state.phase is ContainerPhase.RUNNING:
+                running.append(user)
+        try:
+            for user in running:
+                await self._execute(user, commands.before)
+            yield
+        finally:
+            for user in running:
+                if commands.after:
+                    await self._execute(user, commands.after)
+
+    async def _execute(self, container_id: str, command: str) -> None:
+        words = ("/bin/sh", "-c", command)
+        result = await self._freezer.runtime_of(container_id).exec(container_id, words, timeout=COMMAND_TIMEOUT)
+        if result.exit_code != 0:
+            said = result.output.decode(errors="replace").strip()[-200:]
+            ended = f"the command `{command}` ended with exit code {result.exit_code}"
+            raise FailedPrecondition(f"{ended}: {said}" if said else ended)
+
+
+def add_contents(description: types.NodeDescription, versions: Sequence[types.Contents]) -> None:
+    """Adds as many versions as fit. The managers compare the others by their generation."""
+    room = MAX_DESCRIPTION - description.ByteSize()
+    for each in versions:
+        room -= each.ByteSize() + 4
+        if room > 0:
+            description.contents.append(each)
+
+
+def _without_progress(report: types.Contents) -> types.Contents:
+    """Each round advances a copy. That alone is no reason for a report."""
+    if report.HasField("contents_at"):
+        report.ClearField("contents_at")
+        for tip in report.version.branches[-1:]:
+            tip.position = 0
+    return report
+
+
+def differs(told: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:
+    """Whether the managers need a new report. The last one is `age` seconds old."""
+    if age >= TELL_PERIOD:
+        return list(told) != list(held)
+    return list(map(_without_times, told)) != list(map(_without_times, held))
+
+
+def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
+    """Whether the home seems lost. Then this copy may become the volume, and the managers need its exact time."""
+    next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or EVERY)
+    return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
+
+
+def _without_times(held: types.HeldVolume) -> types.HeldVolume:
+    rest = types.HeldVolume()
+    rest.CopyFrom(held)
+    rest.ClearField("contents_at")
+    if held.HasField("froze"):  # the first one is news
+        rest.froze.FromSeconds(0)
+    return rest

@@ -1,0 +1,258 @@
+"""Makes one copy of a volume on other nodes, as the volume is at one moment.
+
+A round first sends the differences while containers run. Then this node captures the files that have changed since (`capture`),
+and freezes the containers for the end of that. After the thaw, a partial pass sends the captured files.
+
+* Without room for a capture, passes are repeated until little is left. Then containers are frozen while rsync reads the rest.
+  The same happens if a partial pass does not result in the right files.
+* Older agents take no partial pass. If their passes are slow, the whole volume is captured.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import secrets
+import tempfile
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from swarm.clock import Clock, timestamp
+from swarm.errors import Conflict, DeadlineExceeded, ResourceExhausted, SwarmError
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.copies_pb2 import CopyTransfer
+
+from agent.volumes.file_lists import write_list
+from agent.volumes.replication.capture import MAX_FROZEN, MAX_PASSES, SHORT, SYNC_TIMEOUT, Capture, Still, settle
+from agent.volumes.replication.transfer import Steps, Target, send
+
+log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Round:
+    """The result of one round."""
+
+    contents_at: float  # seconds since the epoch
+    froze: float  # seconds
+    sent: int  # bytes
+    problems: Mapping[str, SwarmError] = field(default_factory=dict)  # node id → why it has no new copy
+    ahead: frozenset[str] = frozenset()  # the nodes that took all but the last differences
+
+
+async def copy_round(
+    start: CopyTransfer.Start,
+    source: Path,
+    targets: Mapping[str, Target],
+    still: Still,
+    clock: Clock,
+    *,
+    changing: bool = False,
+    scratch: Callable[[], AbstractAsyncContextManager[Path]] | None = None,
+) -> Round:
+    """Copies `source` to all targets, which are keyed by node id. In the context `still()` no container changes the files.
+
+    `start` names the volume. `changing`: files change even then, because a command prepared the containers instead.
+    `scratch` makes a directory for a capture. Raises SwarmError if the files cannot be kept still or captured."""
+    passes = _Passes(targets)
+    making = _Making(start, source, passes, still, clock, changing)
+    try:
+        if start.HasField("left_at"):
+            await making.send_unused()
+            ahead = frozenset(passes.waiting())
+        else:
+            await making.send_ahead(until_exact=scratch is not None and not changing)
+            ahead = frozenset(passes.waiting())
+            if scratch is not None and not changing:
+                await making.send_captured(scratch)
+            if passes.waiting():
+                await making.send_frozen()
+    finally:
+        with passes.listing:
+            await passes.cancel()
+    return Round(making.at, 0.0 if changing else making.froze, passes.sent, passes.problems, ahead)
+
+
+@dataclass
+class _Making:
+    """The steps of one round."""
+
+    start: CopyTransfer.Start
+    source: Path
+    passes: _Passes
+    still: Still
+    clock: Clock
+    changing: bool
+    moment: str = field(default_factory=lambda: secrets.token_hex(8))  # joins a partial pass to the one before
+    settled_at: float = 0.0
+    took: float = math.inf  # seconds of the last pass ahead
+    at: float = 0.0  # when the files were still
+    froze: float = 0.0  # seconds
+
+    async def send_unused(self) -> None:
+        """Nothing will write any more, so one pass is enough, however long it takes."""
+        async with self.still():
+            await self._list()
+            self.at = self.clock.wall()
+            await self.passes.send(self._last(), self.source)
+
+    async def send_ahead(self, *, until_exact: bool = False) -> None:
+        """Sends differences until little is left. `until_exact`: or until a partial pass can follow."""
+        start = _copy_of(self.start, moment=self.moment)
+        start.ClearField("contents_at")
+        for _ in range(MAX_PASSES):
+            began = self.clock.monotonic()
+            await self._list()
+            await self.passes.send(start, self.source, changing=True)
+            self.took, before = self.clock.monotonic() - began, self.took
+            is_exact = self.passes.are_modern and not self.passes.missed_files
+            if (until_exact and is_exact) or self.took <= SHORT or self.took > before / 2:
+                break
+
+    async def send_captured(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
+        """Completes the copies if it can. Afterwards, little is left for the targets that still wait."""
+        passes = self.passes
+        partial, targets = passes.are_modern, passes.waiting()
+        if not targets or passes.missed_files or (not partial and self.took <= SHORT):
+            return
+        try:
+            async with scratch() as directory:
+                async with Capture(self.source, directory, self.clock, passes.listing, whole=not partial) as capture:
+                    await capture.prepare()
+                    self.at = self.clock.wall()
+                    async with self._frozen():
+                        await capture.take(MAX_FROZEN)
+                    await capture.build(directory / "content")
+                await passes.send(self._last(self.moment if partial else ""), directory / "content", partial=partial)
+            passes.done = set(passes.waiting())
+        except ResourceExhausted as error:
+            log.info("the rest of the volume %s is sent while its containers are frozen: %s", self.start.volume, error)
+        for id_ in targets:
+            if isinstance(passes.problems.get(id_), Conflict):
+                log.info("the volume %s is sent again: %s", self.start.volume, passes.problems.pop(id_))
+        if passes.waiting():
+            await self.send_ahead()
+
+    async def send_frozen(self) -> None:
+        """rsync reads the files while they are still."""
+        passes, limit = self.passes, SYNC_TIMEOUT if self.changing else MAX_FROZEN
+        self.at = self.clock.wall()
+        passes.begin(self._last(), self.source, changing=self.changing)
+        await passes.ready()
+        async with self._frozen():
+            began = self.clock.monotonic()
+            try:
+                async with asyncio.timeout(limit):
+                    await write_list(self.source, self.settled_at, passes.listing)
+            except TimeoutError as error:
+                raise DeadlineExceeded(
+                    f"the files of the volume {self.start.volume} cannot be listed within {limit:g} s"
+                ) from error
+            passes.go()
+            await passes.read(limit, spent=self.clock.monotonic() - began)
+        passes.confirm()
+        await passes.finish()
+
+    @asynccontextmanager
+    async def _frozen(self) -> AsyncIterator[None]:
+        async with self.still():
+            began = self.clock.monotonic()
+            yield
+        self.froze += self.clock.monotonic() - began
+
+    async def _list(self) -> None:
+        self.settled_at = await settle(self.source, self.clock)
+        await write_list(self.source, self.settled_at, self.passes.listing)
+
+    def _last(self, moment: str = "") -> CopyTransfer.Start:
+        """Starts a pass that completes the copy."""
+        last = _copy_of(self.start, moment=moment)
+        last.contents_at.CopyFrom(timestamp(self.at))
+        return last
+
+
+def _copy_of(start: CopyTransfer.Start, moment: str) -> CopyTransfer.Start:
+    copy = CopyTransfer.Start()
+    copy.CopyFrom(start)
+    copy.moment = moment
+    return copy
+
+
+class _Passes:
+    """Passes to several targets at once. A target that fails gets no further ones."""
+
+    def __init__(self, targets: Mapping[str, Target]) -> None:
+        self.listing = tempfile.TemporaryFile()  # noqa: SIM115  `copy_round` closes it
+        self.sent = 0
+        self.problems: dict[str, SwarmError] = {}
+        self.done: set[str] = set()
+        self.are_modern = self.missed_files = False  # of the last passes; see `Steps`
+        self._targets = targets
+        self._running: dict[str, tuple[asyncio.Task[int], Steps]] = {}
+
+    def waiting(self) -> list[str]:
+        """The targets that get the next pass."""
+        return [id_ for id_ in self._targets if id_ not in self.problems and id_ not in self.done]
+
+    async def send(
+        self, start: CopyTransfer.Start, source: Path, *, changing: bool = False, partial: bool = False
+    ) -> None:
+        """A pass that no container waits for."""
+        self.begin(start, source, changing=changing, partial=partial)
+        self.go()
+        self.confirm()
+        await self.finish()
+
+    def begin(self, start: CopyTransfer.Start, source: Path, *, changing: bool, partial: bool = False) -> None:
+        for id_ in self.waiting():
+            steps = Steps(self.listing, partial)
+            work = send(self._targets[id_], start, source, steps, changing=changing)
+            self._running[id_] = asyncio.create_task(work), steps
+
+    async def ready(self) -> None:
+        """Waits until all targets are ready, or have failed."""
+        for _, steps in self._running.values():
+            await steps.ready.wait()
+
+    def go(self) -> None:
+        for _, steps in self._running.values():
+            steps.go.set()
+
+    def confirm(self) -> None:
+        """What was read may become the copy."""
+        for _, steps in self._running.values():
+            steps.valid.set()
+
+    async def read(self, timeout: float, spent: float) -> None:
+        """Waits until nobody reads the files any more. Ends passes that need longer than `timeout` seconds."""
+        try:
+            async with asyncio.timeout(timeout - spent):
+                for _, steps in self._running.values():
+                    await steps.read.wait()
+        except TimeoutError:
+            for id_, (task, steps) in list(self._running.items()):
+                if not steps.read.is_set():
+                    del self._running[id_]
+                    await cancelled(task)
+                    self.problems[id_] = DeadlineExceeded(
+                        f"{self._targets[id_].name} did not take the last differences within {timeout:g} s"
+                    )
+
+    async def finish(self) -> None:
+        """Waits until the targets have everything on their disks."""
+        for id_, (task, _) in self._running.items():
+            try:
+                self.sent += await task
+            except SwarmError as error:
+                self.problems[id_] = error
+        succeeded = [steps for id_, (_, steps) in self._running.items() if id_ not in self.problems]
+        self.are_modern = all(steps.is_modern for steps in succeeded)
+        self.missed_files = any(steps.missed_files for steps in succeeded)
+        self._running = {}
+
+    async def cancel(self) -> None:
+        running, self._running = self._running, {}
+        await cancelled(*(task for task, _ in running.values()))

@@ -1,0 +1,334 @@
+"""One pass of a copy: connects the rsync of this node with the one of another node, through a gRPC call between the agents."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import zlib
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import IO, Any
+
+import grpc
+from swarm.errors import (
+    DeadlineExceeded,
+    InvalidArgument,
+    ResourceExhausted,
+    SwarmError,
+    Unavailable,
+    from_rpc,
+)
+from swarm.rpc.cancellation import cancelled, carried_through, raise_if_cancelled
+from swarm.v1.copies_pb2 import CopyTransfer
+from swarm.v1.copies_pb2_grpc import NodeCopiesStub
+
+from agent.volumes import file_lists
+from agent.volumes.copies import CopyStore
+from agent.volumes.replication import rsync
+
+START_TIMEOUT = 60.0  # the peer may have to remove an older copy first
+STALLED = 900.0  # seconds without a byte in either direction, after which a pass fails
+FASTEST_DISK = 4e9  # bytes per second; with the free space, this gives the time until the next look at it
+ROOM_PERIODS = 0.002, 0.25  # the shortest and longest such time, in seconds
+STOP_TIMEOUT = 10.0  # seconds in which the sender stops writing after the receiver has failed
+_CALL_ENDED = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError)
+
+
+@dataclass(frozen=True)
+class Target:
+    """Another node that gets a copy."""
+
+    name: str  # for messages
+    connect: Callable[[], grpc.aio.Channel]
+    pace: Callable[[int], Awaitable[None]] | None = None  # awaited with the size of each piece, unless containers wait
+
+
+@dataclass
+class Steps:
+    """Synchronizes a pass with the containers that write the files. `ready` and `read` are also set if it fails."""
+
+    listing: IO[bytes]  # the versions of the files; the caller writes them before `go`
+    partial: bool = False  # the source has only what changed since the pass with the same `moment`
+    is_modern: bool = False  # a result: the other node takes partial passes and packed data
+    missed_files: bool = False  # a result, only of a pass that does not complete the copy
+    ready: asyncio.Event = field(default_factory=asyncio.Event)  # the other node is ready
+    go: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: now read the files
+    read: asyncio.Event = field(default_factory=asyncio.Event)  # nobody reads the files any more
+    valid: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: the files were as they should be
+
+
+async def send(target: Target, start: CopyTransfer.Start, source: Path, steps: Steps, *, changing: bool = False) -> int:
+    """Sends the differences between `source` and the copy of another node. Returns how many bytes that took.
+
+    Returns when the other node has everything on its disk. `changing`: files may change meanwhile. Raises SwarmError."""
+    try:
+        async with target.connect() as channel:
+            call: Any = NodeCopiesStub(channel).Receive()
+            try:
+                steps.is_modern = await _begin(call, start, target.name)
+                steps.ready.set()
+                await steps.go.wait()
+                async with asyncio.timeout(STALLED) as deadline:
+                    return await _send(_Watched(call, deadline), start, source, target, steps, changing=changing)
+            except TimeoutError as error:
+                raise DeadlineExceeded(
+                    f"the copy to {target.name} made no progress for {STALLED:g} s; check the disks of both nodes"
+                ) from error
+            except ResourceExhausted as error:
+                raise ResourceExhausted(
+                    f"{target.name} has no room for the copy: {error}; free some space there"
+                ) from error
+            finally:
+                call.cancel()
+    finally:
+        steps.ready.set()
+        steps.read.set()
+
+
+class _Watched:
+    """A call whose messages put off a deadline."""
+
+    def __init__(self, call: Any, deadline: asyncio.Timeout) -> None:
+        self.done_writing = call.done_writing
+        self._call, self._deadline = call, deadline
+
+    async def read(self) -> Any:
+        answer = await self._call.read()
+        self._put_off()
+        return answer
+
+    async def write(self, message: CopyTransfer) -> None:
+        await self._call.write(message)
+        self._put_off()
+
+    def _put_off(self) -> None:
+        if not self._deadline.expired():
+            self._deadline.reschedule(asyncio.get_running_loop().time() + STALLED)
+
+
+async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> bool:
+    """Returns whether the peer takes partial passes."""
+    try:
+        async with asyncio.timeout(START_TIMEOUT):
+            await call.write(CopyTransfer(start=start))
+            answer = await call.read()
+            return answer is not grpc.aio.EOF and answer.partial
+    except TimeoutError as error:
+        raise Unavailable(f"{peer} did not begin to take a copy within {START_TIMEOUT:g} s") from error
+    except grpc.aio.AioRpcError as error:
+        raise from_rpc(error, peer) from error
+
+
+async def _send(
+    call: _Watched, start: CopyTransfer.Start, source: Path, target: Target, steps: Steps, *, changing: bool
+) -> int:
+    async with rsync.sender(source, partial=steps.partial) as end:
+        answers = asyncio.create_task(_answers(call, end, target.name))
+        sending = asyncio.create_task(_pass_on(end, call, steps, target.pace if changing else None))
+        try:
+            await asyncio.wait([answers, sending], return_when=asyncio.FIRST_COMPLETED)
+            if answers.done() or (size := await sending) is None:
+                await answers
+                raise Unavailable(f"{target.name} ended the copy early")
+            try:
+                steps.missed_files = await end.ended(_accepted(start) if changing else ()) == rsync.FILES_FAILED
+            except SwarmError:
+                steps.read.set()
+                await _raise_peers_error(call, answers)
+                raise
+            steps.read.set()
+            await steps.valid.wait()
+            with contextlib.suppress(*_CALL_ENDED):
+                await call.write(CopyTransfer(end=True))
+                await call.done_writing()
+            await answers
+            return size
+        finally:
+            await cancelled(answers, sending)
+
+
+async def _raise_peers_error(call: _Watched, answers: asyncio.Task[None]) -> None:
+    """Call this after our rsync has failed. Returns if the peer has only noticed that."""
+    with contextlib.suppress(Unavailable, TimeoutError):
+        async with asyncio.timeout(START_TIMEOUT):
+            with contextlib.suppress(*_CALL_ENDED):
+                await call.done_writing()
+            await answers
+
+
+def _accepted(start: CopyTransfer.Start) -> tuple[int, ...]:
+    """rsync's exit codes that do not fail a pass over changing files. A complete copy has every file that still exists."""
+    return (rsync.FILES_VANISHED,) if start.HasField("contents_at") else (rsync.FILES_VANISHED, rsync.FILES_FAILED)
+
+
+async def _pass_on(
+    end: rsync.End, call: _Watched, steps: Steps, pace: Callable[[int], Awaitable[None]] | None
+) -> int | None:
+    """Sends the list and then rsync's bytes. Returns their number, or None if the call has ended."""
+    size = 0
+    with contextlib.suppress(*_CALL_ENDED):
+        for piece in file_lists.packed(steps.listing):
+            await call.write(CopyTransfer(versions=piece))
+            size += len(piece)
+        await call.write(CopyTransfer(versions=b"", partial=steps.partial))
+        while data := await end.read():
+            message = _packed(data) if steps.is_modern else CopyTransfer(data=data)
+            await call.write(message)
+            size += (length := message.ByteSize())
+            if pace is not None:
+                await pace(length)
+        return size
+    raise_if_cancelled()
+    return None
+
+
+def _packed(data: bytes) -> CopyTransfer:
+    """rsync sends holes as zeros. A sample of the bytes shows whether there are many."""
+    sample = data[::251]
+    if 2 * sample.count(0) < len(sample):
+        return CopyTransfer(data=data)
+    return CopyTransfer(packed=zlib.compress(data, 1))
+
+
+def _unpacked(message: CopyTransfer) -> bytes:
+    """Raises InvalidArgument."""
+    try:
+        return message.data or zlib.decompressobj().decompress(message.packed, 2 * rsync.PIECE_BYTES)
+    except zlib.error as error:
+        raise InvalidArgument(f"a piece of the copy is damaged: {error}") from error
+
+
+async def _answers(call: _Watched, end: rsync.End, peer: str) -> None:
+    """Passes the peer's bytes on to rsync until the call ends. Raises the peer's error."""
+    try:
+        while (answer := await call.read()) is not grpc.aio.EOF:
+            if answer.end:
+                end.close()
+            else:
+                await end.write(answer.data)
+    except grpc.aio.AioRpcError as error:
+        raise from_rpc(error, peer) from error
+    finally:
+        end.close()
+
+
+async def receive(
+    copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer]
+) -> AsyncGenerator[CopyTransfer, None]:
+    """The other side of `send`. Yields the answers. If the last pass succeeds, this node's copy is replaced. Raises
+    SwarmError."""
+    async with copies.hold(start.volume):
+        try:
+            target = await copies.begin(start)
+            huge = await rsync.has_huge_file(target)  # before the answer, upon which the sender may freeze containers
+            yield CopyTransfer(start=start, partial=True)
+            listing = _Listing(requests)
+            try:
+                await copies.compare(start.volume, listing.pieces())
+            except SwarmError:
+                yield CopyTransfer(end=True)
+                await _let_stop(_skip(requests))
+                raise
+            async with (
+                rsync.receiver(target, huge=huge, partial=listing.partial) as end,
+                contextlib.aclosing(_take(copies, start, requests, end)) as answers,
+            ):
+                async for answer in answers:
+                    yield answer
+            await copies.finish(start, partial=listing.partial)
+        except ResourceExhausted:
+            await carried_through(copies.drop_incoming(start.volume))
+            raise
+
+
+async def _take(
+    copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer], end: rsync.End
+) -> AsyncGenerator[CopyTransfer, None]:
+    """Connects the receiving rsync with the sender, until both ends have succeeded."""
+    feed = _Feed(end, partial(copies.make_room, start.volume))
+    feeding, watching = asyncio.create_task(feed.run(requests)), asyncio.create_task(feed.watch())
+    try:
+        while data := await end.read():
+            yield CopyTransfer(data=data)
+        stopped = Unavailable(f"the sender stopped; the copy of the volume {start.volume} is as it was")
+        if feeding.done() and not feeding.result():
+            raise stopped
+        yield CopyTransfer(end=True)
+        try:
+            if feed.problem is not None:
+                raise feed.problem
+            code = await end.ended((rsync.FILES_VANISHED, rsync.FILES_FAILED))  # the sender knows which files failed
+        except SwarmError:
+            await _let_stop(feeding)
+            raise
+        if not await feeding or code not in (0, *_accepted(start)):
+            raise stopped
+    finally:
+        await cancelled(feeding, watching)
+
+
+async def _let_stop(reading: Awaitable[object]) -> None:
+    """Call this before a call fails. gRPC loses the error if the sender still writes."""
+    with contextlib.suppress(TimeoutError):
+        await asyncio.wait_for(reading, STOP_TIMEOUT)
+
+
+async def _skip(requests: AsyncIterator[CopyTransfer]) -> None:
+    async for _ in requests:
+        pass
+
+
+class _Listing:
+    """The sender's list of files."""
+
+    def __init__(self, requests: AsyncIterator[CopyTransfer]) -> None:
+        self.partial = False  # known after the last piece
+        self._requests = requests
+
+    async def pieces(self) -> AsyncIterator[bytes]:
+        async for request in self._requests:
+            if not request.versions:
+                self.partial = request.partial
+                return
+            yield request.versions
+        raise Unavailable("the sender stopped; the copy is as it was")
+
+
+class _Feed:
+    """Passes the sender's bytes on to rsync, and kills it before it uses the reserve of the disk."""
+
+    def __init__(self, end: rsync.End, make_room: Callable[[], Awaitable[float]]) -> None:
+        self.problem: SwarmError | None = None  # why rsync was killed
+        self._end, self._make_room = end, make_room
+        self._checking = asyncio.Lock()
+
+    async def run(self, requests: AsyncIterator[CopyTransfer]) -> bool:
+        """Returns whether the sender's rsync succeeded."""
+        try:
+            async for request in requests:
+                if request.end:
+                    return True
+                await self._check()
+                await self._end.write(_unpacked(request))
+            return False
+        finally:
+            self._end.close()
+
+    async def watch(self) -> None:
+        """rsync also writes without new bytes, when it builds a file from the old one."""
+        shortest, longest = ROOM_PERIODS
+        while self.problem is None:
+            room = await self._check()
+            await asyncio.sleep(min(max(room / FASTEST_DISK, shortest), longest))
+
+    async def _check(self) -> float:
+        """Returns how many bytes rsync may write."""
+        async with self._checking:
+            try:
+                return await self._make_room()
+            except ResourceExhausted as error:
+                self.problem = error
+                self._end.kill()
+                return 0

@@ -1,0 +1,150 @@
+"""The generic calls: they create, list, update and remove objects of all kinds that have no calls of their own.
+
+`PLAIN` lists these kinds and the additional checks of the API for each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from google.protobuf.any_pb2 import Any as Packed
+from swarm.errors import Conflict, InvalidArgument
+from swarm.identity.authorization import Target, authorize
+from swarm.ids import IdSource
+from swarm.packing import packed, unpacked
+from swarm.rpc.servers import current_peer
+from swarm.specs.checks import check_labels, check_name
+from swarm.specs.volumes import check_volume_spec
+from swarm.v1 import control_pb2
+
+from orchestrator.api import credentials
+from orchestrator.api.hidden import keep_hidden, shown, values_at
+from orchestrator.api.in_use import check_unused
+from orchestrator.api.listing import Predicate, matching, page
+from orchestrator.api.lists import COMMON_FILTERS, by_name
+from orchestrator.api.lookup import find
+from orchestrator.api.volumes import backups, declarations
+from orchestrator.store import Change, Create, Kind, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.validation.files import MAX_CONFIG_BYTES, MAX_SECRET_BYTES, check_file_spec
+
+MAX_NAME = 64  # characters; more than in a DNS label, because these names are not used in DNS
+
+
+def _accept(*_: Any) -> None:
+    """Checks nothing."""
+
+
+def _check_name(name: str) -> None:
+    check_name("name", name, dots=True, maximum=MAX_NAME)
+
+
+@dataclass(frozen=True)
+class Checks:
+    """The checks for one kind, in addition to those of labels. Each raises a SwarmError."""
+
+    name: Callable[[str], None] = _check_name
+    spec: Callable[[Any], None] = _accept  # takes the spec of a request
+    creation: Callable[[Snapshot, Any], None] = _accept  # takes the spec of a new object
+    update: Callable[[Snapshot, Any, Any], None] = _accept  # takes the stored spec and the new one
+    removal: Callable[[Snapshot, Any], None] = _accept  # takes the object to remove
+    filters: Mapping[str, Predicate[Any]] = field(default_factory=dict)  # in addition to id, name and label
+
+
+PLAIN: dict[Kind[Any], Checks] = {
+    kinds.SECRET: Checks(
+        spec=check_file_spec(1, MAX_SECRET_BYTES),
+        update=backups.check_secret_update,
+        removal=backups.check_secret_removal,
+    ),
+    kinds.CONFIG: Checks(spec=check_file_spec(0, MAX_CONFIG_BYTES)),
+    kinds.VOLUME: Checks(
+        spec=check_volume_spec,
+        creation=declarations.check_new,
+        update=declarations.check_update,
+        removal=declarations.check_removal,
+    ),
+    kinds.LOGIN: Checks(credentials.check_registry, spec=credentials.check_login_spec, creation=credentials.check_room),
+}
+
+
+def called(method: str, name: str) -> Kind[Any]:
+    """The kind with this name, if the caller may use `method` on it. Raises InvalidArgument, PermissionDenied."""
+    kind = next((kind for kind in PLAIN if kind.name == name), None)
+    if kind is None:
+        known = ", ".join(kind.name for kind in PLAIN) or "none"
+        raise InvalidArgument(f"kind: {name!r} has no plain calls; the kinds that have are: {known}")
+    authorize(current_peer(), f"/swarm.v1.Control/{method}", Target(name))
+    return kind
+
+
+def create_object(snapshot: Snapshot, kind: Kind[Any], spec: Packed, *, ids: IdSource) -> list[Change]:
+    """Raises InvalidArgument, AlreadyExists."""
+    created = kind.message(id=ids(), spec=_spec(kind, spec))
+    if kind.versioned:
+        created.number = 1
+    _check_spec(kind, created.spec)
+    PLAIN[kind].creation(snapshot, created.spec)
+    return [Create(created)]
+
+
+def list_objects(
+    snapshot: Snapshot, kind: Kind[Any], request: control_pb2.ListRequest
+) -> control_pb2.ListObjectsResponse:
+    table = snapshot.table(kind)
+    current = (obj for obj in table if not table.is_outdated(obj))
+    found = matching(current, request.filters, {**COMMON_FILTERS, **PLAIN[kind].filters})
+    objects, token = page(found, by_name, request.page_size, request.page_token)
+    return control_pb2.ListObjectsResponse(
+        objects=[packed(shown(obj, listed=True)) for obj in objects], next_page_token=token
+    )
+
+
+def update_object(
+    snapshot: Snapshot, kind: Kind[Any], request: control_pb2.UpdateObjectRequest, *, ids: IdSource
+) -> list[Change]:
+    """Raises NotFound, Conflict (another version), InvalidArgument."""
+    stored = find(snapshot, kind, request.reference)
+    name = stored.spec.name
+    if snapshot.table(kind).is_outdated(stored):
+        raise Conflict(f'{kind.name} "{name}" has a newer version than {stored.id}; name it "{name}"')
+    if request.version != stored.meta.version:
+        raise Conflict(
+            f'{kind.name} "{name}" changed since it was read (it is at version {stored.meta.version}, not '
+            f"{request.version}); read it again and repeat"
+        )
+    changed = copy_of(stored)
+    changed.spec.CopyFrom(_spec(kind, request.spec))
+    keep_hidden(changed, stored)
+    if changed.spec.name != name:
+        raise InvalidArgument(f'name: {kind.name} "{name}" cannot be renamed; create another')
+    _check_spec(kind, changed.spec)
+    PLAIN[kind].update(snapshot, stored.spec, changed.spec)
+    if values_at(changed, kind.versioned) != values_at(stored, kind.versioned):
+        changed.id, changed.number = ids(), stored.number + 1
+        changed.ClearField("meta")
+        return [Create(changed)]
+    return [Update(changed)] if changed != stored else []
+
+
+def remove_object(snapshot: Snapshot, kind: Kind[Any], obj: Any) -> list[Change]:
+    """Raises InUse, and what the kind's `removal` check raises."""
+    versions = snapshot.table(kind).versions(obj.spec.name)
+    keys = {(kind, version.id) for version in versions}
+    check_unused(snapshot, f'{kind.name} "{obj.spec.name}"', lambda task: not keys.isdisjoint(kinds.named_by(task)))
+    PLAIN[kind].removal(snapshot, obj)
+    return [Remove(kind, version.id) for version in versions]
+
+
+def _spec(kind: Kind[Any], spec: Packed) -> Any:
+    wanted = kind.message.DESCRIPTOR.fields_by_name["spec"].message_type
+    if not spec.Is(wanted):
+        raise InvalidArgument(f"spec: a {kind.name} needs a {wanted.name}, not {spec.TypeName() or 'nothing'}")
+    return unpacked(spec)
+
+
+def _check_spec(kind: Kind[Any], spec: Any) -> None:
+    PLAIN[kind].name(spec.name)
+    check_labels("labels", spec.labels)
+    PLAIN[kind].spec(spec)

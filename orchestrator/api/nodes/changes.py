@@ -1,0 +1,119 @@
+"""Decides the changes for updating and removing a node.
+
+A manager cannot be demoted or removed if the remaining managers would have no quorum. The error says how many are reachable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.clock import seconds_of
+from swarm.errors import AlreadyExists, Conflict, FailedPrecondition
+from swarm.specs.schedules import show_time
+from swarm.v1 import types_pb2
+
+from orchestrator.consensus import ConsensusStatus
+from orchestrator.controllers.volumes.primaries import successor_copy
+from orchestrator.controllers.volumes.removed_nodes import remember_volumes
+from orchestrator.identity.membership import require_cluster
+from orchestrator.identity.revocation import revoke
+from orchestrator.scheduler.volumes.contents import candidates
+from orchestrator.scheduler.volumes.placement import copies_of
+from orchestrator.scheduler.volumes.primaries import data_on
+from orchestrator.store import Change, Remove, Snapshot, Update, copy_of, kinds
+from orchestrator.store.tables import node_name
+
+
+def update_node(
+    node: types_pb2.Node, spec: types_pb2.NodeSpec, version: int, status: ConsensusStatus, snapshot: Snapshot
+) -> list[Change]:
+    """Expects a valid `spec`. Raises Conflict, FailedPrecondition (no quorum), AlreadyExists (name)."""
+    if version != node.meta.version:
+        raise Conflict(
+            f'node "{node_name(node)}" changed since it was read (it is at version {node.meta.version}, not {version}); '
+            "read it again and repeat"
+        )
+    if spec.name and spec.name != node.spec.name:
+        _check_name_free(snapshot, node, spec.name)
+    if _is_manager(node) and spec.desired_role == types_pb2.NODE_ROLE_WORKER:
+        check_quorum_without(node, status, snapshot, doing="demoting")
+    if spec == node.spec:
+        return []
+    changed = copy_of(node)
+    changed.spec.CopyFrom(spec)
+    return [Update(changed)]
+
+
+def remove_node(
+    snapshot: Snapshot, node: types_pb2.Node, status: ConsensusStatus, now: float, *, force: bool
+) -> list[Change]:
+    """Removes the node and revokes its certificate. Raises FailedPrecondition."""
+    name = node_name(node)
+    if _is_manager(node) or node.role == types_pb2.NODE_ROLE_MANAGER:
+        if not force:
+            raise FailedPrecondition(
+                f'node "{name}" is a manager; demote it first with `swarmctl node demote {name}`, or use --force'
+            )
+        if any(member.member.node_id == node.id for member in status.members):
+            check_quorum_without(node, status, snapshot, doing="removing")
+    elif node.status.state != types_pb2.NODE_STATE_DOWN and not force:
+        raise FailedPrecondition(
+            f'node "{name}" is not down; let it leave with `swarmctl swarm leave` on that host (it counts as down a few '
+            "seconds later), or use --force"
+        )
+    cluster = copy_of(require_cluster(snapshot))
+    revoke(cluster, node.id, now)
+    volumes = dict(remember_volumes(snapshot, node, now, given_up=True))
+    return [Remove(kinds.NODE, node.id), Update(cluster), *volumes.values()]
+
+
+def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
+    """What is lost with a node: a warning for each service or volume that goes on with other contents, or waits."""
+    waits = "only older contents are left; `swarmctl status` names the ways out"
+    for service, name in sorted(data_on(snapshot, node.id).items()):
+        left = (each for each in candidates(snapshot, name) if not each.is_empty and not each.is_standalone)
+        volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
+        is_kept = volume.home.node_id or name in dict(remember_volumes(snapshot, node, 0.0, given_up=True))
+        if is_kept and any(each.node_id != node.id for each in left):
+            yield f'service "{service}" waits for its volume {name}: {waits}'
+        else:
+            yield f'service "{service}" goes on without its volume {name} of node "{node_name(node)}"'
+    for volume in snapshot.table(kinds.VOLUME):
+        if volume.home.node_id == node.id and copies_of(snapshot, volume):
+            if (copy := successor_copy(snapshot, volume)) is None:
+                yield f'the tasks of volume "{volume.spec.name}" wait: {waits}'
+            else:
+                at = show_time(seconds_of(copy.held.contents_at), "")
+                yield f'volume "{volume.spec.name}" goes on with its contents of {at}, on node "{node_name(copy.node)}"'
+
+
+def check_quorum_without(node: types_pb2.Node, status: ConsensusStatus, snapshot: Snapshot, *, doing: str) -> None:
+    """Raises FailedPrecondition if the managers would have no quorum without this node.
+
+    Managers that are being demoted do not count."""
+    leaving = {other.id for other in snapshot.nodes if not _is_manager(other)} | {node.id}
+    staying = [member for member in status.members if member.member.node_id not in leaving]
+    reachable = sum(member.reachable for member in staying)
+    quorum = len(staying) // 2 + 1
+    name = node_name(node)
+    if not staying:
+        raise FailedPrecondition(
+            f'node "{name}" is the only manager, and {doing} it would leave the swarm without one; promote another first'
+        )
+    if reachable < quorum:
+        raise FailedPrecondition(
+            f'{doing} node "{name}" would leave {len(staying)} managers, of which {reachable} can be reached '
+            f"and a quorum needs {quorum}; bring managers back, or promote others, first"
+        )
+
+
+def _check_name_free(snapshot: Snapshot, node: types_pb2.Node, name: str) -> None:
+    """Raises AlreadyExists if the name equals the name or host name of another node, so that references stay unambiguous."""
+    for other in snapshot.nodes:
+        if other.id != node.id and name in (other.spec.name, other.description.hostname):
+            which = "name" if name == other.spec.name else "host name"
+            raise AlreadyExists(f'name: "{name}" is the {which} of node {other.id} already; choose another name')
+
+
+def _is_manager(node: types_pb2.Node) -> bool:
+    return node.spec.desired_role == types_pb2.NODE_ROLE_MANAGER

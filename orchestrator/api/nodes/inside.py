@@ -1,0 +1,251 @@
+"""The gRPC service `Inside`, which gives users access to running tasks.
+
+Every manager serves it from its own replica, even if there is no leader. The manager finds the task's node and relays data
+between the caller and the node's agent. Each caller has its own call to the agent, so a slow reader does not delay others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shlex
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
+from typing import Any
+
+import grpc
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
+from swarm.identity.redaction import action_without_arguments
+from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.servers import current_peer, first_request
+from swarm.v1 import inside_pb2 as inside
+from swarm.v1 import types_pb2
+from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
+
+from orchestrator.api.lookup import find_service, find_task, name_of_task
+from orchestrator.api.nodes.agents import AgentChannel, in_turns
+from orchestrator.consensus import Consensus
+from orchestrator.store import Snapshot, Store
+from orchestrator.store.events import task_attributes
+from orchestrator.store.states import is_serving
+from orchestrator.store.tables import node_name
+from orchestrator.store.threads import aside
+
+log = logging.getLogger(__name__)
+
+LOOK_TIMEOUT = 3.0  # seconds for a node to report the resource usage of its tasks
+MAX_LOOKED = 20_000  # tasks; their figures fit into one message
+READ_TIMEOUT = 5.0  # seconds to catch up with the leader
+MAX_COMMAND = 200  # characters of a command in its event
+_ACTIONS = {"exec": "exec_start", "forward": "port-forward"}  # the other actions have the names of their commands
+
+
+class InsideService(InsideServicer):
+    """The servicer. `agent_channel` returns the connection to a node's agent. `record` writes an event."""
+
+    def __init__(
+        self,
+        store: Store,
+        consensus: Consensus,
+        agent_channel: AgentChannel,
+        record: Callable[[types_pb2.Event], Awaitable[None]],
+    ) -> None:
+        self._store = store
+        self._consensus = consensus
+        self._agent_channel = agent_channel
+        self._record = record
+        self._recording: set[asyncio.Task[None]] = set()
+
+    def _note(self, event: types_pb2.Event) -> None:
+        """Records who accesses a task. Nobody waits for this, because access must also work without a leader."""
+        attributes, action = event.attributes, action_without_arguments(event.action)
+        log.info("%s: %s in task %s on node %s", attributes["user"], action, event.id, attributes["node"])
+        recording = asyncio.create_task(self._recorded(event))
+        self._recording.add(recording)
+        recording.add_done_callback(self._recording.discard)
+
+    async def _recorded(self, event: types_pb2.Event) -> None:
+        try:
+            await self._record(event)
+        except SwarmError as error:
+            raise_if_cancelled()
+            action = action_without_arguments(event.action)
+            log.warning("only this log says that %s used %s: %s", event.attributes["user"], action, error)
+
+    async def Connect(
+        self, requests: AsyncIterator[inside.ConnectRequest], context: Any
+    ) -> AsyncIterator[inside.ConnectResponse]:
+        first = await first_request(requests)
+        opening = first.opening
+        task = await self._task(opening.reference, ended=opening.resume)
+        node = self._store.snapshot().nodes.get(task.node_id)
+        if node is None:
+            raise NotFound(f"the node of task {name_of_task(task)} was removed")
+        opened = inside.Opened(task_id=task.id, task_name=name_of_task(task), node_name=node_name(node))
+        if not opening.resume:
+            self._note(use_of(current_peer().name, opening, task, self._store.snapshot()))
+        opening.reference = task.id
+        async for answer in _passed_on(first, requests, NodeInsideStub(self._agent_channel(node)), opened.node_name):
+            if answer.HasField("opened"):
+                answer.opened.CopyFrom(opened)
+            yield answer
+
+    async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
+        """Asks the nodes of the tasks. Adds a notice for each node that does not answer."""
+        tasks = await self._looked_at(request.references)
+        if len(tasks) > MAX_LOOKED and request.hosts:
+            tasks = ()
+        elif len(tasks) > MAX_LOOKED:
+            raise InvalidArgument(
+                f"{len(tasks)} tasks are too many to look at; name services with at most {MAX_LOOKED}"
+            )
+        by_node: dict[str, list[types_pb2.Task]] = {}
+        for task in tasks:
+            by_node.setdefault(task.node_id, []).append(task)
+        if request.hosts and not request.references:
+            for node in self._store.snapshot().nodes:
+                if node.status.state != types_pb2.NODE_STATE_DOWN:
+                    by_node.setdefault(node.id, [])
+        answers = await in_turns(by_node, lambda node_id: self._look(node_id, by_node[node_id], request))
+        joined = inside.LookResponse()
+        for answer in answers:
+            joined.MergeFrom(answer)
+        return joined
+
+    async def _looked_at(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
+        """The running tasks that the references mean, or all running tasks if there are no references."""
+        if not references:
+            return await aside(self._store.snapshot(), lambda snapshot: list(filter(_runs, snapshot.tasks)))
+        found: dict[str, types_pb2.Task] = {}
+        for reference in references:
+            first = await self._task(reference)
+            snapshot = self._store.snapshot()
+            service = snapshot.services.get(first.service_id)
+            whole = service is not None and reference in (service.spec.name, service.id)
+            tasks = snapshot.tasks.of_service(first.service_id) if whole else (first,)
+            found.update((task.id, task) for task in tasks if _runs(task))
+        return found.values()
+
+    async def _look(self, node_id: str, tasks: list[types_pb2.Task], wanted: inside.LookRequest) -> inside.LookResponse:
+        node = self._store.snapshot().nodes.get(node_id)
+        if node is None:
+            return inside.LookResponse()
+        label = node_name(node)
+        names = {task.id: name_of_task(task) for task in tasks}
+        try:
+            request = inside.LookRequest(references=list(names), processes=wanted.processes, hosts=wanted.hosts)
+            answer: inside.LookResponse = await NodeInsideStub(self._agent_channel(node)).Look(
+                request, timeout=LOOK_TIMEOUT
+            )
+        except grpc.aio.AioRpcError as error:
+            raise_if_cancelled()
+            return inside.LookResponse(notices=[f'node "{label}" does not answer: {from_rpc(error, "its agent")}'])
+        for task in answer.tasks:
+            task.task_name, task.node_name = names[task.task_id], label
+        for host in answer.hosts:
+            host.node_id = node_id
+        return answer
+
+    async def _task(self, reference: str, *, ended: bool = False) -> types_pb2.Task:
+        """The task that a reference means. If `ended` is set, it may have ended."""
+        try:
+            return running_task(self._store.snapshot(), reference, ended=ended)
+        except (NotFound, FailedPrecondition):
+            # This manager's replica may be outdated.
+            if self._consensus.leadership().is_leader:
+                await self._consensus.read_barrier(timeout=READ_TIMEOUT)
+            elif not self._consensus.is_current():
+                raise Unavailable(
+                    f'this manager has no leader and knows no running task "{reference}"; try again later'
+                ) from None
+            return running_task(self._store.snapshot(), reference, ended=ended)
+
+
+def running_task(snapshot: Snapshot, reference: str, *, ended: bool = False) -> types_pb2.Task:
+    """The task with this name or id, or a running task of the service with this name.
+
+    Of a service's tasks on nodes that are up, it prefers those that serve, and then the lowest slot.
+
+    If `ended` is set, the named task may have ended. Raises NotFound, InvalidArgument (ambiguous), FailedPrecondition (not
+    running)."""
+    try:
+        service = find_service(snapshot, reference)
+    except NotFound:
+        try:
+            task = find_task(snapshot, reference)
+        except NotFound:
+            raise NotFound(
+                f'there is no service and no task "{reference}"; `swarmctl service ls` lists the services, and '
+                "`swarmctl ps --node NODE` the containers that people run by hand"
+            ) from None
+        if ended or _runs(task):
+            return task
+        state = types_pb2.TaskState.Name(task.status.state).removeprefix("TASK_STATE_").lower()
+        raise FailedPrecondition(f"task {name_of_task(task)} does not run: it is {state}") from None
+    running = [task for task in snapshot.tasks.of_service(service.id) if _runs(task) and _is_up(snapshot, task)]
+    if not running:
+        raise FailedPrecondition(
+            f'service "{reference}" has no task that runs; `swarmctl service ps {reference}` says why'
+        )
+    return min(running, key=lambda task: (not is_serving(task), task.slot, task.node_id, task.id))
+
+
+def _is_up(snapshot: Snapshot, task: types_pb2.Task) -> bool:
+    node = snapshot.nodes.get(task.node_id)
+    return node is not None and node.status.state != types_pb2.NODE_STATE_DOWN
+
+
+def _runs(task: types_pb2.Task) -> bool:
+    return task.status.state == types_pb2.TASK_STATE_RUNNING
+
+
+def use_of(who: str, opening: inside.Opening, task: types_pb2.Task, snapshot: Snapshot) -> types_pb2.Event:
+    """The event that says who accessed which task, and how."""
+    what = opening.WhichOneof("what") or ""
+    attributes = task_attributes(task, snapshot) | {"user": who}
+    action = _ACTIONS.get(what, what)
+    if what == "exec":
+        action += f": {shlex.join(opening.exec.arguments)[:MAX_COMMAND]}"
+    elif what == "copy":
+        attributes["path"] = opening.copy.path
+    elif what == "forward":
+        attributes["port"] = str(opening.forward.port)
+    return types_pb2.Event(type="task", action=action, id=task.id, attributes=attributes)
+
+
+async def _passed_on(
+    first: inside.ConnectRequest, requests: AsyncIterator[inside.ConnectRequest], agent: NodeInsideStub, node: str
+) -> AsyncIterator[inside.ConnectResponse]:
+    connect: Any = agent.Connect  # the generated types do not allow writing requests one by one
+    call = connect()
+    opened = asyncio.Event()
+    sending = asyncio.create_task(_send(first, requests, call, opened))
+    try:
+        async for answer in call:
+            opened.set()
+            yield answer
+    except grpc.aio.AioRpcError as error:
+        raise_if_cancelled()
+        raise from_rpc(error, f'the agent of node "{node}"') from error
+    except asyncio.CancelledError:  # the connection was closed, for example after our certificate was renewed
+        raise_if_cancelled()
+        raise Unavailable(f'the connection to node "{node}" was replaced; connect again') from None
+    finally:
+        call.cancel()
+        await cancelled(sending)
+
+
+async def _send(
+    first: inside.ConnectRequest, requests: AsyncIterator[inside.ConnectRequest], call: Any, opened: asyncio.Event
+) -> None:
+    """Sends all requests. Ignores connection errors, because reading the answers raises them too.
+
+    Sends only the first request before the first answer. If the agent refused that request while we write another one, gRPC
+    could report a broken connection instead of the reason."""
+    try:
+        await call.write(first)
+        await opened.wait()
+        async for request in requests:
+            await call.write(request)
+        await call.done_writing()
+    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        raise_if_cancelled()

@@ -1,0 +1,81 @@
+"""Passes the calls of people on to one node.
+
+A node's agent has no network port for people. So the managers serve `Containers` and `BuildHost`, and pass each call on to the
+agent of the node that its metadata names. Without a name, `BuildHost` always chooses the same node while that is ready and has
+room. So its cache of layers speeds up later builds, and an image that was built is there when it is pushed.
+
+The messages are passed on as bytes. The server hides what the caller may not see, as in every answer (`swarm.rpc.servers`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import grpc
+from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.identity.authorization import RELAYED
+from swarm.names import DISK_FULL, NODE_METADATA_KEY, some_of
+from swarm.rpc.servers import current_peer, first_request
+from swarm.rpc.streams import relayed
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.api.lookup import find_node
+from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
+
+log = logging.getLogger(__name__)
+
+_IMAGES = "/swarm.v1.BuildHost/"
+
+
+def build_host(snapshot: Snapshot) -> types.Node:
+    """The node that works with images for people outside: a worker rather than a manager. Raises FailedPrecondition."""
+    fitting = [
+        node
+        for node in snapshot.nodes
+        if node.status.state == types.NODE_STATE_READY
+        and node.spec.availability in (types.AVAILABILITY_UNSPECIFIED, types.AVAILABILITY_ACTIVE)
+        and not any(problem.kind == DISK_FULL for problem in node.description.problems)
+    ]
+    if not fitting:
+        raise FailedPrecondition("no node can build images: none is ready, active and has room on its disk")
+    return min(fitting, key=lambda node: (node.role == types.NODE_ROLE_MANAGER, node.number, node.id))
+
+
+def chosen_node(snapshot: Snapshot, reference: str, service: str) -> types.Node:
+    """The node for a call of `service`. Raises NotFound, InvalidArgument, FailedPrecondition."""
+    if reference:
+        return find_node(snapshot, reference)
+    if service == _IMAGES:
+        return build_host(snapshot)
+    names = some_of(sorted(map(node_name, snapshot.nodes)))
+    raise InvalidArgument(f"containers belong to one host, and this one is no node; choose with --node: {names}")
+
+
+class NodeCalls(grpc.GenericRpcHandler):
+    """Serves the gRPC services `BuildHost` and `Containers`."""
+
+    def __init__(self, snapshot: Callable[[], Snapshot], agent_channel: AgentChannel) -> None:
+        self._snapshot = snapshot
+        self._agent_channel = agent_channel
+
+    def service(self, handler_call_details: Any) -> Any:
+        called: str = handler_call_details.method
+        if called not in RELAYED:
+            return None
+        service, target = called[: called.rfind("/") + 1], RELAYED[called]
+        given = dict(handler_call_details.invocation_metadata or ())
+        reference = bytes(given.get(NODE_METADATA_KEY, b"")).decode(errors="replace")
+
+        async def pass_on(requests: AsyncIterator[bytes], context: Any) -> AsyncIterator[bytes]:
+            first = await first_request(requests)
+            node = chosen_node(self._snapshot(), reference, service)
+            log.info("%s: %s on node %s", current_peer().name, target, node_name(node))
+            method: Any = self._agent_channel(node).stream_stream(target)
+            async for answer in relayed(method, first, requests, f'the agent of node "{node_name(node)}"'):
+                yield answer
+
+        return grpc.stream_stream_rpc_method_handler(pass_on)

@@ -1,0 +1,132 @@
+"""The gRPC service `System`: asks the agents of all nodes about their hosts and joins the answers.
+
+Every manager serves it from its own replica, even if there is no leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from swarm.clock import Clock
+from swarm.errors import SwarmError
+from swarm.ids import IdSource
+from swarm.names import AGENT_PORT
+from swarm.v1 import system_pb2 as system
+from swarm.v1 import types_pb2
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.system_pb2_grpc import NodeSystemStub, SystemServicer
+
+from orchestrator.api.lookup import find_node
+from orchestrator.api.nodes.agents import AgentChannel, ask_agents, in_turns
+from orchestrator.api.nodes.diagnosis import clock_findings, partners, tunnel_findings
+from orchestrator.store import Snapshot, Store
+from orchestrator.store.tables import node_name
+
+if TYPE_CHECKING:
+    from swarm.v1.system_pb2_grpc import NodeSystemAsyncStub
+
+DISK_TIMEOUT = 300.0  # seconds; the node has to look at every file
+DIAGNOSIS_TIMEOUT = 60.0
+PROBES_TIMEOUT = 15.0
+
+AnswerT = TypeVar("AnswerT")
+
+
+class SystemService(SystemServicer):
+    """The servicer. `agent_channel` returns the connection to a node's agent."""
+
+    def __init__(self, store: Store, agent_channel: AgentChannel, *, clock: Clock, ids: IdSource) -> None:
+        self._store = store
+        self._clock = clock
+        self._ids = ids
+        self._agent_channel = agent_channel
+
+    async def GetDiskUsage(self, request: system.DiskUsageRequest, context: Any) -> system.DiskUsageResponse:
+        answers, missing = await self._ask(
+            request.nodes, lambda agent: agent.GetDiskUsage(request, timeout=DISK_TIMEOUT)
+        )
+        joined = system.DiskUsageResponse(missing=missing)
+        for node, answer in answers:
+            for usage in answer.usage:
+                usage.node_name = node_name(node)
+            joined.usage.extend(answer.usage)
+        return joined
+
+    async def Prune(self, request: system.PruneRequest, context: Any) -> system.PruneResponse:
+        answers, missing = await self._ask(request.nodes, lambda agent: agent.Prune(request, timeout=DISK_TIMEOUT))
+        joined = system.PruneResponse(missing=missing)
+        for node, answer in answers:
+            for pruned in answer.pruned:
+                pruned.node_name = node_name(node)
+            joined.pruned.extend(answer.pruned)
+        return joined
+
+    async def Diagnose(self, request: system.DiagnoseRequest, context: Any) -> system.DiagnoseResponse:
+        """Has the nodes look at themselves, and exchange packets with other nodes meanwhile."""
+        snapshot = self._store.snapshot()
+        chosen = {find_node(snapshot, reference).id for reference in request.nodes} or set(snapshot.nodes.ids())
+        response = system.DiagnoseResponse(nodes=sorted(node_name(snapshot.nodes[id_]) for id_ in chosen))
+        looks = in_turns(sorted(chosen), lambda id_: self._look(snapshot.nodes[id_], fix=request.fix))
+        of_tunnels, of_nodes = await asyncio.gather(self._exchange(snapshot, chosen), looks)
+        for findings in (of_tunnels, *of_nodes):
+            response.findings.extend(findings)
+        response.findings.sort(key=lambda finding: (finding.name, finding.type, finding.problem))
+        return response
+
+    async def _look(self, node: types_pb2.Node, *, fix: bool) -> list[Finding]:
+        asked = self._clock.wall()
+        request = system.DiagnoseRequest(fix=fix)
+        answers, missing = await self._ask([node.id], lambda agent: agent.Diagnose(request, timeout=DIAGNOSIS_TIMEOUT))
+        advice = f"start swarmd there, or open TCP port {node.description.agent_port or AGENT_PORT} for the managers"
+        findings = [Finding(type="swarmd", problem=each, advice=advice) for each in missing]
+        for _, diagnosis in answers:
+            findings += [*diagnosis.findings, *clock_findings(diagnosis, asked, self._clock.wall())]
+        for finding in findings:
+            finding.name = node_name(node)
+        return findings
+
+    async def _exchange(self, snapshot: Snapshot, chosen: Collection[str]) -> list[Finding]:
+        """Has each chosen node exchange probes with its `partners`."""
+        ready = [node for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY]
+        addresses = {node.id: node.description.address for node in ready}
+        names = {node.id: node_name(node) for node in ready}
+        peers = partners(sorted(names), chosen)  # ids are random, so each group has nodes of all racks
+        exchange_id = self._ids()
+        port = snapshot.cluster.spec.data_path_port if snapshot.cluster is not None else 0
+
+        def exchange(node: types_pb2.Node) -> Awaitable[system.ProbesResponse]:
+            others = {id_: addresses[id_] for id_ in peers[node.id]}
+            request = system.ProbesRequest(exchange_id=exchange_id, node_id=node.id, peers=others, port=port)
+            return NodeSystemStub(self._agent_channel(node)).ExchangeProbes(request, timeout=PROBES_TIMEOUT)
+
+        answers, _ = await ask_agents((snapshot.nodes[id_] for id_ in peers), exchange)
+        answered = {node.id: not isinstance(answer, SwarmError) for node, answer in answers}
+        findings = []
+        for node, answer in answers:
+            for finding in (
+                () if isinstance(answer, SwarmError) else tunnel_findings(answer.received, names, answered, port)
+            ):
+                finding.name = names[node.id]
+                findings.append(finding)
+        return findings
+
+    async def _ask(
+        self, references: Iterable[str], ask: Callable[[NodeSystemAsyncStub], Awaitable[AnswerT]]
+    ) -> tuple[list[tuple[types_pb2.Node, AnswerT]], list[str]]:
+        """Calls the agents of these nodes, or of all nodes. Returns the answers, and a sentence for each failure.
+
+        Raises NotFound, InvalidArgument."""
+        snapshot = self._store.snapshot()
+        nodes = {node.id: node for node in (find_node(snapshot, reference) for reference in references)}
+        answers, missing = await ask_agents(
+            nodes.values() or snapshot.nodes, lambda node: ask(NodeSystemStub(self._agent_channel(node)))
+        )
+        found = []
+        for node, answer in answers:
+            if isinstance(answer, SwarmError):
+                missing.append(f'node "{node_name(node)}": {answer}')
+            else:
+                found.append((node, answer))
+        return found, missing

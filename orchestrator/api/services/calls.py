@@ -1,0 +1,250 @@
+"""The calls about services: to create, change, watch, move and remove them, and to read their logs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from functools import partial
+
+from swarm.errors import InUse, SwarmError
+from swarm.specs.ports import port_key
+from swarm.specs.registries import registry_of
+from swarm.v1 import control_pb2, types_pb2
+from swarm.v1.node_pb2 import ResolveImageResponse
+
+from orchestrator.api import lists, views
+from orchestrator.api.calls import Calls, Context, there
+from orchestrator.api.credentials import check_service_login, own_auth, with_service_login
+from orchestrator.api.listing import fitting
+from orchestrator.api.lookup import find_service
+from orchestrator.api.progress import shown_progress, summarize
+from orchestrator.api.services import changes as services
+from orchestrator.api.services import port_conflicts
+from orchestrator.api.services.images import check_images, fits_no_node, pin_image
+from orchestrator.api.services.port_conflicts import check_ports_free
+from orchestrator.api.services.stacks import check_stack
+from orchestrator.api.volumes import moves as moving
+from orchestrator.api.volumes.single_writers import writer_warnings
+from orchestrator.controllers.moves import begin_moves
+from orchestrator.controllers.progress import TaskCounts, measure
+from orchestrator.controllers.stall_reason import SLOW
+from orchestrator.identity.membership import require_cluster
+from orchestrator.store import Change, Snapshot
+from orchestrator.store.threads import aside
+from orchestrator.validation import check_service_spec
+
+WATCH_PAUSE = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
+
+
+def _writer_warnings(snapshot: Snapshot, request: control_pb2.UpdateServiceRequest) -> list[str]:
+    with suppress(SwarmError):  # the update itself reports it, on the newest state
+        service = find_service(snapshot, request.reference)
+        spec = request.spec if request.version else services.scaled_spec(service, request.spec)
+        return [] if request.rollback else writer_warnings(snapshot, spec, service.spec)
+    return []
+
+
+class ServiceCalls(Calls):
+    """See the module's description."""
+
+    async def CheckImages(
+        self, request: control_pb2.CheckImagesRequest, context: Context
+    ) -> control_pb2.CheckImagesResponse:
+        default = require_cluster(self._store.snapshot()).spec.default_registry
+        return await check_images(request.images, lambda image: self._resolve(image, ""), default_registry=default)
+
+    async def CheckStack(
+        self, request: control_pb2.CheckStackRequest, context: Context
+    ) -> control_pb2.CheckStackResponse:
+        snapshot = await self._read()
+        answer = check_stack(snapshot, request, ids=self._ids)
+        used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
+        ports = [port for spec in request.services for port in spec.ports if port_key(port) not in used]
+        try:
+            await check_ports_free(snapshot, ports, self._agent_channel)
+        except InUse as error:
+            answer.problems.append(str(error))
+        return answer
+
+    async def CreateService(
+        self, request: control_pb2.CreateServiceRequest, context: Context
+    ) -> control_pb2.CreateServiceResponse:
+        check_service_spec(request.spec)
+        if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
+            snapshot = self._store.snapshot()
+            services.create_service(snapshot, request.spec, ids=self._ids)
+            await check_ports_free(snapshot, request.spec.ports, self._agent_channel)
+        warnings = self._check_login(request)
+        warnings += await self._pin(request, None)
+        warnings += writer_warnings(self._store.snapshot(), request.spec, None)
+
+        def decide(snapshot: Snapshot) -> list[Change]:
+            changes = services.create_service(snapshot, request.spec, ids=self._ids)
+            return with_service_login(snapshot, changes, "", request.login) if request.login.name else changes
+
+        written = await self._write(types_pb2.Service, request.request_id, decide)
+        return control_pb2.CreateServiceResponse(service=there(written), warnings=warnings)
+
+    async def ListServices(
+        self, request: control_pb2.ListRequest, context: Context
+    ) -> control_pb2.ListServicesResponse:
+        return await self._shown(request, lambda snapshot: lists.list_services(snapshot, request))
+
+    async def GetService(self, request: control_pb2.GetRequest, context: Context) -> control_pb2.GetServiceResponse:
+        def show(snapshot: Snapshot) -> control_pb2.GetServiceResponse:
+            service = find_service(snapshot, request.reference)
+            notices = port_conflicts.notices(snapshot, service)
+            return control_pb2.GetServiceResponse(summary=summarize(TaskCounts(snapshot), service), notices=notices)
+
+        return await self._shown(request, show)
+
+    async def UpdateService(
+        self, request: control_pb2.UpdateServiceRequest, context: Context
+    ) -> control_pb2.UpdateServiceResponse:
+        warnings = self._check_login(request)
+        if request.version and not request.rollback:
+            current = find_service(self._store.snapshot(), request.reference)
+            check_service_spec(request.spec)
+            warnings += await self._pin(request, current.spec.task, current.id)
+            new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
+            await check_ports_free(self._store.snapshot(), new_ports, self._agent_channel)
+        now = self._clock.wall()
+        warnings += _writer_warnings(self._store.snapshot(), request)
+        if request.dry_run:
+            preview = partial(services.preview_change, request=request, now=now, ids=self._ids)
+            answer = await aside(await self._read(), preview)
+            answer.warnings.extend(warnings)
+            return answer
+
+        def decide(snapshot: Snapshot) -> list[Change]:
+            changes = services.change_service(snapshot, request, now, ids=self._ids)
+            service_id = find_service(snapshot, request.reference).id
+            return with_service_login(snapshot, changes, service_id, request.login) if request.login.name else changes
+
+        written = await self._write(types_pb2.Service, request.request_id, decide)
+        service = written or find_service(self._store.snapshot(), request.reference)
+        return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)
+
+    async def SetServiceStopped(
+        self, request: control_pb2.SetServiceStoppedRequest, context: Context
+    ) -> control_pb2.UpdateServiceResponse:
+        written = await self._write(
+            types_pb2.Service,
+            request.request_id,
+            lambda snapshot: services.set_stopped(find_service(snapshot, request.reference), request.stopped),
+        )
+        return control_pb2.UpdateServiceResponse(
+            service=written or find_service(self._store.snapshot(), request.reference)
+        )
+
+    async def RebalanceServices(
+        self, request: control_pb2.RebalanceServicesRequest, context: Context
+    ) -> control_pb2.RebalanceServicesResponse:
+        now, answer = self._clock.wall(), control_pb2.RebalanceServicesResponse()
+
+        def decide(snapshot: Snapshot) -> list[Change]:
+            plan = services.plan_of(snapshot, request.references, now)
+            begun = [*plan.begin, *plan.later] if request.dry_run else plan.begin
+            moves = fitting(services.shown_moves(snapshot, begun), services.MAX_PREVIEWED)
+            answer.Clear()
+            answer.moves.extend(moves)
+            answer.unfinished = bool(plan.begin or plan.later or plan.under_way)
+            return [*begin_moves(snapshot, plan.begin[: len(moves)], now, self._ids)]
+
+        if request.dry_run:
+            decide(await self._read())
+        else:
+            await self._write(types_pb2.Task, request.request_id, decide)
+        return answer
+
+    async def MoveService(
+        self, request: control_pb2.MoveServiceRequest, context: Context
+    ) -> control_pb2.MoveServiceResponse:
+        answer = control_pb2.MoveServiceResponse()
+
+        def decide(snapshot: Snapshot) -> list[Change]:
+            changes, planned = moving.move(snapshot, request, self._clock.wall(), ids=self._ids)
+            answer.CopyFrom(planned)
+            return changes
+
+        if request.dry_run:
+            decide(await self._read())
+        else:
+            await self._write(types_pb2.Volume, request.request_id, decide)
+            if not answer.HasField("service"):  # the request was repeated
+                decide(self._store.snapshot())
+        return answer
+
+    async def ListRevisions(
+        self, request: control_pb2.GetRequest, context: Context
+    ) -> control_pb2.ListRevisionsResponse:
+        return await self._shown(request, lambda snapshot: services.list_revisions(snapshot, request.reference))
+
+    async def _pin(
+        self,
+        request: control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest,
+        current: types_pb2.TaskSpec | None,
+        service_id: str = "",
+    ) -> list[str]:
+        snapshot, task = self._store.snapshot(), request.spec.task
+        default = require_cluster(snapshot).spec.default_registry
+
+        async def resolve(image: str) -> ResolveImageResponse:
+            return await self._resolve(
+                image, own_auth(snapshot, service_id, request.login, registry_of(image, default))
+            )
+
+        asked = None if request.no_resolve_image else resolve
+        warnings = await pin_image(task, current, asked, default_registry=default)
+        return [*warnings, *fits_no_node(task, snapshot.nodes)]
+
+    def _check_login(self, request: control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest) -> list[str]:
+        return check_service_login(self._store.snapshot(), request.login) if request.HasField("login") else []
+
+    async def RemoveService(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
+        def decide(snapshot: Snapshot) -> list[Change]:
+            return services.remove_service(find_service(snapshot, request.reference))
+
+        written = await self._write(types_pb2.Service, request.request_id, decide)
+        return control_pb2.RemoveResponse(id=written.id if written is not None else request.reference)
+
+    async def WatchService(
+        self, request: control_pb2.WatchServiceRequest, context: Context
+    ) -> AsyncIterator[control_pb2.ServiceProgress]:
+        await self._read()
+        snapshot, watch = self._store.watch()
+        with watch:
+            service: types_pb2.Service | None = find_service(snapshot, request.reference)
+            shown: control_pb2.ServiceProgress | None = None
+            while service is not None:
+                # Clients of the first release do not send `before`. They judge by themselves how earlier updates ended.
+                before = request.before if request.HasField("before") else service.update_status
+                progress = await aside(
+                    snapshot, partial(measure, service=service, before=before, now=self._clock.wall())
+                )
+                current = await aside(snapshot, partial(shown_progress, service=service, progress=progress))
+                if current != shown:
+                    yield current
+                    shown = current
+                await asyncio.sleep(current.summary.desired * WATCH_PAUSE)
+                try:
+                    under_way = progress.outcome == control_pb2.OUTCOME_UNSPECIFIED
+                    async with asyncio.timeout(progress.stable_in or (SLOW if under_way else None)):
+                        snapshot = await views.next_about(watch, service.id)
+                except TimeoutError:  # the monitor period is over, or a task has taken long for a step
+                    snapshot = self._store.snapshot()
+                service = snapshot.services.get(service.id)
+
+    async def ServiceLogs(
+        self, request: control_pb2.ServiceLogsRequest, context: Context
+    ) -> AsyncIterator[control_pb2.LogRecord]:
+        from orchestrator.api.services.logs import LogStream
+
+        async for record in LogStream(self._store, self._agent_channel, request, rng=self._rng).records():
+            yield record
+
+    async def ListServiceHealth(
+        self, request: control_pb2.ListServiceHealthRequest, context: Context
+    ) -> control_pb2.ListServiceHealthResponse:
+        return self._health.answer(request.service_ids, self._clock.wall())

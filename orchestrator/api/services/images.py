@@ -1,0 +1,138 @@
+"""Pins the image of a service when it is created or updated: looks up its digest and its platforms.
+
+The spec stores the digest, so that all tasks of a revision run the same image even if its tag changes, and the platforms, so
+that tasks only go to nodes that can run it. If the image does not exist, the request fails. If the registry is unreachable,
+there is only a warning, because the nodes may be able to reach it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Collection, Iterable
+
+from swarm.errors import DeadlineExceeded, NotFound, SwarmError
+from swarm.specs.platforms import runs_on, show_platforms
+from swarm.v1.control_pb2 import CheckImagesResponse
+from swarm.v1.node_pb2 import ResolveImageResponse
+from swarm.v1.types_pb2 import Node, TaskSpec
+
+from orchestrator.validation import parse_image_reference
+
+Resolver = Callable[[str], Awaitable[ResolveImageResponse]]  # takes an image reference and asks its registry
+
+RESOLVE_TIMEOUT = 5.0  # seconds
+PUBLIC_REGISTRY = "docker.io"
+
+
+async def check_images(images: Iterable[str], resolve: Resolver, *, default_registry: str) -> CheckImagesResponse:
+    """Looks up images without changing anything. Raises InvalidArgument if a name is malformed."""
+
+    async def look_up(image: str) -> CheckImagesResponse:
+        digest = parse_image_reference(image).digest
+        try:
+            found = await _look_up(image, resolve, default_registry)
+        except SwarmError as error:
+            # An image with a digest is pinned already. Nodes may have it even if no registry does.
+            return CheckImagesResponse(missing=[str(error)] if isinstance(error, NotFound) and not digest else ())
+        return CheckImagesResponse(
+            found=[CheckImagesResponse.Image(reference=image, digest=found.digest, platforms=found.platforms)]
+        )
+
+    answer = CheckImagesResponse()
+    for each in await asyncio.gather(*map(look_up, images)):
+        answer.MergeFrom(each)
+    return answer
+
+
+async def pin_image(
+    task: TaskSpec, current: TaskSpec | None, resolve: Resolver | None, *, default_registry: str
+) -> list[str]:
+    """Sets the digest and the platforms of the task's image. Returns warnings. `current` is the spec before an update.
+
+    Keeps a digest and platforms that the request itself brings. If `resolve` is None, no registry is asked. Raises NotFound
+    if the registry does not have the image.
+    """
+    container, sent = task.container, list(task.placement.platforms)
+    before = current if current is not None and current.container.image == container.image else TaskSpec()
+    given = parse_image_reference(container.image).digest
+    if resolve is None or before is current:
+        given = given or container.image_digest  # otherwise it is the old image's
+    warnings: list[str] = []
+    if given and given == before.container.image_digest:
+        found = ResolveImageResponse(digest=given, platforms=before.placement.platforms)
+    elif resolve is None:
+        found = ResolveImageResponse(digest=given)
+    elif given:
+        found = await _platforms_of(container.image, given, resolve, default_registry)
+    else:
+        found, warnings = await _pinned(before, container.image, resolve, default_registry)
+    container.image_digest = found.digest
+    # Clients that change only the image send the platforms of the old one back.
+    stale = current is not None and sent == list(current.placement.platforms) and not (resolve is None and given)
+    if (stale or not sent) and (sent or found.platforms):
+        del task.placement.platforms[:]
+        task.placement.platforms.extend(found.platforms)
+    return warnings
+
+
+def fits_no_node(task: TaskSpec, nodes: Collection[Node]) -> list[str]:
+    """Returns a warning if no node can run the task's image. A global service would otherwise just have no tasks."""
+    platforms = task.placement.platforms
+    if not nodes or any(runs_on(platforms, node.description) for node in nodes):
+        return []
+    return [
+        f'no node can run the image "{task.container.image}", which is for {show_platforms(platforms)}; '
+        f"the nodes are {show_platforms([node.description for node in nodes])}"
+    ]
+
+
+async def _platforms_of(image: str, digest: str, resolve: Resolver, default_registry: str) -> ResolveImageResponse:
+    """Asks for an image of which the digest is known. No answer is no problem: all nodes will run the same version."""
+    with contextlib.suppress(SwarmError):
+        reference = image if "@" in image else f"{image}@{digest}"
+        return ResolveImageResponse(
+            digest=digest, platforms=(await _look_up(reference, resolve, default_registry)).platforms
+        )
+    return ResolveImageResponse(digest=digest)
+
+
+async def _pinned(
+    before: TaskSpec, image: str, resolve: Resolver, default_registry: str
+) -> tuple[ResolveImageResponse, list[str]]:
+    """Asks for the digest and the platforms of an image. Returns also warnings. Raises NotFound.
+
+    If nobody answers, the service keeps what it has. `before` is its spec, or empty if it had another image.
+    """
+    known = ResolveImageResponse(digest=before.container.image_digest, platforms=before.placement.platforms)
+    try:
+        found = await _look_up(image, resolve, default_registry)
+    except NotFound:
+        raise
+    except SwarmError as error:
+        registry = parse_image_reference(image).domain or default_registry or PUBLIC_REGISTRY
+        return known, [
+            f'image "{image}" could not be looked up in the registry {registry} ({error}); '
+            "each node will try by itself, and nodes may run different versions"
+        ]
+    return (found if found.platforms or found.digest != known.digest else known), []
+
+
+async def _look_up(image: str, resolve: Resolver, default_registry: str) -> ResolveImageResponse:
+    """Asks the registry. Raises NotFound, which says what to do, and other SwarmErrors."""
+    try:
+        async with asyncio.timeout(RESOLVE_TIMEOUT):
+            return await resolve(image)
+    except TimeoutError:
+        raise DeadlineExceeded(f"no answer in {RESOLVE_TIMEOUT:g} s") from None
+    except NotFound as error:
+        registry = parse_image_reference(image).domain
+        where, advice = "", "push it there first, or check its name"
+        if default_registry and not registry:
+            public = f"{PUBLIC_REGISTRY}/{'' if '/' in image else 'library/'}{image}"
+            where = ", which this swarm uses for names without a registry"
+            advice = f"push it there first, or name another registry, as in {public}"
+        raise NotFound(
+            f'image "{image}" was not found in the registry {registry or default_registry or PUBLIC_REGISTRY}{where}; '
+            f"{advice}"
+        ) from error

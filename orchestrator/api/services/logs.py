@@ -1,0 +1,317 @@
+"""Merges the logs of services or of one task from all nodes into one stream.
+
+The manager calls the agent of each node (`NodeAgent.TaskLogs`). Each call puts its lines into a bounded queue, so a fast
+agent has to wait for a slow reader. Existing lines are sorted by time across all nodes. With `follow`, new lines come behind
+them in the order in which they arrive, also from tasks that start later.
+
+If a node is unreachable, the stream contains a notice and continues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+
+import grpc
+from swarm.errors import NotFound, SwarmError, from_rpc
+from swarm.log_lines import Line, Source, in_order, lines_of, records
+from swarm.names import MAX_LOG_TASKS
+from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.rpc.retry import Backoff
+from swarm.rpc.streams import Pumped
+from swarm.v1 import control_pb2, node_pb2, types_pb2
+from swarm.v1.node_pb2_grpc import NodeAgentStub
+
+from orchestrator.api.listing import matching
+from orchestrator.api.lists import SERVICE_FILTERS
+from orchestrator.api.lookup import find_service, find_task, name_of_task
+from orchestrator.api.nodes.agents import AgentChannel, Callers
+from orchestrator.store import Snapshot, Store
+from orchestrator.store.states import is_live, is_wanted
+from orchestrator.store.tables import node_name
+from orchestrator.store.threads import aside
+
+QUEUE_BATCHES = 4
+PATIENCE = 5.0  # seconds that an agent may be silent before its logs count as missing
+ANSWER_TIMEOUT = 10.0  # seconds to wait for the next record, unless the caller follows the logs
+PAUSE = 0.0001  # seconds between two looks for new tasks, for each task of the services
+_BACKOFF = Backoff(first=0.1, maximum=10.0)
+
+Batches = asyncio.Queue[list[Line] | None]  # None marks the end
+
+
+class _Replaced(Exception):
+    """This manager replaced the connection, for example after its certificate was renewed. The next call gets a new one."""
+
+
+def has_log(task: types_pb2.Task) -> bool:
+    """Whether a node started the task's container, or tried to."""
+    return bool(task.node_id) and task.status.state >= types_pb2.TASK_STATE_STARTING
+
+
+class LogStream:
+    """One `ServiceLogs` call."""
+
+    def __init__(
+        self, store: Store, agent_channel: AgentChannel, request: control_pb2.ServiceLogsRequest, *, rng: random.Random
+    ) -> None:
+        self._store = store
+        self._agent_channel = agent_channel
+        self._request = request
+        self._rng = rng
+        self._service_id = self._task_id = ""  # at most one is set; neither with filters
+        self._callers = Callers()
+        self._begun: set[str] = set()  # ids of the tasks for which reading has begun
+
+    async def records(self) -> AsyncIterator[control_pb2.LogRecord]:
+        """Yields all records. With `follow`, ends when the services or the task are gone. Raises NotFound, InvalidArgument."""
+        self._find_subject(self._store.snapshot())
+        async with Pumped(self._lines()) as batches:
+            async for batch in batches:
+                for record in records(batch, in_runs=self._request.in_runs):
+                    yield record
+
+    def _find_subject(self, snapshot: Snapshot) -> None:
+        if self._request.filters:
+            if not self._services(snapshot):
+                raise NotFound("no service matches the filters; `swarmctl service ls` lists the services")
+            return
+        reference = self._request.reference
+        try:
+            self._service_id = find_service(snapshot, reference).id
+        except NotFound:
+            try:
+                self._task_id = find_task(snapshot, reference).id
+            except NotFound:
+                raise NotFound(
+                    f'there is no service and no task "{reference}"; `swarmctl service ls` lists the services, and '
+                    "`swarmctl ps --node NODE` the containers that people run by hand"
+                ) from None
+
+    def _services(self, snapshot: Snapshot) -> list[str]:
+        """The ids of the requested services that exist."""
+        if self._request.filters:
+            return [service.id for service in matching(snapshot.services, self._request.filters, SERVICE_FILTERS)]
+        return [self._service_id] if self._service_id in snapshot.services else []
+
+    async def _lines(self) -> AsyncIterator[list[Line]]:
+        """Yields the existing lines of all nodes, oldest first. With `follow`, then yields new lines as they arrive."""
+        readers = await aside(self._store.snapshot(), self._new_readers)
+        async for batch in self._existing(readers):
+            yield batch
+        if self._request.follow:
+            async for batch in self._following(readers):
+                yield batch
+
+    def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:
+        """For the tasks that nobody reads yet."""
+        found = []
+        for node_id, tasks in _batches(task for task in self._tasks(snapshot) if task.id not in self._begun):
+            self._begun.update(task.id for task in tasks)
+            found.append(
+                NodeLogs(
+                    self._store,
+                    self._agent_channel,
+                    self._request,
+                    node_id,
+                    tasks,
+                    callers=self._callers,
+                    rng=self._rng,
+                )
+            )
+        return found
+
+    async def _existing(self, readers: Sequence[NodeLogs]) -> AsyncIterator[list[Line]]:
+        queues: list[Batches] = [asyncio.Queue(QUEUE_BATCHES) for _ in readers]
+
+        async def read(reader: NodeLogs, queue: Batches) -> None:
+            await reader.read(queue, follow=False)
+            await queue.put(None)
+
+        async def lines(queue: Batches) -> AsyncIterator[list[Line]]:
+            while (batch := await queue.get()) is not None:
+                yield batch
+
+        async with asyncio.TaskGroup() as group:
+            for reader, queue in zip(readers, queues, strict=True):
+                group.create_task(read(reader, queue))
+            async for batch in in_order([lines(queue) for queue in queues]):
+                yield batch
+
+    async def _following(self, readers: Sequence[NodeLogs]) -> AsyncIterator[list[Line]]:
+        queue: Batches = asyncio.Queue(QUEUE_BATCHES)
+        async with asyncio.TaskGroup() as group:
+            reading = group.create_task(self._follow_all(readers, queue))
+            while not (reading.done() and queue.empty()):
+                waiting: asyncio.Future[list[Line] | None] = asyncio.ensure_future(queue.get())
+                try:
+                    await asyncio.wait((waiting, reading), return_when=asyncio.FIRST_COMPLETED)
+                    if waiting.done() and (batch := waiting.result()) is not None:
+                        yield batch
+                finally:
+                    waiting.cancel()
+
+    async def _follow_all(self, readers: Sequence[NodeLogs], queue: Batches) -> None:
+        """Follows the tasks, and those that start later. Ends when no more lines can come."""
+        snapshot, watch = self._store.watch()
+        with watch:
+            async with asyncio.TaskGroup() as group:
+                for reader in readers:
+                    group.create_task(reader.read(queue, follow=True))
+                while True:
+                    for reader in await aside(snapshot, self._new_readers):
+                        group.create_task(reader.read(queue, follow=True))
+                    if not self._is_there(snapshot):
+                        return
+                    await asyncio.sleep(PAUSE * sum(map(snapshot.tasks.count_of_service, self._services(snapshot))))
+                    snapshot = (await watch.next()).snapshot
+
+    def _tasks(self, snapshot: Snapshot) -> list[types_pb2.Task]:
+        """The requested tasks that have a log."""
+        if self._task_id:
+            task = snapshot.tasks.get(self._task_id)
+            return [task] if task is not None and has_log(task) else []
+        found: list[types_pb2.Task] = []
+        for service_id in self._services(snapshot):
+            tasks = list(snapshot.tasks.of_service(service_id))
+            found += [task for task in tasks if has_log(task)] if self._request.ended else _current(tasks)
+        return found
+
+    def _is_there(self, snapshot: Snapshot) -> bool:
+        """Whether more records can come: a service still exists, or the requested task has not ended."""
+        task = snapshot.tasks.get(self._task_id)
+        if self._task_id:
+            return task is not None and task.status.state < types_pb2.TASK_STATE_COMPLETE
+        return bool(self._services(snapshot))
+
+
+class NodeLogs:
+    """The logs of some tasks on one node. A second `read` continues where the first one ended."""
+
+    def __init__(
+        self,
+        store: Store,
+        agent_channel: AgentChannel,
+        wanted: control_pb2.ServiceLogsRequest,
+        node_id: str,
+        tasks: Sequence[types_pb2.Task],
+        *,
+        callers: Callers,
+        rng: random.Random,
+    ) -> None:
+        self._callers = callers
+        self._silent_since = math.inf  # the wait for the first turn does not count
+        self._store, self._agent_channel, self._node_id, self._rng = store, agent_channel, node_id, rng
+        self._names = {task.id: name_of_task(task) for task in tasks}
+        self._request = node_pb2.TaskLogsRequest(task_ids=list(self._names), tail=wanted.tail, in_runs=True)
+        if wanted.HasField("since"):
+            self._request.since.CopyFrom(wanted.since)
+        if wanted.HasField("until"):
+            self._request.until.CopyFrom(wanted.until)
+
+    async def read(self, queue: Batches, *, follow: bool) -> None:
+        """Puts the lines into the queue. Continues after a lost connection where it stopped.
+
+        An agent may be silent for a moment, for example while its role changes. A notice tells of a longer silence."""
+        self._request.follow = follow
+        loop = asyncio.get_running_loop()
+        delays, self._silent_since, told = _BACKOFF.delays(self._rng), math.inf, False
+        while True:
+            snapshot = self._store.snapshot()
+            node = snapshot.nodes.get(self._node_id)
+            if node is None:
+                label = self._store.history.name_of_removed("node", self._node_id) or self._node_id
+                gone = ", ".join(sorted(set(self._names.values())))
+                await self._notice(queue, label, f"node {label} was removed; the logs of {gone} went with it")
+                return
+            before = self._request.since.ToNanoseconds()
+            try:
+                error = await self._read_call(node, queue)
+            except _Replaced:
+                continue
+            if error is None or isinstance(error, NotFound):  # the end, or there is no log
+                return
+            if self._request.since.ToNanoseconds() != before:
+                delays, self._silent_since, told = _BACKOFF.delays(self._rng), loop.time(), False
+            is_down = node.status.state == types_pb2.NODE_STATE_DOWN
+            if is_down or loop.time() - self._silent_since >= PATIENCE:
+                label = node_name(node)
+                if not told:
+                    sentence = f'node "{label}" is not reachable, its logs are missing here: {error}'
+                    await self._notice(queue, label, sentence, missing=True)
+                    told = True
+                if not follow:
+                    return
+            if follow and all(task_id not in snapshot.tasks for task_id in self._names):
+                return
+            await asyncio.sleep(next(delays))
+
+    async def _notice(self, queue: Batches, label: str, text: str, *, missing: bool = False) -> None:
+        await queue.put([Line(0, Source("", "", self._node_id, label, notice=text, missing=missing), b"")])
+
+    async def _read_call(self, node: types_pb2.Node, queue: Batches) -> SwarmError | None:
+        """Makes one call to the agent and returns its error, if any. Raises _Replaced.
+
+        Moves the start of the request behind the last line, so that the next call continues there."""
+        request, label, call = self._request, node_name(node), None
+        try:
+            async with self._callers.turn(), asyncio.timeout(ANSWER_TIMEOUT):
+                self._silent_since = min(self._silent_since, asyncio.get_running_loop().time())
+                call = NodeAgentStub(self._agent_channel(node)).TaskLogs(request)
+                await call.wait_for_connection()
+            while True:
+                async with asyncio.timeout(None if request.follow else ANSWER_TIMEOUT):
+                    record = await call.read()
+                if not isinstance(record, control_pb2.LogRecord):  # the end
+                    return None
+                for part in record.runs or (record,):
+                    part.task_name = self._names.get(part.task_id, part.task_name)
+                    part.node_id, part.node_name = node.id, label
+                batch = lines_of(record)
+                if batch[-1].at:
+                    request.since.FromNanoseconds(batch[-1].at + 1)
+                    request.tail = -1
+                await queue.put(batch)
+        except grpc.aio.AioRpcError as error:
+            raise_if_cancelled()
+            return from_rpc(error, "its agent")
+        except asyncio.CancelledError:
+            raise_if_cancelled()
+            raise _Replaced from None
+        except TimeoutError:
+            return SwarmError(f"it did not answer within {ANSWER_TIMEOUT:g} s")
+        finally:
+            if call is not None:
+                call.cancel()
+
+
+def _current(tasks: Sequence[types_pb2.Task]) -> list[types_pb2.Task]:
+    """The live tasks of each slot, or the last task if none is live. Skips removed slots if the service has others."""
+    wanted = {_place(task) for task in tasks if is_wanted(task)}
+    slots: dict[tuple[int, str], list[types_pb2.Task]] = {}
+    for task in filter(has_log, tasks):
+        if not wanted or _place(task) in wanted:
+            slots.setdefault(_place(task), []).append(task)
+    return [
+        task
+        for found in slots.values()
+        for task in (
+            [each for each in found if is_live(each)] or [max(found, key=lambda each: each.meta.created_index)]
+        )
+    ]
+
+
+def _place(task: types_pb2.Task) -> tuple[int, str]:
+    return task.slot, "" if task.slot else task.node_id
+
+
+def _batches(tasks: Iterable[types_pb2.Task]) -> Iterator[tuple[str, list[types_pb2.Task]]]:
+    """Yields each node id with its tasks, in batches of at most MAX_LOG_TASKS."""
+    nodes: dict[str, list[types_pb2.Task]] = {}
+    for task in tasks:
+        nodes.setdefault(task.node_id, []).append(task)
+    for node_id, found in nodes.items():
+        for first in range(0, len(found), MAX_LOG_TASKS):
+            yield node_id, found[first : first + MAX_LOG_TASKS]

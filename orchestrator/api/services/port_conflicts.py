@@ -1,0 +1,64 @@
+"""Published ports that programs of the hosts use already.
+
+A service is refused if a node cannot give it a port that it publishes. What changes later, the nodes report themselves:
+a node that joins, or a program that starts while its node is away (`NodeDescription.port_conflicts`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarm.errors import InUse, SwarmError
+from swarm.specs.ports import port_key
+from swarm.v1 import system_pb2 as system
+from swarm.v1 import types_pb2
+from swarm.v1.system_pb2_grpc import NodeSystemStub
+
+from orchestrator.api.nodes.agents import AgentChannel, ask_agents
+from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
+
+TIMEOUT = 2.0  # seconds; a node that does not answer reports its conflicts later
+MAX_ASKED = 100  # nodes; connecting to all nodes of a larger swarm takes too long
+
+
+async def check_ports_free(
+    snapshot: Snapshot, ports: Iterable[types_pb2.PortConfig], agent_channel: AgentChannel
+) -> None:
+    """Raises InUse if programs of the nodes use these ports.
+
+    A port in ingress mode must be free on every node, and one in host mode on some node."""
+    wanted = {port_key(port): port for port in ports if port.published_port}
+    if not wanted:
+        return
+    ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY)[:MAX_ASKED]]
+    request = system.PortConflictsRequest(ports=wanted.values())
+    answers, _ = await ask_agents(
+        ready, lambda node: NodeSystemStub(agent_channel(node)).FindPortConflicts(request, timeout=TIMEOUT)
+    )
+    users: dict[tuple[str, int], list[str]] = {}
+    for node, answer in answers:
+        for conflict in () if isinstance(answer, SwarmError) else answer.conflicts:
+            users.setdefault(_key(conflict), []).append(f'{conflict.program} on node "{node_name(node)}"')
+    for key, programs in users.items():
+        if wanted[key].mode != types_pb2.PUBLISH_MODE_HOST or len(programs) == len(ready):
+            more = f" and on {len(programs) - 1} more" if len(programs) > 1 else ""
+            raise InUse(
+                f"port {key[1]}/{key[0]} is used by {programs[0]}{more}; publish another port, or stop that program"
+            )
+
+
+def notices(snapshot: Snapshot, service: types_pb2.Service) -> Iterator[str]:
+    """A sentence for each node that does not forward a published port of the service."""
+    ports = {port_key(port) for port in service.published_ports or service.spec.ports}
+    for node in sorted(snapshot.nodes, key=node_name):
+        for conflict in node.description.port_conflicts:
+            if _key(conflict) in ports:
+                yield (
+                    f'port {conflict.port}/{_key(conflict)[0]} of node "{node_name(node)}" does not lead to the service: '
+                    f"{conflict.program} uses it"
+                )
+
+
+def _key(conflict: types_pb2.PortConflict) -> tuple[str, int]:
+    return port_key(types_pb2.PortConfig(protocol=conflict.protocol, published_port=conflict.port))

@@ -1,0 +1,97 @@
+"""Checks a whole stack before anything of it is made.
+
+Each part is created in a copy of the state that nobody keeps. So the next part is checked as if the ones before were there.
+"""
+
+from __future__ import annotations
+
+import hmac
+
+from swarm.errors import SwarmError
+from swarm.ids import IdSource
+from swarm.packing import packed
+from swarm.specs.files import keyed_digest
+from swarm.specs.ports import port_key
+from swarm.v1 import control_pb2, types_pb2
+
+from orchestrator.api import generic, networks
+from orchestrator.api.services import changes as services
+from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
+from orchestrator.validation import check_network_spec, check_service_spec
+from orchestrator.validation.files import MAX_CONFIG_BYTES
+
+
+def check_stack(
+    snapshot: Snapshot, request: control_pb2.CheckStackRequest, *, ids: IdSource
+) -> control_pb2.CheckStackResponse:
+    """All reasons why the stack cannot be deployed, and which files have new content."""
+    answer = control_pb2.CheckStackResponse()
+    gone = [service_id for service_id in request.removed if service_id in snapshot.services]
+    snapshot = snapshot.with_changes(Remove(kinds.SERVICE, service_id) for service_id in gone)
+
+    for old in filter(None, map(snapshot.networks.get, request.removed)):
+        try:
+            networks.remove_network(_left_by(snapshot, old, {spec.name for spec in request.services}), old)
+        except SwarmError as error:
+            answer.problems.append(str(error))
+        snapshot = snapshot.with_changes([Remove(kinds.NETWORK, old.id)])
+
+    def attempt(part: control_pb2.CheckStackRequest.File | types_pb2.NetworkSpec | types_pb2.ServiceSpec) -> None:
+        nonlocal snapshot
+        try:
+            snapshot = snapshot.with_changes(_changes(snapshot, part, ids))
+        except SwarmError as error:
+            answer.problems.append(str(error))
+
+    for file in request.files:
+        kind = generic.called("CreateObject", file.kind)
+        stored = snapshot.table(kind).by_name(file.spec.name)
+        if stored is None:
+            attempt(file)
+        elif not hmac.compare_digest(keyed_digest(request.key, stored.spec.data), file.digest):
+            answer.changed.append(f"{file.kind} {file.spec.name}")
+    for network in request.networks:
+        attempt(network)
+        if snapshot.networks.by_name(network.name) is None:  # a stand-in, so that its services are not refused as well
+            snapshot = snapshot.with_changes(
+                [Create(types_pb2.Network(id=ids(), spec=types_pb2.NetworkSpec(name=network.name)))]
+            )
+    for service in request.services:
+        attempt(service)
+    return answer
+
+
+def _left_by(snapshot: Snapshot, network: types_pb2.Network, names: set[str]) -> Snapshot:
+    """The state after the services with these names have left the network. Tasks on nodes that are down cannot leave."""
+    down = {node.id for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_DOWN}
+    changes = [Remove(kinds.SERVICE, service.id) for service in snapshot.services if service.spec.name in names]
+    changes += [
+        Remove(kinds.TASK, task.id) for task in snapshot.tasks.on_network(network.id) if task.node_id not in down
+    ]
+    return snapshot.with_changes(changes)
+
+
+def _changes(
+    snapshot: Snapshot,
+    part: control_pb2.CheckStackRequest.File | types_pb2.NetworkSpec | types_pb2.ServiceSpec,
+    ids: IdSource,
+) -> list[Change]:
+    if isinstance(part, control_pb2.CheckStackRequest.File):
+        spec = types_pb2.FileSpec()
+        spec.CopyFrom(part.spec)
+        spec.data = bytes(min(part.size, MAX_CONFIG_BYTES + 1))  # only its size is checked
+        return generic.create_object(snapshot, generic.called("CreateObject", part.kind), packed(spec), ids=ids)
+    if isinstance(part, types_pb2.NetworkSpec):
+        check_network_spec(part)
+        return networks.create_network(snapshot, part, ids=ids)
+    check_service_spec(part)
+    present = snapshot.services.by_name(part.name)
+    if present is None or present.removing:
+        return services.create_service(snapshot, part, ids=ids)
+    # The allocator will release the ports that the spec no longer has. Only those that it chose need to stay in the list.
+    present = copy_of(present)
+    named = {port_key(port) for port in present.spec.ports}
+    kept = [port for port in present.published_ports if port_key(port) not in named]
+    del present.published_ports[:]
+    present.published_ports.extend(kept)
+    return services.update_service(snapshot, present, part, present.meta.version, ids=ids)

@@ -1,0 +1,343 @@
+"""Moves services with their volumes to another node, and lets a copy become the volume.
+
+These functions only write what somebody decided into the volume's home. `orchestrator.controllers.volumes.primaries`
+carries it out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.ids import IdSource
+from swarm.names import some_of
+from swarm.since import level_of_node
+from swarm.specs.modes import mode_name
+from swarm.specs.templates import in_slot
+from swarm.specs.volumes import DRIVER, has_home
+from swarm.v1 import control_pb2, types_pb2
+
+from orchestrator.api.lookup import find, find_node, find_service, find_task
+from orchestrator.api.volumes.declarations import check_idle, check_one_home, mounts_volume
+from orchestrator.controllers.moves import begin_moves
+from orchestrator.controllers.rebalancing import Move
+from orchestrator.controllers.volumes.copies import siblings
+from orchestrator.controllers.volumes.primaries import refuge, take_promoted
+from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
+from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
+from orchestrator.scheduler.volumes.placement import (
+    NEEDS,
+    begin,
+    copies_of,
+    default_copy,
+    is_gone,
+    is_lost,
+    left_behind,
+    newest_copy,
+    to_allow,
+    to_allow_users,
+    where_lost,
+)
+from orchestrator.scheduler.volumes.primaries import command_to_move, homes_of, local_volumes
+from orchestrator.scheduler.volumes.remedies import CHOOSE, volume_named, way_out
+from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
+from orchestrator.store.states import is_live, is_wanted
+from orchestrator.store.tables import node_name
+
+
+def promote(
+    snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, now: float, *, ids: IdSource
+) -> list[Change]:
+    """Chooses the contents of a volume whose home is lost, or whose contents conflict.
+
+    Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
+    volume = _to_promote(snapshot, request)
+    name, home, found = volume.spec.name, volume.home, candidates(snapshot, volume.spec.name)
+    if home.node_id and not (is_lost(snapshot, volume) or home.conflict):
+        raise FailedPrecondition(
+            f'volume "{name}" is on node "{snapshot.nodes.name_of(home.node_id)}", which is up; to move it with all its '
+            "data: swarmctl service move SERVICE NODE"
+        )
+    if is_gone(snapshot, volume):  # its tasks may still have the files open
+        check_idle(snapshot, snapshot.nodes[home.node_id], name)
+    node = _node_to_promote(snapshot, volume, request)
+    _check_can_receive(node)
+    copies, has_copy = copies_of(snapshot, volume), on_node(found, node.id, own=False) is not None
+    is_own = not request.empty and (request.own or not has_copy)
+    is_kept_copy = any(copy.node.id == node.id for copy in copies)
+    if (request.empty and (request.own or is_kept_copy)) or (is_own and not on_node(found, node.id, own=True)):
+        having = some_of([node_name(copy.node) for copy in copies]) or "no node"
+        raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
+    if not home.node_id or home.conflict or not (request.empty or (is_kept_copy and not is_own)):
+        _check_can_choose(snapshot, node, overrides_copy=is_own and has_copy)
+    if not home.node_id:
+        _check_can_have_home(snapshot, volume, node)
+    together = _promoted_together(snapshot, volume, node)
+    together[0].home.promoted_own, together[0].home.promoted_empty = is_own, request.empty
+    if not home.node_id:
+        together[0].id = volume.id or ids()
+        take_promoted(snapshot, together[0], now)
+    return [_written(snapshot, each) for each in together]
+
+
+def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> types_pb2.Volume:
+    """The volume's object, or a new one. Raises NotFound, and FailedPrecondition if there is nothing to choose from."""
+    name = request.reference
+    if not _has_home(snapshot, name):
+        volume = volume_named(snapshot, name)
+        if request.node and candidates(snapshot, name):
+            return volume if volume.id else types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER))
+        for service in snapshot.services:
+            if mounts_volume(service.spec.task, name):
+                way = _way_without_home(snapshot, service, name)
+                raise FailedPrecondition(f'volume "{name}" has no copies; to go on elsewhere: {way}')
+    volume = find(snapshot, kinds.VOLUME, name)
+    if not volume.home.node_id and not candidates(snapshot, volume.spec.name):
+        raise FailedPrecondition(f'volume "{volume.spec.name}" has no home yet, because no task has used it')
+    return volume
+
+
+def _node_to_promote(
+    snapshot: Snapshot, volume: types_pb2.Volume, request: control_pb2.PromoteVolumeRequest
+) -> types_pb2.Node:
+    """Without a choice of the operator, it is the node with the newest copy, unless better contents are known."""
+    if request.node:
+        return find_node(snapshot, request.node)
+    if request.empty or request.own:
+        raise InvalidArgument(
+            f"node: say where the {'empty ' * request.empty}volume {'should be' if request.empty else 'is'}"
+        )
+    if (copy := default_copy(snapshot, volume)) is None:
+        problem = (
+            "has other contents than its copies" if newest_copy(snapshot, volume) else "has no copy that can take over"
+        )
+        raise FailedPrecondition(f'volume "{volume.spec.name}" {problem}; to go on: {way_out(snapshot, volume)}')
+    return copy.node
+
+
+def _check_can_choose(snapshot: Snapshot, node: types_pb2.Node, *, overrides_copy: bool) -> None:
+    if features.level_of(snapshot.cluster) < features.CONTENTS:
+        raise FailedPrecondition("this choice needs the newest version on every manager; update the others, and repeat")
+    if overrides_copy and level_of_node(node.description) < features.CONTENTS:
+        raise FailedPrecondition(f'node "{node_name(node)}" runs a version that would take its copy; update it')
+
+
+def _check_can_have_home(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> None:
+    """From now on, all tasks that use the volume run on `node`. Raises FailedPrecondition, InUse."""
+    name = volume.spec.name
+    _check_not_global(snapshot, name)
+    for other in snapshot.nodes.with_volume(name):
+        if other.id != node.id:
+            check_idle(snapshot, other, name)
+
+
+def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> list[types_pb2.Volume]:
+    """The volume and its siblings, promoted to the node. Raises FailedPrecondition if their tasks could not run on the node."""
+    name, home = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
+    if allow := to_allow_users(snapshot, volume, node):
+        raise FailedPrecondition(
+            f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
+        )
+    if is_lost(snapshot, volume) and (other := left_behind(snapshot, volume, node)):
+        raise FailedPrecondition(
+            f'the tasks of volume "{name}" also need "{other}", which has no copy; first restore it: swarmctl volume '
+            f"restore --node {node_name(node)} {other} < ARCHIVE, or give it up with its node: swarmctl node rm {home}"
+        )
+    together = [copy_of(volume)]
+    for sibling in siblings(snapshot, volume):  # a task needs all its volumes on one node
+        copy = default_copy(snapshot, sibling, node.id) if sibling.home.node_id == volume.home.node_id else None
+        if copy is not None:
+            together.append(copy_of(sibling))
+    for each in together:
+        each.home.promoted_node_id, each.home.promoted_own, each.home.promoted_empty = node.id, False, False
+    return together
+
+
+def move(
+    snapshot: Snapshot, request: control_pb2.MoveServiceRequest, now: float, *, ids: IdSource
+) -> tuple[list[Change], control_pb2.MoveServiceResponse]:
+    """Moves a service, or one of its tasks, to a node. Volumes go first and take the tasks along.
+
+    Raises NotFound, FailedPrecondition, InvalidArgument."""
+    service, slot, tasks = _tasks_of(snapshot, request.reference)
+    node, spec = find_node(snapshot, request.node), service.spec.task
+    if mode_name(service.spec) != "replicated":
+        raise InvalidArgument(f'service "{service.spec.name}" is {mode_name(service.spec)}; its tasks cannot move')
+    refusals, demand = Refusals(), demand_of(spec)
+    if reason := demand.static_refusal(node, refusals):
+        advice = f"; to allow it: {to_allow(service, node)}" if refusals.constraints else ""
+        raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}{advice}')
+    answer = control_pb2.MoveServiceResponse(service=service)
+    volumes = _names(snapshot, service, slot)
+    if not volumes:
+        moves = [Move(task, node.id) for task in tasks if task.node_id != node.id]
+        answer.tasks.extend(each.task for each in moves)
+        return [*begin_moves(snapshot, moves, now, ids)], answer
+    if features.level_of(snapshot.cluster) < NEEDS.level:
+        raise FailedPrecondition("volumes can move when every manager runs this version; update the others, and repeat")
+    _check_can_receive(node)
+    changes: list[Change] = []
+    for name, source in volumes.items():
+        changed = _with_home(snapshot, service, name, source, now=now, ids=ids)
+        if changed.home.node_id == node.id:
+            changes += _stay(changed)
+            continue
+        if is_lost(snapshot, changed):
+            way = (
+                way_out(snapshot, changed) if _has_home(snapshot, name) else _way_without_home(snapshot, service, name)
+            )
+            raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {way}')
+        _check_can_receive(snapshot.nodes[changed.home.node_id])
+        changed.home.next_node_id, changed.home.rate = node.id, request.rate
+        changed.home.ClearField("leaving_since")
+        answer.volumes.append(changed)
+        changes.append(_written(snapshot, changed))
+    return changes, answer
+
+
+def follow_drain(
+    snapshot: Snapshot, node: types_pb2.Node, spec: types_pb2.NodeSpec, now: float, *, ids: IdSource
+) -> list[Change]:
+    """Moves the volumes of a node that `spec` drains, or keeps them there if it ends the drain.
+
+    The volumes of a slot move together or not at all."""
+    drained, drains = (each.availability == types_pb2.AVAILABILITY_DRAIN for each in (node.spec, spec))
+    if drained and not drains and node.status.state == types_pb2.NODE_STATE_READY:
+        here = (volume for volume in snapshot.table(kinds.VOLUME) if volume.home.node_id == node.id)
+        return [change for volume in here for change in _stay(copy_of(volume))]
+    if drained or not drains or not _can_send(node) or features.level_of(snapshot.cluster) < NEEDS.level:
+        return []
+    changes: list[Change] = []
+    for service_id, slot in sorted({(task.service_id, task.slot) for task in snapshot.tasks.on_node(node.id)}):
+        service = snapshot.services.get(service_id)
+        volumes = (
+            _movable(snapshot, service, slot, node, now=now, ids=ids)
+            if service is not None and not service.removing
+            else []
+        )
+        if not volumes:
+            continue
+        target = refuge(snapshot.with_changes([_written(snapshot, volume) for volume in volumes]), volumes[0])
+        for volume in volumes if target else ():
+            volume.home.next_node_id = target
+            changes.append(_written(snapshot, volume))
+            snapshot = snapshot.with_changes(changes[-1:])
+    return changes
+
+
+def _has_home(snapshot: Snapshot, name: str) -> bool:
+    return has_home(snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume())
+
+
+def _way_without_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
+    """Like `way_out`, for a volume that has no copies or backups and was never moved."""
+    down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
+    return (
+        f"{command_to_move(service.spec, next(down, types_pb2.Node()))} (without the data; if you have a backup, first: "
+        f"swarmctl volume restore --node NODE {name} < ARCHIVE)"
+    )
+
+
+def _names(snapshot: Snapshot, service: types_pb2.Service, slot: int) -> dict[str, str]:
+    """The volumes that move with a slot, each with its name in the spec. All slots move if `slot` is 0 or they share one."""
+    sources, slots = sorted(local_volumes(snapshot, service.spec.task, with_fresh=False)), [slot]
+    if sources and not (slot and all(".Task.Slot" in source for source in sources)):
+        tasks = list(snapshot.tasks.of_service(service.id))
+        slots = sorted({task.slot for task in list(filter(is_wanted, tasks)) or tasks}) or [1]
+    return {in_slot(source, service.spec.name, each): source for each in slots for source in sources}
+
+
+def _can_send(node: types_pb2.Node) -> bool:
+    return node.status.state == types_pb2.NODE_STATE_READY and level_of_node(node.description) >= NEEDS.level
+
+
+def _movable(
+    snapshot: Snapshot, service: types_pb2.Service, slot: int, node: types_pb2.Node, *, now: float, ids: IdSource
+) -> list[types_pb2.Volume]:
+    """The volumes of a slot that have yet to leave the node. Empty if one of them cannot move."""
+    try:
+        volumes = [
+            _with_home(snapshot, service, *each, now=now, ids=ids) for each in _names(snapshot, service, slot).items()
+        ]
+    except FailedPrecondition:  # the tasks wait for the node, and say so
+        return []
+    return [volume for volume in volumes if volume.home.node_id == node.id and not volume.home.next_node_id]
+
+
+def _with_home(
+    snapshot: Snapshot, service: types_pb2.Service, name: str, source: str, *, now: float, ids: IdSource
+) -> types_pb2.Volume:
+    """A copy of the volume's object with a home, or a new object. Raises FailedPrecondition."""
+    declared = snapshot.table(kinds.VOLUME).by_name(name)
+    if declared is not None:
+        volume = copy_of(declared)
+    else:
+        labels = next(
+            mount.volume.spec.labels for mount in service.spec.task.container.mounts if mount.source == source
+        )
+        volume = types_pb2.Volume(id=ids(), spec=types_pb2.VolumeSpec(name=name, driver=DRIVER, labels=labels))
+    if not volume.home.node_id:
+        node = snapshot.nodes[_only_home(snapshot, service, name)]
+        if name in node.description.missing_volumes:
+            raise FailedPrecondition(
+                f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to go on'
+            )
+        begin(snapshot, volume, node.id, now, keeps_own=True)
+    home = snapshot.nodes.get(volume.home.node_id)
+    if home is not None and not is_lost(snapshot, volume) and (conflict := conflict_on(snapshot, name, home)):
+        raise FailedPrecondition(f'volume "{name}" {conflict}{CHOOSE}{way_out(snapshot, volume_named(snapshot, name))}')
+    return volume
+
+
+def _written(snapshot: Snapshot, volume: types_pb2.Volume) -> Change:
+    return Update(volume) if volume.id in snapshot.table(kinds.VOLUME) else Create(volume)
+
+
+def _stay(volume: types_pb2.Volume) -> list[Change]:
+    """Gives up the volume's move, if there is one."""
+    if not volume.home.next_node_id:
+        return []
+    volume.home.next_node_id = ""
+    volume.home.ClearField("leaving_since")
+    return [Update(volume)]
+
+
+def _only_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
+    if "{{" in name:
+        raise FailedPrecondition(
+            f"volume {name} cannot move: only .Task.Slot and .Service.Name may be placeholders in its name"
+        )
+    check_one_home(snapshot, name)
+    _check_not_global(snapshot, name)
+    homes = homes_of(snapshot, service, name)
+    if not homes:
+        raise FailedPrecondition(
+            f'no task of service "{service.spec.name}" has used its volume {name} yet; choose its node with '
+            f"`swarmctl service update --constraint-add node.hostname==NODE {service.spec.name}`"
+        )
+    return homes.pop()
+
+
+def _check_not_global(snapshot: Snapshot, name: str) -> None:
+    for other in snapshot.services:
+        if mode_name(other.spec).startswith("global") and mounts_volume(other.spec.task, name):
+            raise FailedPrecondition(f'volume "{name}" cannot move: service "{other.spec.name}" needs it on every node')
+
+
+def _tasks_of(snapshot: Snapshot, reference: str) -> tuple[types_pb2.Service, int, Sequence[types_pb2.Task]]:
+    """A service with 0 and its live tasks, or with the slot and the task that `reference` names."""
+    try:
+        service = find_service(snapshot, reference)
+    except NotFound:
+        if "." not in reference:
+            raise
+        task = find_task(snapshot, reference)
+        return snapshot.services[task.service_id], task.slot, [task]
+    return service, 0, [task for task in snapshot.tasks.of_service(service.id) if is_live(task)]
+
+
+def _check_can_receive(node: types_pb2.Node) -> None:
+    if node.status.state != types_pb2.NODE_STATE_READY:
+        raise FailedPrecondition(f'node "{node_name(node)}" is down')
+    if level_of_node(node.description) < NEEDS.level:
+        raise FailedPrecondition(f'node "{node_name(node)}" runs a version that cannot copy volumes; update it')

@@ -1,0 +1,310 @@
+"""Lists, removes and copies volumes by calling the agents of the nodes that hold them.
+
+The managers do not track volumes. They ask the nodes for each call. The answer names the nodes that did not reply, because
+these may hold the volume too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import aclosing
+from typing import TYPE_CHECKING
+
+from swarm.contents import Relation, compare
+from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.host.restic import LOOK_TIMEOUT
+from swarm.names import and_more, is_volume_name, some_of
+from swarm.rpc.streams import first_of, relayed
+from swarm.since import level_of_node
+from swarm.specs.fields import label_matches
+from swarm.specs.volumes import DRIVER, keepers
+from swarm.v1 import control_pb2, node_pb2, types_pb2
+from swarm.v1.node_pb2_grpc import NodeVolumesStub
+
+from orchestrator.api.in_use import check_unused
+from orchestrator.api.listing import Predicate, matching, page
+from orchestrator.api.lookup import find_node, name_of_task
+from orchestrator.api.nodes.agents import AgentChannel, ask_agent, ask_agents
+from orchestrator.api.volumes.backups import backed_up
+from orchestrator.api.volumes.declarations import (
+    check_dispensable,
+    check_idle,
+    mounts_volume,
+    services_using,
+    tasks_using,
+)
+from orchestrator.controllers.volumes.backups import repository
+from orchestrator.scheduler.volumes.contents import candidates, on_node
+from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, is_gone, is_lost, report_of
+from orchestrator.store import Snapshot, features, kinds
+from orchestrator.store.tables import node_name, reported_volumes
+
+if TYPE_CHECKING:
+    from swarm.v1.node_pb2_grpc import NodeVolumesAsyncStub
+
+MAX_MISSING = 3  # nodes without an answer that an error names
+LIST_TIMEOUT = 5.0  # seconds for a node's answer
+SIZES_TIMEOUT = 300.0  # seconds; to measure sizes, the node has to look at every file
+REMOVE_TIMEOUT = 600.0
+
+_FILTERS: Mapping[str, Predicate[control_pb2.VolumeSummary]] = {
+    "name": lambda volume, value: value in volume.spec.name,  # matches any part of the name, as in Docker
+    "label": lambda volume, value: label_matches(volume.spec.labels, value),
+    "driver": lambda volume, value: volume.spec.driver == value,
+    "node": lambda volume, value: any(value in (node.node_id, node.node_name) for node in volume.nodes),
+    "dangling": lambda volume, value: _truth(value) != _is_used(volume),
+}
+
+
+class NodeVolumes:
+    """The volumes on all nodes. `agent_channel` returns the connection to a node's agent."""
+
+    def __init__(self, agent_channel: AgentChannel) -> None:
+        self._agent_channel = agent_channel
+
+    def _agent(self, node: types_pb2.Node) -> NodeVolumesAsyncStub:
+        return NodeVolumesStub(self._agent_channel(node))
+
+    async def listed(
+        self, snapshot: Snapshot, request: control_pb2.ListVolumesRequest
+    ) -> control_pb2.ListVolumesResponse:
+        summaries, missing = await self._summaries(snapshot, sizes=request.sizes)
+        found = matching(summaries, request.filters, _FILTERS)
+        shown, token = page(found, lambda one: (one.spec.name, one.id), request.page_size, request.page_token)
+        return control_pb2.ListVolumesResponse(volumes=shown, next_page_token=token, missing=missing)
+
+    async def removed(
+        self, snapshot: Snapshot, request: control_pb2.RemoveVolumeRequest
+    ) -> control_pb2.RemoveVolumeResponse:
+        """Removes the volume from one node or from all nodes. Raises NotFound, InUse."""
+        name = request.name
+        if request.node:
+            nodes: Iterable[types_pb2.Node] = [find_node(snapshot, request.node)]
+        else:
+            check_unused(snapshot, f'volume "{name}"', lambda task: mounts_volume(task, name))
+            nodes = snapshot.nodes if is_volume_name(name) else ()  # older versions declared names of one letter
+        for node in nodes:
+            check_idle(snapshot, node, name)
+            if request.node or name in reported_volumes(node):
+                check_dispensable(snapshot, node, name)
+        volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
+        needed = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} if request.node else ()
+        removal = node_pb2.RemoveNodeVolumeRequest(name=name, keep_copy=any(node.id in needed for node in nodes))
+        answers, missing = await ask_agents(
+            nodes, lambda node: self._agent(node).Remove(removal, timeout=REMOVE_TIMEOUT)
+        )
+        response = control_pb2.RemoveVolumeResponse(missing=missing)
+        for node, answer in answers:
+            if not isinstance(answer, SwarmError):
+                response.nodes.append(node_name(node))
+                response.reclaimed_bytes += answer.reclaimed_bytes
+            elif not isinstance(answer, NotFound):
+                raise type(answer)(f'node "{node_name(node)}": {answer}')
+        if removal.keep_copy and not response.nodes and not missing:
+            raise InUse(
+                f'node "{request.node}" only keeps a copy of volume "{name}", which the swarm needs; for fewer copies: '
+                f"swarmctl volume update --copies N {name}"
+            )
+        if not response.nodes and (request.node or not volume.id):
+            raise NotFound(
+                f'volume "{name}" was not found{_and_missing(missing)}; `swarmctl volume ls` lists what is there'
+            )
+        return response
+
+    async def removed_copy(
+        self, snapshot: Snapshot, request: control_pb2.RemoveVolumeRequest
+    ) -> control_pb2.RemoveVolumeResponse:
+        """Removes a superseded copy from a node. Raises FailedPrecondition if the node has none."""
+        name, node = request.name, find_node(snapshot, request.node)
+        summaries, _ = await self._summaries(snapshot, sizes=False)
+        copies = (copy for summary in summaries if summary.spec.name == name for copy in summary.unused_copies)
+        if not any(copy.node_id == node.id and copy.superseded for copy in copies):
+            raise FailedPrecondition(
+                f'node "{node_name(node)}" has no copy of volume "{name}" that is safe to remove; '
+                "`swarmctl volume ls` shows what it has"
+            )
+        removal = node_pb2.RemoveNodeVolumeRequest(name=name)
+        answer = await ask_agent(node, lambda node: self._agent(node).RemoveCopy(removal, timeout=REMOVE_TIMEOUT))
+        return control_pb2.RemoveVolumeResponse(nodes=[node_name(node)], reclaimed_bytes=answer.reclaimed_bytes)
+
+    async def transferred(
+        self, snapshot: Snapshot, requests: AsyncIterator[control_pb2.VolumeTransfer]
+    ) -> AsyncGenerator[control_pb2.VolumeTransfer, None]:
+        """Copies an archive from a node to the caller, or from the caller to a node."""
+        first = await first_of(requests, "start")
+        start, node = first.start, await self._holder(snapshot, first.start)
+        if node.status.state == types_pb2.NODE_STATE_DOWN:
+            raise FailedPrecondition(f'node "{node_name(node)}" is down; choose another one with --node')
+        if start.staged and level_of_node(node.description) < NEEDS.level:
+            raise FailedPrecondition(
+                f'node "{node_name(node)}" runs a version that cannot restore like this; update it'
+            )
+        if start.restore and not start.staged:
+            check_idle(snapshot, node, start.name)
+        if start.HasField("copy_at") and level_of_node(node.description) < features.CONTENTS:
+            raise FailedPrecondition(f'node "{node_name(node)}" runs a version that cannot read its copies; update it')
+        if start.backup_id:
+            source = backed_up(snapshot, start.backup_of or start.name)
+            start.repository.CopyFrom(repository(snapshot, source.spec.backups, source.spec.name))
+            counts = source.home.node_id in ("", node.id) or source.home.conflict or is_lost(snapshot, source)
+            start.apart = source.spec.name != start.name or not counts
+        async with aclosing(
+            relayed(self._agent(node).Transfer, first, requests, f'node "{node_name(node)}"')
+        ) as answers:
+            async for answer in answers:
+                yield answer
+
+    async def backups(
+        self, snapshot: Snapshot, request: control_pb2.ListBackupsRequest, own_id: str
+    ) -> control_pb2.ListBackupsResponse:
+        """Lets a node look into the volume's repository. `own_id`: this manager's node. Raises SwarmError."""
+        volume = backed_up(snapshot, request.volume)
+        node = find_node(snapshot, request.node or (own_id if is_lost(snapshot, volume) else volume.home.node_id))
+        place = repository(snapshot, volume.spec.backups, volume.spec.name)
+        return await ask_agent(node, lambda node: self._agent(node).ListBackups(place, timeout=LOOK_TIMEOUT))
+
+    async def _holder(self, snapshot: Snapshot, start: control_pb2.VolumeTransfer.Start) -> types_pb2.Node:
+        """The node that the caller named, or the only one that has the volume. Raises NotFound, InvalidArgument."""
+        if start.node:
+            return find_node(snapshot, start.node)
+        volume = snapshot.table(kinds.VOLUME).by_name(start.name)
+        if start.backup_of and not snapshot.nodes.with_volume(start.name) and not (volume and volume.home.node_id):
+            volume = snapshot.table(kinds.VOLUME).by_name(start.backup_of)  # a new volume goes beside the original
+        if volume is not None and volume.home.node_id in snapshot.nodes:
+            return snapshot.nodes[volume.home.node_id]
+        summaries, missing = await self._summaries(snapshot, sizes=False)
+        holders = {node.node_id for one in summaries if one.spec.name == start.name for node in one.nodes}
+        if missing:  # the contents that count may be on a node that did not answer
+            holders.update(node.id for node in snapshot.nodes.with_volume(start.name))
+        if len(holders) == 1:
+            return snapshot.nodes[holders.pop()]
+        if holders:
+            names = some_of(sorted(map(snapshot.nodes.name_of, holders)))
+            raise InvalidArgument(
+                f'volume "{start.name}" is on several nodes ({names}){_and_missing(missing)}; choose one with --node'
+            )
+        advice = "; choose the node for it with --node" if start.restore else ""
+        raise NotFound(f'volume "{start.name}" was not found on any node{_and_missing(missing)}{advice}')
+
+    async def _summaries(self, snapshot: Snapshot, *, sizes: bool) -> tuple[list[control_pb2.VolumeSummary], list[str]]:
+        """All volumes that are declared or exist on nodes, and a sentence for each node that did not answer."""
+        found: dict[str, control_pb2.VolumeSummary] = {}
+        for volume in snapshot.table(kinds.VOLUME):
+            found[volume.spec.name] = _summary(snapshot, volume)
+        timeout = SIZES_TIMEOUT if sizes else LIST_TIMEOUT
+        request = node_pb2.ListNodeVolumesRequest(sizes=sizes)
+        answers, missing = await ask_agents(
+            snapshot.nodes, lambda node: self._agent(node).List(request, timeout=timeout)
+        )
+        using = tasks_using(snapshot)
+        for node, answer in answers:
+            if isinstance(answer, SwarmError):
+                missing.append(f'node "{node_name(node)}": {answer}')
+                continue
+            for volume_there in answer.volumes:
+                name = volume_there.spec.name
+                volume_there.node_id, volume_there.node_name = node.id, node_name(node)
+                tasks = {task.id: name_of_task(task) for task in using.get((node.id, name), ())}
+                for id_ in volume_there.tasks:  # the agent also knows which tasks use anonymous volumes
+                    task = snapshot.tasks.get(id_)
+                    tasks[id_] = id_ if task is None else name_of_task(task)
+                volume_there.tasks[:] = sorted(tasks.values())
+                summary = found.setdefault(name, control_pb2.VolumeSummary(spec=volume_there.spec))
+                summary.nodes.append(volume_there)
+        _add_missing(snapshot, found)
+        for node, answer in answers:
+            if not isinstance(answer, SwarmError):
+                _add_unused_copies(snapshot, found, node, answer.stored_copies)
+        services = services_using(snapshot)
+        for name in services.keys() - found.keys():
+            if any(node.status.state == types_pb2.NODE_STATE_DOWN for node in snapshot.nodes.with_volume(name)):
+                found[name] = control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name))
+        copies = {node.id: answer.copies for node, answer in answers if not isinstance(answer, SwarmError)}
+        for summary in found.values():
+            for copy in summary.copies:  # the times in the nodes' reports are older
+                if summary.id in copies.get(copy.node_id, ()):
+                    copy.contents_at.CopyFrom(copies[copy.node_id][summary.id].contents_at)
+            summary.earlier_copies.sort(key=lambda each: each.contents_at.ToNanoseconds(), reverse=True)
+            holders = snapshot.nodes.with_volume(summary.spec.name)
+            down = (node for node in holders if node.status.state == types_pb2.NODE_STATE_DOWN)
+            summary.down_nodes.extend(sorted(map(node_name, down)))
+            summary.spec.driver = summary.spec.driver or DRIVER
+            summary.services.extend(sorted(services.get(summary.spec.name, ())))
+        return list(found.values()), missing
+
+
+def _summary(snapshot: Snapshot, volume: types_pb2.Volume) -> control_pb2.VolumeSummary:
+    summary = control_pb2.VolumeSummary(id=volume.id, spec=volume.spec)
+    if volume.home.node_id:
+        summary.home.CopyFrom(volume.home)
+        summary.backup.CopyFrom(volume.backup)
+        summary.froze.CopyFrom(report_of(snapshot.nodes.get(volume.home.node_id), volume).froze)
+        for copy in copies_of(snapshot, volume):
+            summary.copies.add(node_id=copy.node.id, node_name=node_name(copy.node), contents_at=copy.held.contents_at)
+    return summary
+
+
+def _entry(found: dict[str, control_pb2.VolumeSummary], name: str) -> control_pb2.VolumeSummary:
+    """The volume's summary. Adds one if only traces of the volume are left, so that users can remove them."""
+    return found.setdefault(name, control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name)))
+
+
+def _add_missing(snapshot: Snapshot, found: dict[str, control_pb2.VolumeSummary]) -> None:
+    """Notes the nodes that have lost the files of a volume. Their answers are newer than their reports."""
+    lost = {(name, node.id) for node in snapshot.nodes for name in node.description.missing_volumes}
+    lost |= {(one.spec.name, one.home.node_id) for one in snapshot.table(kinds.VOLUME) if is_gone(snapshot, one)}
+    for name, node_id in sorted(lost):
+        summary = _entry(found, name)
+        if all(node.node_id != node_id for node in summary.nodes):
+            summary.missing_nodes.append(snapshot.nodes.name_of(node_id))
+
+
+def _add_unused_copies(
+    snapshot: Snapshot,
+    found: dict[str, control_pb2.VolumeSummary],
+    node: types_pb2.Node,
+    stored: Iterable[node_pb2.StoredCopy],
+) -> None:
+    """Notes the copies of one node that no volume needs.
+
+    A copy may be all that is left of a lost home. So it is superseded only if the home has answered with the volume, and
+    the volume has all writes of the copy."""
+    for copy in stored:
+        for at in copy.earlier:
+            _entry(found, copy.name).earlier_copies.add(node_id=node.id, node_name=node_name(node), contents_at=at)
+        volume = snapshot.table(kinds.VOLUME).by_name(copy.name) or types_pb2.Volume()
+        if node.id in keepers(volume):
+            continue
+        summary = _entry(found, copy.name)
+        is_at_home = any(one.node_id == volume.home.node_id for one in summary.nodes) and not is_lost(snapshot, volume)
+        is_same = not copy.volume_id or _is_contained(snapshot, volume, node, copy)
+        summary.unused_copies.add(
+            node_id=node.id,
+            node_name=node_name(node),
+            size_bytes=copy.size_bytes if copy.HasField("size_bytes") else None,
+            superseded=is_at_home and is_same,
+        )
+
+
+def _is_contained(
+    snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node, copy: node_pb2.StoredCopy
+) -> bool:
+    found = candidates(snapshot, copy.name)
+    own, reported = on_node(found, volume.home.node_id, own=True), on_node(found, node.id, own=False)
+    if own is not None and reported is not None:
+        return not volume.home.conflict and compare(own.contents, reported.contents) is Relation.OLDER
+    return (copy.volume_id, copy.generation) == (volume.id, volume.home.generation)
+
+
+def _is_used(volume: control_pb2.VolumeSummary) -> bool:
+    return bool(volume.services) or any(node.tasks for node in volume.nodes)
+
+
+def _truth(value: str) -> bool:
+    if value.lower() not in ("true", "1", "false", "0"):
+        raise InvalidArgument(f"filter dangling={value}: say true or false")
+    return value.lower() in ("true", "1")
+
+
+def _and_missing(missing: Sequence[str]) -> str:
+    return "".join(f"; {each}" for each in missing[:MAX_MISSING]) + and_more(missing, MAX_MISSING)

@@ -1,0 +1,93 @@
+"""Finds services that would let two containers write to one volume at the same time.
+
+A volume with the label `swarm.single-writer=true` refuses that. For other volumes it causes a warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.errors import FailedPrecondition
+from swarm.specs.modes import mode_name
+from swarm.specs.volumes import binds, has_home, is_directory, is_single_writer
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.scheduler.volumes.remedies import volume_named
+from orchestrator.store import Snapshot
+
+
+def check_writers(snapshot: Snapshot, spec: types.ServiceSpec) -> None:
+    """Raises FailedPrecondition if the service would be a second writer of a volume that allows one."""
+    for mount in _written(spec):
+        others = [
+            (service.spec.name, each)
+            for service in snapshot.services
+            if service.spec.name != spec.name and not service.removing
+            for each in _written(service.spec)
+            if each.source == mount.source and "{{" not in mount.source
+        ]
+        declared = volume_named(snapshot, mount.source).spec
+        if is_single_writer(declared, mount.volume.spec, *(each.volume.spec for _, each in others)):
+            why = _overlap(spec, mount, declared) or next((f'service "{name}" writes to it' for name, _ in others), "")
+            if why:
+                raise FailedPrecondition(
+                    f'service "{spec.name}": volume "{mount.source}" allows a single writer, but {why}; change that, or '
+                    "mount the volume read-only"
+                )
+
+
+def check_declaration(snapshot: Snapshot, volume: types.VolumeSpec) -> None:
+    """Raises FailedPrecondition if a volume that allows a single writer has several already."""
+    users = [
+        (service.spec, mount)
+        for service in (snapshot.services if is_single_writer(volume) else ())
+        for mount in _written(service.spec)
+        if mount.source == volume.name and not service.removing
+    ]
+    names = sorted({spec.name for spec, _ in users})
+    why = next(
+        (f'in service "{spec.name}" {why}' for spec, mount in users if (why := _overlap(spec, mount, volume))), ""
+    )
+    if why or len(names) > 1:
+        why = why or f'services "{names[0]}" and "{names[1]}" write to it'
+        raise FailedPrecondition(f'volume "{volume.name}" cannot have a single writer: {why}; change that first')
+
+
+def writer_warnings(snapshot: Snapshot, spec: types.ServiceSpec, before: types.ServiceSpec | None) -> list[str]:
+    """Warns of second writers that the service did not have `before`."""
+    known = set() if before is None else set(_warnings(snapshot, before))
+    return [warning for warning in _warnings(snapshot, spec) if warning not in known]
+
+
+def _warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
+    for mount in _written(spec):
+        volume = volume_named(snapshot, mount.source)
+        if not binds(mount.volume.spec, volume.spec) or not (why := _overlap(spec, mount, volume.spec)):
+            continue
+        if has_home(volume) or _starts_first(spec):
+            yield f"two tasks may write to the volume {mount.source} at once, because {why}"
+        else:
+            yield f"each node has its own volume {mount.source}, empty at first; replicas on one node write to it at once"
+
+
+def _overlap(spec: types.ServiceSpec, mount: types.Mount, declared: types.VolumeSpec) -> str:
+    """Why two tasks of the service may use the volume at once. Empty if they cannot."""
+    if ".Task.ID" in mount.source or ".Task.Name" in mount.source:
+        return ""
+    if _starts_first(spec):
+        return "the order of updates or rollbacks is start-first"
+    if mode_name(spec).startswith("global"):
+        is_shared = not is_directory(mount.volume.spec, declared) and "{{" not in mount.source
+        return "every node runs a task" if is_shared else ""
+    job = spec.mode.replicated_job
+    at_once = max(spec.mode.replicated.replicas, min(job.max_concurrent, job.total_completions or job.max_concurrent))
+    return "there are several replicas" if at_once > 1 and ".Task.Slot" not in mount.source else ""
+
+
+def _starts_first(spec: types.ServiceSpec) -> bool:
+    return types.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)
+
+
+def _written(spec: types.ServiceSpec) -> Iterator[types.Mount]:
+    mounts = spec.task.container.mounts
+    return (mount for mount in mounts if mount.type == types.MOUNT_TYPE_VOLUME and mount.source and not mount.read_only)

@@ -1,0 +1,178 @@
+"""`swarmctl exec | attach | debug`: runs commands in running tasks and containers, and shows their output."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from orchestrator.cli import completion
+from orchestrator.cli.container_host import OnNode, check_running, container_named
+from orchestrator.cli.invocation import session
+from orchestrator.cli.lazy import takes
+
+if TYPE_CHECKING:
+    from swarm.v1 import inside_pb2 as inside
+    from swarm.v1.inside_pb2_grpc import InsideStub
+
+    from orchestrator.cli.caller import Caller
+    from orchestrator.cli.session import Session
+
+Target = Annotated[
+    str,
+    typer.Argument(
+        metavar="CONTAINER|SERVICE|TASK", help="Name or id", autocompletion=completion.containers_and_services
+    ),
+]
+
+
+@dataclass
+class ExecFlags:
+    """The flags of `exec`."""
+
+    interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Pass on standard input")] = False
+    tty: Annotated[bool, typer.Option("--tty", "-t", help="Give the command a terminal")] = False
+    detach: Annotated[bool, typer.Option("--detach", "-d", help="Leave the command running in the background")] = False
+    env: Annotated[
+        list[str] | None, typer.Option("--env", "-e", metavar="NAME[=VALUE]", help="Set a variable; may be repeated")
+    ] = field(default=None)
+    env_file: Annotated[
+        list[str] | None, typer.Option("--env-file", metavar="FILE", help="File with a NAME=VALUE on each line")
+    ] = None
+    user: Annotated[str, typer.Option("--user", "-u", metavar="NAME|UID[:GROUP|GID]", help="Run as this user")] = ""
+    workdir: Annotated[str, typer.Option("--workdir", "-w", metavar="DIR", help="Working directory")] = ""
+    detach_keys: Annotated[
+        str, typer.Option("--detach-keys", metavar="KEYS", help="Keys that leave the command running")
+    ] = "ctrl-p,ctrl-q"
+    privileged: Annotated[
+        bool, typer.Option("--privileged", help="With all capabilities; not in tasks, for which there is `debug`")
+    ] = False
+    node: OnNode = ""
+
+
+@takes(ExecFlags)
+def exec_(
+    context: typer.Context,
+    target: Target,
+    command: Annotated[list[str], typer.Argument(metavar="COMMAND [ARG]…", help="What to run")],
+    *,
+    options: ExecFlags,
+) -> None:
+    """Run a command in a running task, on whatever node that is, or in a container that somebody runs by hand."""
+    from swarm.v1 import inside_pb2 as inside
+
+    interactive = options.interactive and not options.detach
+    opening = inside.Opening(
+        reference=target,
+        stdin=interactive,
+        exec=inside.ExecCommand(
+            arguments=command,
+            environment=_environment(options),
+            directory=options.workdir,
+            user=options.user,
+            privileged=options.privileged,
+        ),
+    )
+    code = converse(
+        context, opening, tty=options.tty, keys=options.detach_keys, detached=options.detach, node=options.node
+    )
+    raise typer.Exit(code)
+
+
+def attach(
+    context: typer.Context,
+    target: Target,
+    *,
+    sig_proxy: Annotated[
+        bool, typer.Option("--sig-proxy/--no-sig-proxy", help="Pass on Ctrl-C and other signals, or only leave")
+    ] = True,
+    no_stdin: Annotated[bool, typer.Option("--no-stdin", help="Do not pass on standard input")] = False,
+    detach_keys: Annotated[
+        str, typer.Option("--detach-keys", metavar="KEYS", help="Keys that leave a container running")
+    ] = "ctrl-p,ctrl-q",
+    node: OnNode = "",
+) -> None:
+    """Show what a running task or container prints from now on. Ends with it, and with its exit code. Signals go there.
+
+    A container that somebody runs by hand also takes input.
+    """
+    from swarm.v1 import inside_pb2 as inside
+
+    from orchestrator.cli.attach import accompany
+    from orchestrator.cli.exec_client import Client
+
+    made = session(context)
+    if found := container_named(made, node, target):
+        raise typer.Exit(accompany(*found, stdin=not no_stdin, keys=detach_keys, takes_signals=sig_proxy))
+    opening = inside.Opening(reference=target, attach=inside.AttachTask())
+    raise typer.Exit(Client(made.inside(), opening, takes_signals=sig_proxy).run())
+
+
+def debug(
+    context: typer.Context,
+    target: Target,
+    command: Annotated[list[str] | None, typer.Argument(metavar="[COMMAND [ARG]…]", help="Default: a shell")] = None,
+    *,
+    node: OnNode = "",
+) -> None:
+    """Open a shell with the tools of the host in a running task: its processes, its network, its host name.
+
+    For images without a shell. The files of the task are in /proc/1/root.
+    """
+    from swarm.v1 import inside_pb2 as inside
+
+    opening = inside.Opening(reference=target, stdin=True, debug=inside.DebugShell(arguments=command or []))
+    raise typer.Exit(converse(context, opening, tty=sys.stdin.isatty(), keys="", node=node))
+
+
+def converse(
+    context: typer.Context, opening: inside.Opening, *, tty: bool, keys: str, detached: bool = False, node: str = ""
+) -> int:
+    """Opens a session and is its terminal until it ends. Returns the exit code."""
+    from swarm.errors import InvalidArgument
+    from swarm.v1 import inside_pb2 as inside
+
+    from orchestrator.cli import terminal
+    from orchestrator.cli.exec_client import Client
+    from orchestrator.docker import detach_keys
+
+    if tty:
+        rows, columns = terminal.size()
+        opening.terminal.CopyFrom(inside.TerminalSize(rows=rows, columns=columns))
+    if tty and opening.stdin and not sys.stdin.isatty():
+        raise InvalidArgument("standard input is not a terminal; leave out --tty (-t)")
+    client = Client(
+        way_inside(session(context), opening, node), opening, keys=detach_keys.keys(keys), detached=detached
+    )
+    with terminal.raw(0) if tty and opening.stdin else contextlib.nullcontext():
+        return client.run()
+
+
+def way_inside(made: Session, opening: inside.Opening, node: str) -> Caller[InsideStub]:
+    """Who can open the session. Replaces the name of a container by its id."""
+    from swarm.errors import InvalidArgument
+
+    found = container_named(made, node, opening.reference)
+    if found is None:
+        if opening.exec.privileged:
+            raise InvalidArgument("tasks get no further rights; `swarmctl debug` opens a shell that has them")
+        return made.inside()
+    host, container = found
+    if not opening.HasField("copy"):
+        check_running(container)
+    opening.reference = container.id
+    return host.inside
+
+
+def _environment(options: ExecFlags) -> list[str]:
+    """The variables of env files and of the command line. The command line has priority."""
+    from swarm.specs.fields import environment, environment_file
+
+    from orchestrator.cli.text_files import read_text
+
+    lines = [line for path in options.env_file or () for line in environment_file(read_text(path), path)]
+    return environment([*lines, *(options.env or ())], os.environ)

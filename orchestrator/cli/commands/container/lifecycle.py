@@ -1,0 +1,289 @@
+"""`swarmctl start | stop | restart | kill | pause | unpause | rm | rename | wait | update | commit | export | container prune`:
+changes containers that people run by hand, and takes their files."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+from google.protobuf.duration_pb2 import Duration
+from swarm.errors import InvalidArgument, NoSuchContainer
+from swarm.specs.setting import Given
+from swarm.v1 import containers_pb2 as containers
+
+from orchestrator.cli import completion
+from orchestrator.cli.container_host import ContainerHost, OnNode
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.invocation import for_each, session
+from orchestrator.cli.lazy import takes
+from orchestrator.docker.containers import is_up
+from orchestrator.docker.run_settings import changed_limits, limit_flags
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
+TIMEOUT = 120.0  # seconds for an answer
+FILES_TIMEOUT = 3600.0
+
+Container = Annotated[str, typer.Argument(metavar="CONTAINER", help="Name or id", autocompletion=completion.containers)]
+Containers = Annotated[
+    list[str], typer.Argument(metavar="CONTAINER…", help="Names or ids", autocompletion=completion.containers)
+]
+StopSignal = Annotated[str, typer.Option("--signal", "-s", metavar="SIGNAL", help="Instead of the container's own")]
+Seconds = Annotated[
+    int | None,
+    typer.Option(
+        "--time", "--timeout", "-t", metavar="SECONDS", help="Until it is killed (default: as it is set; -1: never)"
+    ),
+]
+
+
+def _each(
+    context: typer.Context,
+    node: str,
+    references: list[str],
+    method: Callable[[Any], Any],
+    request: Callable[[str], Message],
+    *,
+    timeout: float = TIMEOUT,
+) -> None:
+    """Calls the method for each container, and prints the references of those where it worked."""
+    host = ContainerHost(session(context), node)
+
+    def act(reference: str) -> None:
+        host.containers.call(method, request(reference), timeout=timeout)
+        output.line(reference)
+
+    for_each(references, act)
+
+
+def _by_reference(reference: str) -> Message:
+    return containers.ContainerRequest(reference=reference)
+
+
+def start(
+    context: typer.Context,
+    references: Containers,
+    *,
+    attach: Annotated[bool, typer.Option("--attach", "-a", help="Show its output until it ends")] = False,
+    interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Pass on standard input")] = False,
+    detach_keys: Annotated[
+        str, typer.Option("--detach-keys", metavar="KEYS", help="Keys that leave the container running")
+    ] = "ctrl-p,ctrl-q",
+    node: OnNode = "",
+) -> None:
+    """Start containers that have ended, or were only created."""
+    if not attach and not interactive:
+        _each(context, node, references, lambda stub: stub.Start, _by_reference)
+        return
+    if len(references) > 1:
+        raise InvalidArgument("only one container can have this terminal; start the others without --attach")
+    from orchestrator.cli.attach import accompany
+
+    host = ContainerHost(session(context), node)
+    raise typer.Exit(accompany(host, host.find(references[0]), start=True, stdin=interactive, keys=detach_keys))
+
+
+def stop(
+    context: typer.Context,
+    references: Containers,
+    *,
+    seconds: Seconds = None,
+    signal: StopSignal = "",
+    node: OnNode = "",
+) -> None:
+    """Stop containers. They can be started again."""
+    request, timeout = _stopping(seconds, signal)
+    _each(context, node, references, lambda stub: stub.Stop, request, timeout=timeout)
+
+
+def restart(
+    context: typer.Context,
+    references: Containers,
+    *,
+    seconds: Seconds = None,
+    signal: StopSignal = "",
+    node: OnNode = "",
+) -> None:
+    """Stop containers and start them again."""
+    request, timeout = _stopping(seconds, signal)
+    _each(context, node, references, lambda stub: stub.Restart, request, timeout=timeout)
+
+
+def _stopping(seconds: int | None, signal: str) -> tuple[Callable[[str], Message], float]:
+    """The request for a reference, and how long to wait for its answer."""
+    span = None if seconds is None else Duration(seconds=seconds)
+    timeout = FILES_TIMEOUT if seconds is None or seconds < 0 else TIMEOUT + seconds
+    return lambda each: containers.StopContainerRequest(reference=each, timeout=span, signal=signal), timeout
+
+
+def kill(
+    context: typer.Context,
+    references: Containers,
+    *,
+    signal: Annotated[str, typer.Option("--signal", "-s", metavar="SIGNAL", help="What to send")] = "KILL",
+    node: OnNode = "",
+) -> None:
+    """Send a signal to containers."""
+
+    def request(reference: str) -> Message:
+        return containers.SignalContainerRequest(reference=reference, signal=signal)
+
+    _each(context, node, references, lambda stub: stub.Signal, request)
+
+
+def pause(context: typer.Context, references: Containers, *, node: OnNode = "") -> None:
+    """Freeze all processes of containers."""
+    _each(context, node, references, lambda stub: stub.Pause, _by_reference)
+
+
+def unpause(context: typer.Context, references: Containers, *, node: OnNode = "") -> None:
+    """Let paused containers go on."""
+    _each(context, node, references, lambda stub: stub.Unpause, _by_reference)
+
+
+def rm(
+    context: typer.Context,
+    references: Containers,
+    *,
+    force: Annotated[
+        bool, typer.Option("--force", "-f", help="Kill them first if they run; a missing one is no error")
+    ] = False,
+    volumes: Annotated[bool, typer.Option("--volumes", "-v", help="Also their volumes without a name")] = False,
+    node: OnNode = "",
+) -> None:
+    """Remove containers with their files."""
+    host = ContainerHost(session(context), node)
+
+    def remove(reference: str) -> None:
+        request = containers.RemoveContainerRequest(reference=reference, force=force, volumes=volumes)
+        try:
+            host.containers.call(lambda stub: stub.Remove, request, timeout=TIMEOUT)
+        except NoSuchContainer as error:
+            if not force:
+                raise
+            output.note(str(error))
+        else:
+            output.line(reference)
+
+    for_each(references, remove)
+
+
+def rename(
+    context: typer.Context,
+    reference: Container,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Its new name")],
+    *,
+    node: OnNode = "",
+) -> None:
+    """Give a container another name."""
+    request = containers.RenameContainerRequest(reference=reference, name=name)
+    ContainerHost(session(context), node).containers.call(lambda stub: stub.Rename, request)
+
+
+def wait(context: typer.Context, references: Containers, *, node: OnNode = "") -> None:
+    """Wait until containers have ended, and print their exit codes."""
+    host = ContainerHost(session(context), node)
+
+    def wait_for(reference: str) -> None:
+        request = containers.WaitContainerRequest(reference=reference)
+        for answer in host.containers.stream(lambda stub: stub.Wait, lambda: request):
+            if answer.ended:
+                output.line(str(answer.exit_code))
+
+    for_each(references, wait_for)
+
+
+@dataclass
+class UpdateFlags:
+    """The flags of `update` beside the limits."""
+
+    node: OnNode = ""
+
+
+@takes(UpdateFlags, limit_flags())
+def update(context: typer.Context, references: Containers, *, options: UpdateFlags, given: Given) -> None:
+    """Change the limits and the restart policy of containers."""
+    if not given:
+        raise InvalidArgument("nothing to change; name a limit, as in --memory 512m")
+    host = ContainerHost(session(context), options.node)
+
+    def change(reference: str) -> None:
+        found = host.find(reference)
+        request = containers.UpdateContainerRequest(reference=found.id, spec=changed_limits(found.spec, given))
+        for warning in host.containers.call(lambda stub: stub.Update, request, timeout=TIMEOUT).warnings:
+            output.note(f"Warning: {warning}")
+        output.line(reference)
+
+    for_each(references, change)
+
+
+def commit(
+    context: typer.Context,
+    reference: Container,
+    image: Annotated[str, typer.Argument(metavar="[IMAGE]", help="NAME[:TAG] of the new image")] = "",
+    *,
+    author: Annotated[str, typer.Option("--author", "-a", metavar="NAME", help="Who made it")] = "",
+    change: Annotated[
+        list[str] | None, typer.Option("--change", "-c", metavar="INSTRUCTION", help='As CMD ["sh"] or ENV A=b')
+    ] = None,
+    message: Annotated[str, typer.Option("--message", "-m", metavar="TEXT", help="What changed")] = "",
+    pause: Annotated[bool, typer.Option("--pause", "-p", help="Freeze the container meanwhile")] = True,
+    node: OnNode = "",
+) -> None:
+    """Make an image of what a container changed."""
+    request = containers.CommitRequest(
+        reference=reference, image=image, changes=change or (), message=message, author=author, pause=pause
+    )
+    host = ContainerHost(session(context), node)
+    output.line(host.containers.call(lambda stub: stub.Commit, request, timeout=FILES_TIMEOUT).image_id)
+
+
+def export(
+    context: typer.Context,
+    reference: Container,
+    *,
+    target: Annotated[
+        str, typer.Option("--output", "-o", metavar="FILE", help="Where to write (default: stdout)")
+    ] = "-",
+    node: OnNode = "",
+) -> None:
+    """Write all files of a container as a tar archive."""
+    if target == "-" and sys.stdout.isatty():
+        raise InvalidArgument("an archive would not look good in a terminal; name a file with --output, or use a pipe")
+    from orchestrator.cli.commands.image.images import write_archive  # not for the other commands
+
+    host = ContainerHost(session(context), node)
+    found = containers.ContainerRequest(reference=host.find(reference).id)
+    write_archive(host.containers.stream(lambda stub: stub.Export, lambda: found, timeout=FILES_TIMEOUT), target)
+
+
+def prune(
+    context: typer.Context,
+    *,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False,
+    node: OnNode = "",
+) -> None:
+    """Remove all containers that do not run."""
+    if (
+        not force
+        and sys.stdin.isatty()
+        and not typer.confirm("This removes all containers that do not run. Go on?", err=True)
+    ):
+        raise typer.Exit(1)
+    host = ContainerHost(session(context), node)
+    request = containers.ListContainersRequest(sizes=True)
+    found = host.containers.call(lambda stub: stub.List, request, timeout=TIMEOUT).containers
+    idle = {each.id: each for each in found if not is_up(each)}
+
+    def remove(identity: str) -> None:
+        host.containers.call(
+            lambda stub: stub.Remove, containers.RemoveContainerRequest(reference=identity), timeout=TIMEOUT
+        )
+        output.line(identity)
+
+    for_each(idle, remove)
+    output.line(f"Total reclaimed space: {words.size(sum(each.rewritten_bytes for each in idle.values()))}")

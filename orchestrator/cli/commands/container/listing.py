@@ -1,0 +1,198 @@
+"""`swarmctl ps | inspect | port | diff`: shows containers that people run by hand. JSON and templates have Docker's names."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import chain
+from typing import Annotated, Any
+
+import typer
+from swarm.errors import InvalidArgument, NotFound, SwarmError
+from swarm.v1 import containers_pb2 as containers
+
+from orchestrator.cli.commands.container.lifecycle import TIMEOUT, Container, Containers
+from orchestrator.cli.container_host import ContainerHost, OnNode
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.output import Cell, ListOptions
+from orchestrator.cli.invocation import FilterFlag, filters, inspect_each, session
+from orchestrator.cli.invocation import listed as listed_objects
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.session import Session
+from orchestrator.docker.containers import FILTERS, chosen, inspected, listed
+
+COLUMNS = ("CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES")
+MAX_NODES_AT_ONCE = 16
+MAX_COMMAND = 20  # characters
+_KINDS = ("C", "A", "D")  # changed, added, deleted
+
+
+@dataclass
+class PsFlags(ListOptions):
+    """The flags of `ps`."""
+
+    every: Annotated[bool, typer.Option("--all", "-a", help="Also those that do not run")] = False
+    filter: FilterFlag = None
+    last: Annotated[int, typer.Option("--last", "-n", metavar="N", help="The N newest ones, in any state")] = 0
+    latest: Annotated[bool, typer.Option("--latest", "-l", help="The newest one, in any state")] = False
+    size: Annotated[bool, typer.Option("--size", "-s", help="What they wrote to their file systems")] = False
+    node: OnNode = ""
+    all_nodes: Annotated[bool, typer.Option("--all-nodes", help="Those of all nodes of the swarm")] = False
+
+
+@takes(PsFlags)
+def ps(context: typer.Context, *, options: PsFlags) -> None:
+    """List the containers that people run by hand on this host, on any node, or on all.
+
+    The tasks of services are in `node ps` and `service ps`.
+    """
+    wanted: dict[str, list[str]] = {}
+    for each in filters(options.filter):
+        if each.key not in FILTERS:
+            raise InvalidArgument(f"there is no filter {each.key!r}; there are {', '.join(FILTERS)}")
+        wanted.setdefault(each.key, []).append(each.value)
+    made = session(context)
+    nodes = _all_nodes(made) if options.all_nodes else [options.node]
+    with ThreadPoolExecutor(MAX_NODES_AT_ONCE) as threads:
+        by_node = dict(zip(nodes, threads.map(lambda node: _containers(made, node, options), nodes), strict=True))
+    node_of = {each.id: node for node, found in by_node.items() for each in found}
+    now, limit = time.time(), 1 if options.latest else options.last
+    found = chosen(chain(*by_node.values()), wanted, all_=options.every, limit=limit, now=now)
+    columns = (*COLUMNS, *(["SIZE"] if options.size else []), *(["NODE"] if options.all_nodes else []))
+    output.print_list(
+        options,
+        columns,
+        [{**listed(each, now, sizes=options.size), "Node": node_of[each.id]} for each in found],
+        row=lambda each: _row(each, now, options),
+        identity=lambda each: words.short_id(each["Id"], options.no_trunc),
+        document=dict,
+        fields=lambda each: _fields(each, options),
+    )
+
+
+def _all_nodes(made: Session) -> list[str]:
+    answers = listed_objects(made.control(), lambda stub: stub.ListNodes)
+    return [node.spec.name or node.description.hostname or node.id for answer in answers for node in answer.nodes]
+
+
+def _containers(made: Session, node: str, options: PsFlags) -> Sequence[containers.LocalContainer]:
+    request = containers.ListContainersRequest(sizes=options.size)
+    try:
+        return ContainerHost(made, node).containers.call(lambda stub: stub.List, request, timeout=TIMEOUT).containers
+    except SwarmError as error:
+        if not options.all_nodes:
+            raise
+        output.note(f"{node}: {error}")
+        return ()
+
+
+def _row(each: dict[str, Any], now: float, options: PsFlags) -> list[str | Cell]:
+    row: list[str | Cell] = [
+        words.short_id(each["Id"], options.no_trunc),
+        each["Image"],
+        Cell(_quoted(each["Command"], MAX_COMMAND, options), short=_quoted(each["Command"], MAX_COMMAND // 2, options)),
+        words.ago(now - each["Created"]),
+        each["Status"],
+        Cell(ports := ports_text(each["Ports"]), short=ports.replace("0.0.0.0:", "*:")),
+        Cell(_name(each), "bold"),
+    ]
+    if options.size:
+        row.append(f"{words.size(each['SizeRw'])} (virtual {words.size(each['SizeRootFs'])})")
+    if options.all_nodes:
+        row.append(each["Node"])
+    return row
+
+
+def _quoted(command: str, length: int, options: PsFlags) -> str:
+    return f'"{words.shorten(command, length, options.no_trunc)}"'
+
+
+def _name(each: dict[str, Any]) -> str:
+    return str(each["Names"][0]).removeprefix("/")
+
+
+def _fields(each: dict[str, Any], options: PsFlags) -> dict[str, Any]:
+    """What templates may use beside the columns."""
+    return {
+        "State": each["State"],
+        "RunningFor": words.ago(time.time() - each["Created"]),
+        "Networks": ",".join(each["NetworkSettings"]["Networks"]),
+        "Mounts": ",".join(mount.get("Name") or mount["Source"] for mount in each["Mounts"]),
+    }
+
+
+def ports_text(ports: Iterable[dict[str, Any]]) -> str:
+    """`0.0.0.0:8080->80/tcp, 443/tcp`. Ports in a row are a range."""
+    rows: list[list[tuple[str, str, int, int]]] = []  # of (address, protocol, port of the host, port of the container)
+    for port in sorted(ports, key=lambda port: (port.get("IP", ""), port["Type"], port["PrivatePort"])):
+        one = (port.get("IP", ""), port["Type"], port.get("PublicPort", 0), port["PrivatePort"])
+        address, protocol, outside, inside = rows[-1][-1] if rows else ("", "", -1, -1)
+        if one == (address, protocol, outside and outside + 1, inside + 1):
+            rows[-1].append(one)
+        else:
+            rows.append([one])
+    return ", ".join(map(_range, rows))
+
+
+def _range(row: Sequence[tuple[str, str, int, int]]) -> str:
+    (address, protocol, outside, inside), last = row[0], row[-1]
+    ranges = [f"{first}-{end}" if end > first else str(first) for first, end in ((outside, last[2]), (inside, last[3]))]
+    return f"{address}:{ranges[0]}->{ranges[1]}/{protocol}" if outside else f"{ranges[1]}/{protocol}"
+
+
+def inspect(
+    context: typer.Context,
+    references: Containers,
+    *,
+    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="How to print")] = "json",
+    size: Annotated[bool, typer.Option("--size", "-s", help="Also what it wrote to its file system")] = False,
+    kind: Annotated[
+        str, typer.Option("--type", metavar="container", help="Other objects: `service inspect` …")
+    ] = "container",
+    node: OnNode = "",
+) -> None:
+    """Show containers in full."""
+    output.check_format(form, ("json",), templates=True)
+    if kind != "container":
+        raise InvalidArgument(f"this shows containers; write `swarmctl {kind} inspect`")
+    host = ContainerHost(session(context), node)
+
+    def get(reference: str) -> containers.LocalContainer:
+        request = containers.ContainerRequest(reference=reference, sizes=size)
+        return host.containers.call(lambda stub: stub.Get, request, timeout=TIMEOUT)
+
+    inspect_each(references, get, document=lambda each: inspected(each, sizes=size), form=form)
+
+
+def port(
+    context: typer.Context,
+    reference: Container,
+    wanted: Annotated[
+        str, typer.Argument(metavar="[PORT]", help="Only this port of the container, as 80 or 53/udp")
+    ] = "",
+    *,
+    node: OnNode = "",
+) -> None:
+    """Show at which ports of the host a container answers."""
+    number, _, protocol = wanted.partition("/")
+    found = ContainerHost(session(context), node).find(reference)
+    places = [
+        (f"{one.container_port}/{one.protocol or 'tcp'}", f"{one.host_ip or '0.0.0.0'}:{one.host_port}")
+        for one in found.ports
+    ]
+    if wanted:
+        places = [place for place in places if place[0] == f"{number}/{protocol or 'tcp'}"]
+        if not places:
+            raise NotFound(f"container {found.name} does not publish port {wanted}")
+    for inside, outside in places:
+        output.line(outside if wanted else f"{inside} -> {outside}")
+
+
+def diff(context: typer.Context, reference: Container, *, node: OnNode = "") -> None:
+    """Show which files of a container differ from its image: added (A), changed (C), deleted (D)."""
+    request = containers.ContainerRequest(reference=reference)
+    answer = ContainerHost(session(context), node).containers.call(lambda stub: stub.Changes, request, timeout=TIMEOUT)
+    for change in answer.changes:
+        output.line(f"{_KINDS[change.kind]} {change.path}")

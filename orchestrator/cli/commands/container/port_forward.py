@@ -1,0 +1,96 @@
+"""`swarmctl port-forward`: forwards local ports to ports inside a running task, even if these are not published."""
+
+from __future__ import annotations
+
+import selectors
+import socket
+import threading
+from typing import Annotated
+
+import typer
+
+from orchestrator.cli.commands.container.exec import Target, way_inside
+from orchestrator.cli.container_host import OnNode
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import new_session, session
+
+MAX_CONNECTIONS = 200  # at the same time; each needs more than 4 descriptors, and processes usually get 1024
+
+
+def port_forward(
+    context: typer.Context,
+    target: Target,
+    ports: Annotated[
+        list[str], typer.Argument(metavar="[LOCAL:]PORT…", help="8080:80 leads from 8080 here to 80 there")
+    ],
+    address: Annotated[str, typer.Option("--address", metavar="IP", help="Where to listen")] = "127.0.0.1",
+    *,
+    node: OnNode = "",
+) -> None:
+    """Forward local ports to a running container or task, until Ctrl-C."""
+    from swarm.v1 import inside_pb2 as inside
+
+    pairs = [ports_of(word) for word in ports]
+    # Fails now if no such task runs, not only at the first connection.
+    opening = inside.Opening(reference=target)
+    managers = way_inside(session(context), opening, node)
+    managers.call(lambda stub: stub.Look, inside.LookRequest(references=[opening.reference]))
+    room = threading.Semaphore(MAX_CONNECTIONS)
+    with selectors.DefaultSelector() as waiting:
+        for local, remote in pairs:
+            family = socket.AF_INET6 if ":" in address else socket.AF_INET
+            listener = socket.create_server((address, local), family=family)
+            waiting.register(listener, selectors.EVENT_READ, remote)
+            output.note(f"Forwarding {address}:{listener.getsockname()[1]} to port {remote} of {target}")
+        while True:
+            for key, _ in waiting.select():
+                assert isinstance(key.fileobj, socket.socket)
+                connection, _ = key.fileobj.accept()
+                room.acquire()
+                threading.Thread(
+                    target=forward_connection,
+                    args=(context, target, key.data, connection, room),
+                    kwargs={"node": node},
+                    daemon=True,
+                ).start()
+
+
+def ports_of(word: str) -> tuple[int, int]:
+    """`8080:80` → (8080, 80); `80` is the same port at both ends; `:80` any free port here. Raises InvalidArgument."""
+    from swarm.errors import InvalidArgument
+
+    local, colon, remote = word.rpartition(":")
+    local = local or ("0" if colon else remote)
+    if not (local.isdecimal() and remote.isdecimal() and int(local) < 65536 and 0 < int(remote) < 65536):
+        raise InvalidArgument(f"{word!r} is not [LOCAL:]PORT, as in 8080:80")
+    return int(local), int(remote)
+
+
+def forward_connection(
+    context: typer.Context,
+    target: str,
+    port: int,
+    connection: socket.socket,
+    room: threading.Semaphore,
+    *,
+    node: str = "",
+) -> None:
+    """One connection, on a thread and a session of its own."""
+    from swarm.errors import SwarmError
+    from swarm.v1 import inside_pb2 as inside
+
+    from orchestrator.cli.exec_client import Client
+
+    opening = inside.Opening(reference=target, stdin=True, forward=inside.ForwardPort(port=port))
+    made = new_session(context)
+    try:
+        with connection:
+            here = connection.fileno()
+            Client(way_inside(made, opening, node), opening, stdin=here, stdout=here, takes_signals=False).run()
+    except ConnectionError:
+        pass  # the local program has closed the connection
+    except (SwarmError, OSError) as error:
+        output.note(f"Error: {error}")
+    finally:
+        made.close()
+        room.release()

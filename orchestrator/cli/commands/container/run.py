@@ -1,0 +1,161 @@
+"""`swarmctl run` and `swarmctl create`: containers that belong to one host and to no service."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from swarm.errors import AlreadyExists, NotFound, SwarmError
+from swarm.specs.setting import Given, Surroundings
+from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import node_pb2 as node
+
+from orchestrator.cli import completion
+from orchestrator.cli.container_host import ContainerHost, OnNode
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.text_files import read_text
+from orchestrator.docker.run_settings import flags, new_container
+
+CREATE_TIMEOUT = 300.0  # seconds; a new volume gets the image's files
+START_TIMEOUT = 120.0
+ENGINE_FAILED, CANNOT_RUN, NO_COMMAND = 125, 126, 127  # Docker's exit codes
+_NO_COMMAND = ("executable file not found", "no such file or directory")
+_CANNOT_RUN = ("permission denied", "is a directory", "exec format error")
+
+Image = Annotated[str, typer.Argument(metavar="IMAGE", help="NAME[:TAG]", autocompletion=completion.names_of("image"))]
+Command = Annotated[list[str] | None, typer.Argument(metavar="[COMMAND] [ARG]…", help="Replaces the image's command")]
+
+
+@dataclass
+class CreateFlags:
+    """The flags of `create` that are not settings of the container."""
+
+    name: Annotated[str, typer.Option("--name", metavar="NAME", help="Name of the container")] = ""
+    node: OnNode = ""
+    pull: Annotated[str, typer.Option("--pull", metavar="always|missing|never", help="When to pull the image")] = (
+        "missing"
+    )
+    platform: Annotated[str, typer.Option("--platform", metavar="OS/ARCHITECTURE", help="Platform of the image")] = ""
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not show how the image is pulled")] = False
+    cidfile: Annotated[
+        Path | None, typer.Option("--cidfile", metavar="FILE", help="Write the container's id there")
+    ] = None
+
+    def __post_init__(self) -> None:
+        if self.pull not in ("always", "missing", "never"):
+            raise typer.BadParameter(f"{self.pull!r} is not always, missing or never", param_hint="'--pull'")
+
+
+@dataclass
+class RunFlags(CreateFlags):
+    """The same for `run`."""
+
+    detach: Annotated[bool, typer.Option("--detach", "-d", help="Leave it in the background and print its id")] = False
+    detach_keys: Annotated[
+        str, typer.Option("--detach-keys", metavar="KEYS", help="Keys that leave the container running")
+    ] = "ctrl-p,ctrl-q"
+    sig_proxy: Annotated[bool, typer.Option("--sig-proxy", help="Pass on Ctrl-C and other signals")] = True
+
+
+@takes(RunFlags, flags())
+def run(context: typer.Context, image: Image, command: Command = None, *, options: RunFlags, given: Given) -> None:
+    """Run a command in a new container on this host, or on any node.
+
+    Flags come before IMAGE; what follows it belongs to the container.
+    """
+    try:
+        raise typer.Exit(_run(context, image, command or [], options, given))
+    except SwarmError as error:
+        output.note(f"Error: {error}")
+        raise typer.Exit(exit_code(error)) from error
+
+
+def _run(context: typer.Context, image: str, command: list[str], options: RunFlags, given: Given) -> int:
+    host = ContainerHost(session(context), options.node)
+    spec = new_container(image, command, given, Surroundings(os.environ, read_text=read_text))
+    # A terminal's input stays open for whoever attaches later. Else the command hears of its end.
+    spec.stdin_once = spec.stdin and not options.detach and not spec.task.container.tty
+    if not options.detach:
+        from orchestrator.cli.attach import accompany, check_terminal  # not for `--help`
+
+        check_terminal(spec, stdin=spec.stdin)
+    made = _create(host, spec, options)
+    if options.detach:
+        host.containers.call(
+            lambda stub: stub.Start, containers.ContainerRequest(reference=made), timeout=START_TIMEOUT
+        )
+        output.line(made)
+        return 0
+    return accompany(
+        host,
+        containers.LocalContainer(id=made, spec=spec),
+        start=True,
+        keys=options.detach_keys,
+        takes_signals=options.sig_proxy,
+    )
+
+
+@takes(CreateFlags, flags())
+def create(
+    context: typer.Context, image: Image, command: Command = None, *, options: CreateFlags, given: Given
+) -> None:
+    """Create a container without starting it.
+
+    Flags come before IMAGE; what follows it belongs to the container.
+    """
+    spec = new_container(image, command or [], given, Surroundings(os.environ, read_text=read_text))
+    spec.stdin_once = spec.stdin and not spec.task.container.tty
+    output.line(_create(ContainerHost(session(context), options.node), spec, options))
+
+
+def exit_code(error: SwarmError) -> int:
+    """As Docker's: whether the command is missing, cannot run, or something else went wrong."""
+    text = str(error).lower()
+    if any(words in text for words in _NO_COMMAND):
+        return NO_COMMAND
+    return CANNOT_RUN if any(words in text for words in _CANNOT_RUN) else ENGINE_FAILED
+
+
+def _create(host: ContainerHost, spec: containers.LocalContainerSpec, options: CreateFlags) -> str:
+    """Returns the new container's id. Pulls the image if the host does not have it."""
+    if options.cidfile is not None and options.cidfile.exists():
+        raise AlreadyExists(f"{options.cidfile} exists already; remove it, or give another --cidfile")
+    image = spec.task.container.image
+    request = containers.CreateContainerRequest(name=options.name, spec=spec, platform=options.platform)
+    if options.pull == "always":
+        _pull(host, image, quiet=options.quiet)
+    try:
+        answer = host.containers.call(lambda stub: stub.Create, request, timeout=CREATE_TIMEOUT)
+    except NotFound:
+        if options.pull == "never" or _has_image(host, image):
+            raise
+        output.waiting(f"Image {image} is not on this node yet")
+        _pull(host, image, quiet=options.quiet)
+        answer = host.containers.call(lambda stub: stub.Create, request, timeout=CREATE_TIMEOUT)
+    for warning in answer.warnings:
+        output.note(f"Warning: {warning}")
+    if options.cidfile is not None:
+        options.cidfile.write_text(answer.id)
+    return answer.id
+
+
+def _has_image(host: ContainerHost, image: str) -> bool:
+    try:
+        host.images.call(lambda stub: stub.Inspect, node.InspectImageRequest(reference=image))
+    except NotFound:
+        return False
+    return True
+
+
+def _pull(host: ContainerHost, image: str, *, quiet: bool) -> None:
+    """Uses the user's own login for the registry."""
+    from orchestrator.cli.commands.image.images import TRANSFER_TIMEOUT, registry_auth, show
+
+    request = node.ImageRequest(reference=image, registry_auth=registry_auth(host.session, image, None))
+    answers = host.images.stream(lambda stub: stub.Pull, lambda: request, timeout=TRANSFER_TIMEOUT)
+    show((answer for answer in answers if not answer.line.startswith("sha256:")), quiet)

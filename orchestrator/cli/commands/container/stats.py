@@ -1,0 +1,184 @@
+"""`swarmctl top` and `swarmctl stats`: show the processes and the resource usage of tasks, and of containers that people run by
+hand."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from swarm.errors import SwarmError
+from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import inside_pb2 as inside
+
+from orchestrator.cli import completion
+from orchestrator.cli.commands.container.exec import Target
+from orchestrator.cli.container_host import ContainerHost, OnNode, check_running, container_named
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.templates import Record
+from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.target import THIS_HOST
+from orchestrator.docker.containers import is_up
+
+if TYPE_CHECKING:
+    from orchestrator.cli.session import Session
+
+PERIOD = 1.0  # seconds between two measurements
+_CLEAR = "\033[H\033[J"
+COLUMNS = ("TASK", "NODE", "CPU %", "MEM USAGE / LIMIT", "MEM %", "NET I/O", "BLOCK I/O", "PIDS")
+FIELDS = ("Name", "Node", "CPUPerc", "MemUsage", "MemPerc", "NetIO", "BlockIO", "PIDs")  # Docker's names of the columns
+_HEADINGS = {"ID": "TASK ID", "Container": "TASK ID", **dict(zip(FIELDS, COLUMNS, strict=True))}
+
+
+def top(context: typer.Context, target: Target, *, node: OnNode = "") -> None:
+    """Show the processes of a running container or task, or of all tasks of a service."""
+    made = session(context)
+    if found := container_named(made, node, target):
+        check_running(found[1])
+    answer = Usage(made, node, [target]).look(processes=True)
+    rows = [
+        (
+            task.task_name, str(process.pid), str(process.parent), str(process.uid), words.about(process.age),
+            _clock(process.cpu_seconds), words.size(process.memory_bytes), process.command,
+        )
+        for task in answer.tasks
+        for process in task.processes
+    ]  # fmt: skip
+    output.table(("TASK", "PID", "PPID", "UID", "AGE", "CPU TIME", "MEMORY", "COMMAND"), rows)
+
+
+@dataclass
+class StatsFlags:
+    """The flags of `stats`."""
+
+    no_stream: Annotated[bool, typer.Option("--no-stream", help="Show one result and end")] = False
+    format: Annotated[str, typer.Option("--format", metavar=output.LIST_FORMATS, help="How to print")] = "table"
+    node: OnNode = ""
+
+    def __post_init__(self) -> None:
+        output.check_format(self.format, ("table", "json", "full"), templates=True)
+
+
+@takes(StatsFlags)
+def stats(
+    context: typer.Context,
+    targets: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[CONTAINER|SERVICE|TASK]…",
+            help="Names or ids; default: all tasks, and this host's containers",
+            autocompletion=completion.containers_and_services,
+        ),
+    ] = None,
+    *,
+    options: StatsFlags,
+) -> None:
+    """Show what running tasks and containers use: processors, memory, network, disks, processes."""
+    usage = Usage(session(context), options.node, targets or [])
+    before = usage.look()
+    while True:
+        time.sleep(PERIOD)
+        now = usage.look()
+        if options.format == "full":
+            output.print_json([as_json(task) for task in now.tasks])
+        else:
+            if not options.no_stream and output.is_terminal():
+                output.finished_line(_CLEAR)
+            if options.format == "table":
+                output.table(COLUMNS, rows(before.tasks, now.tasks))
+            else:
+                output.print_records(options.format, records(before.tasks, now.tasks), _HEADINGS)
+        if options.no_stream:
+            return
+        before = now
+
+
+class Usage:
+    """What the targets use: containers of one host, and tasks. Without targets: all tasks, and all containers of the host."""
+
+    def __init__(self, made: Session, node: str, targets: list[str]) -> None:
+        self._session = made
+        self._host = ContainerHost(made, node)
+        self._every = not targets
+        found = {target: container_named(made, node, target) for target in targets}
+        self._tasks = [target for target, one in found.items() if one is None]
+        self._names = {one[1].id: one[1].name for one in found.values() if one is not None}
+        self._has_tasks = bool(self._tasks) or (self._every and not node and made.has_managers)
+
+    def look(self, *, processes: bool = False) -> inside.LookResponse:
+        answer = self._containers(processes)
+        if self._has_tasks:
+            request = inside.LookRequest(references=self._tasks, processes=processes)
+            answer.MergeFrom(self._session.inside().call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
+        for notice in answer.notices:
+            output.note(notice)
+        return answer
+
+    def _containers(self, processes: bool) -> inside.LookResponse:
+        if self._every:
+            self._names = self._running()
+        if not self._names:
+            return inside.LookResponse()
+        request = inside.LookRequest(references=list(self._names), processes=processes)
+        answer = self._host.inside.call(lambda stub: stub.Look, request)
+        for usage in answer.tasks:
+            usage.task_name, usage.node_name = self._names[usage.task_id], self._host.node or THIS_HOST
+        return answer
+
+    def _running(self) -> dict[str, str]:
+        """All containers of the host, by id. Raises SwarmError if there is nothing else to show."""
+        if self._has_tasks and not self._session.has_daemon:
+            return {}
+        request = containers.ListContainersRequest()
+        try:
+            found = self._host.containers.call(lambda stub: stub.List, request).containers
+        except SwarmError:  # swarmd is older, or does not run
+            if not self._has_tasks:
+                raise
+            return {}
+        return {each.id: each.name for each in found if is_up(each)}
+
+
+def rows(before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage]) -> list[tuple[str, ...]]:
+    """By name. CPU is what was used between the two looks: 100 % is one processor."""
+    earlier = {task.task_id: task for task in before}
+    found: list[tuple[str, ...]] = []
+    for task in sorted(now, key=lambda task: task.task_name):
+        last = earlier.get(task.task_id)
+        passed = task.at - last.at if last is not None else 0
+        cpu = (
+            f"{100 * (task.cpu_seconds - last.cpu_seconds) / passed:.2f}%" if last is not None and passed > 0 else "--"
+        )
+        share = 100 * task.memory_bytes / task.memory_limit if task.memory_limit else 0
+        found.append(
+            (
+                task.task_name,
+                task.node_name,
+                cpu,
+                f"{words.size(task.memory_bytes)} / {words.size(task.memory_limit)}",
+                f"{share:.2f}%",
+                f"{words.size(task.received_bytes)} / {words.size(task.sent_bytes)}",
+                f"{words.size(task.read_bytes)} / {words.size(task.written_bytes)}",
+                str(task.process_count),
+            )
+        )
+    return found
+
+
+def records(before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage]) -> list[Record]:
+    """The rows with Docker's field names, for templates and JSON."""
+    tasks = sorted(now, key=lambda task: task.task_name)
+    found = []
+    for task, row in zip(tasks, rows(before, tasks), strict=True):
+        identity = words.short_id(task.task_id)
+        found.append(Record({"ID": identity, "Container": identity, **dict(zip(FIELDS, row, strict=True))}))
+    return found
+
+
+def _clock(seconds: float) -> str:
+    whole = int(seconds)
+    return f"{whole // 3600:02}:{whole // 60 % 60:02}:{whole % 60:02}"

@@ -1,0 +1,134 @@
+"""Networks of one host, for the containers that people run by hand there: those that `network create --driver bridge` makes.
+
+The other commands for networks show and take them beside the swarm's. `connect` and `disconnect` are only about them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Annotated
+
+import typer
+from swarm.errors import SwarmError
+from swarm.specs.networks import BUILTIN, check_bridge_name
+from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import Filter, GetRequest
+
+from orchestrator.cli import completion
+from orchestrator.cli.commands.container.lifecycle import TIMEOUT, Container
+from orchestrator.cli.container_host import ContainerHost, OnNode
+from orchestrator.cli.invocation import session
+from orchestrator.cli.session import Session
+from orchestrator.docker.networks import is_wanted
+
+BRIDGE, OVERLAY = "bridge", "overlay"
+Network = Annotated[
+    str, typer.Argument(metavar="NETWORK", help="Name or id", autocompletion=completion.names_of("network"))
+]
+
+
+def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, str]) -> str:
+    """Returns the id of the new network. Raises AlreadyExists, also if a network of the swarm has the name."""
+    check_bridge_name(spec.name, _names_in_swarm(host.session, spec.name))
+    wanted = containers.LocalNetworkSpec(
+        name=spec.name,
+        driver=BRIDGE,
+        subnet=spec.subnet,
+        gateway=spec.gateway,
+        internal=spec.internal,
+        attachable=spec.attachable,
+        labels=spec.labels,
+        options=options,
+    )
+    request = containers.CreateLocalNetworkRequest(spec=wanted)
+    return host.containers.call(lambda stub: stub.CreateNetwork, request, timeout=TIMEOUT).id
+
+
+def _names_in_swarm(made: Session, name: str) -> list[str]:
+    """What the managers find for `name`. Empty if none answers; a host makes its own networks without the swarm, too."""
+    try:
+        found = made.control(stale=True).call(lambda stub: stub.GetNetwork, GetRequest(reference=name))
+    except SwarmError:
+        return []
+    return [found.network.spec.name]
+
+
+def networks(host: ContainerHost, wanted: Iterable[Filter], *, alone: bool) -> list[types.Network]:
+    """Those that people made. If they are shown `alone`, also those that every host has. Raises SwarmError then."""
+    try:
+        answer = host.containers.call(lambda stub: stub.ListNetworks, containers.ListLocalNetworksRequest())
+    except SwarmError:
+        if alone:
+            raise
+        return []
+    by_key: dict[str, list[str]] = {}
+    for each in wanted:
+        by_key.setdefault(each.key, []).append(each.value)
+    return [
+        as_network(each)
+        for each in answer.networks
+        if (alone or (each.spec.name not in BUILTIN and each.spec.driver != OVERLAY)) and is_wanted(each, by_key)
+    ]
+
+
+def find(host: ContainerHost, reference: str) -> types.Network:
+    """Raises NotFound."""
+    request = containers.LocalNetworkRequest(reference=reference)
+    return as_network(host.containers.call(lambda stub: stub.GetNetwork, request))
+
+
+def remove(host: ContainerHost, reference: str) -> None:
+    """Raises NotFound, FailedPrecondition if containers use it."""
+    request = containers.LocalNetworkRequest(reference=reference)
+    host.containers.call(lambda stub: stub.RemoveNetwork, request, timeout=TIMEOUT)
+
+
+def as_network(each: containers.LocalNetwork) -> types.Network:
+    """In the words of the swarm's networks."""
+    spec = each.spec
+    return types.Network(
+        id=each.id,
+        spec=types.NetworkSpec(
+            name=spec.name,
+            driver=spec.driver,
+            labels=spec.labels,
+            subnet=spec.subnet,
+            gateway=spec.gateway,
+            internal=spec.internal,
+            attachable=spec.attachable,
+        ),
+        subnet=spec.subnet,
+        gateway=spec.gateway,
+    )
+
+
+def connect(
+    context: typer.Context,
+    network: Network,
+    container: Container,
+    *,
+    alias: Annotated[list[str] | None, typer.Option("--alias", metavar="NAME", help="Further name of it there")] = None,
+    ip: Annotated[str, typer.Option("--ip", metavar="ADDRESS", help="Its IPv4 address there")] = "",
+    link: Annotated[
+        list[str] | None, typer.Option("--link", metavar="CONTAINER[:NAME]", help="Name of another container")
+    ] = None,
+    node: OnNode = "",
+) -> None:
+    """Connect a container that somebody runs by hand to a further network."""
+    endpoint = containers.LocalEndpointSpec(network=network, aliases=alias or (), address=ip, links=link or ())
+    request = containers.ConnectNetworkRequest(reference=container, endpoint=endpoint)
+    ContainerHost(session(context), node).containers.call(lambda stub: stub.Connect, request, timeout=TIMEOUT)
+
+
+def disconnect(
+    context: typer.Context,
+    network: Network,
+    container: Container,
+    *,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Even if it cannot be told")] = False,
+    node: OnNode = "",
+) -> None:
+    """Take a container that somebody runs by hand off a network."""
+    request = containers.DisconnectNetworkRequest(reference=container, network=network, force=force)
+    ContainerHost(session(context), node).containers.call(lambda stub: stub.Disconnect, request, timeout=TIMEOUT)

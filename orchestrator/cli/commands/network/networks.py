@@ -1,0 +1,218 @@
+"""`swarmctl network create | ls | inspect | rm | prune`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Annotated, Any, TypeVar
+
+import typer
+from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, Unavailable
+from swarm.specs.fields import labels
+from swarm.specs.networks import set_options
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.network import bridges
+from orchestrator.cli.container_host import ContainerHost, OnNode
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import Cell, InspectOptions, SwarmListOptions
+from orchestrator.cli.formatting.pretty import network_lines
+from orchestrator.cli.invocation import (
+    FilterFlag,
+    Networks,
+    PruneFilterFlag,
+    filters,
+    for_each,
+    inspect_each,
+    listed,
+    reading,
+    session,
+)
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.session import Session
+
+T = TypeVar("T")
+LOCAL_ID_LENGTH = 64
+COLUMNS = ("NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET")
+
+
+@dataclass
+class NetworkFlags:
+    """The flags of `network create`."""
+
+    driver: Annotated[
+        str,
+        typer.Option("--driver", "-d", metavar="overlay|bridge", help="bridge: for containers that people run by hand"),
+    ] = "overlay"
+    node: OnNode = ""
+    subnet: Annotated[
+        list[str] | None, typer.Option("--subnet", metavar="CIDR", help="Default: chosen from the swarm's pools")
+    ] = None
+    gateway: Annotated[
+        list[str] | None, typer.Option("--gateway", metavar="ADDRESS", help="Default: the subnet's first address")
+    ] = None
+    internal: Annotated[bool, typer.Option("--internal", help="No way outside")] = False
+    attachable: Annotated[bool, typer.Option("--attachable", help="Containers outside services may join")] = False
+    ingress: Annotated[bool, typer.Option("--ingress", help="The network of the published ports")] = False
+    label: Annotated[list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Label")] = None
+    opt: Annotated[list[str] | None, typer.Option("--opt", "-o", metavar="KEY=VALUE", help="Driver option")] = None
+    scope: Annotated[str, typer.Option("--scope", metavar="swarm", help="Accepted for compatibility")] = "swarm"
+
+
+@takes(NetworkFlags)
+def create(
+    context: typer.Context,
+    name: Annotated[str, typer.Argument(metavar="NETWORK", help="Name")],
+    *,
+    options: NetworkFlags,
+) -> None:
+    """Create an overlay network, or a bridge network of one host."""
+    if options.driver == bridges.BRIDGE:
+        host = ContainerHost(session(context), options.node)
+        spec = new_spec(name, replace(options, opt=None))
+        output.line(bridges.create(host, spec, labels(options.opt or (), "--opt")))
+        return
+    request = control.CreateNetworkRequest(spec=new_spec(name, options))
+    answer = session(context).control().call(lambda stub: stub.CreateNetwork, request)
+    output.line(answer.network.id)
+
+
+def new_spec(name: str, options: NetworkFlags) -> types.NetworkSpec:
+    """The spec that the flags describe. Raises InvalidArgument."""
+    for flag, values in (("--subnet", options.subnet), ("--gateway", options.gateway)):
+        if len(values or ()) > 1:
+            raise InvalidArgument(f"{flag} was given {len(values or ())} times: a network has one subnet; give it once")
+    if options.scope != "swarm":
+        raise InvalidArgument(f"--scope {options.scope!r}: networks reach over the whole swarm; leave the flag out")
+    spec = types.NetworkSpec(
+        name=name,
+        labels=labels(options.label or (), "--label"),
+        driver=options.driver,
+        subnet=(options.subnet or [""])[0],
+        gateway=(options.gateway or [""])[0],
+        internal=options.internal,
+        attachable=options.attachable,
+        ingress=options.ingress,
+    )
+    set_options(spec, labels(options.opt or (), "--opt"))
+    return spec
+
+
+@takes(SwarmListOptions)
+def ls(context: typer.Context, filter_: FilterFlag = None, *, node: OnNode = "", options: SwarmListOptions) -> None:
+    """List the networks of the swarm and of this host, or only those of a node."""
+    wanted, made = filters(filter_), session(context)
+    alone = bool(node) or not made.has_managers
+    found: list[types.Network] = []
+    if not alone:
+        pages = listed(reading(context, options.stale), lambda stub: stub.ListNetworks, wanted)
+        found += [network for page in pages for network in page.networks]
+    found += bridges.networks(ContainerHost(made, node), wanted, alone=alone)
+    output.print_list(
+        options,
+        COLUMNS,
+        sorted(found, key=lambda network: network.spec.name),
+        row=lambda network: [
+            words.short_id(network.id, options.no_trunc),
+            Cell(network.spec.name, "bold"),
+            network.spec.driver or "overlay",
+            _scope(network),
+            network.subnet or network.spec.subnet,
+        ],
+        identity=lambda network: words.short_id(network.id, options.no_trunc),
+        document=as_json,
+    )
+
+
+def _found(made: Session, node: str, in_swarm: Callable[[], T], on_host: Callable[[ContainerHost], T]) -> T:
+    """Tries the networks of the swarm, then those of this host; with `node`, only those of that node."""
+    host = ContainerHost(made, node)
+    if node or not made.has_managers:
+        return on_host(host)
+    try:
+        return in_swarm()
+    except NotFound as missing:
+        try:
+            return on_host(host)
+        except (NotFound, Unavailable, FailedPrecondition):  # the last one: swarmd is older
+            raise missing from None
+
+
+def _scope(network: types.Network) -> str:
+    return "local" if len(network.id) == LOCAL_ID_LENGTH else "swarm"
+
+
+@takes(InspectOptions)
+def inspect(context: typer.Context, networks: Networks, *, node: OnNode = "", options: InspectOptions) -> None:
+    """Show networks in full."""
+    made = session(context)
+
+    def get(reference: str) -> control.GetNetworkResponse:
+        request = control.GetRequest(reference=reference)
+        return _found(
+            made,
+            node,
+            lambda: reading(context, options.stale).call(lambda stub: stub.GetNetwork, request),
+            lambda host: control.GetNetworkResponse(network=bridges.find(host, reference)),
+        )
+
+    pretty = network_lines if options.pretty else None
+    inspect_each(networks, get, document=_document, pretty=pretty, form=options.format)
+
+
+def _document(answer: control.GetNetworkResponse) -> dict[str, Any]:
+    """The network, and its subnet also where Docker has it."""
+    subnet = {"subnet": answer.network.subnet, "gateway": answer.network.gateway}
+    return {**as_json(answer), "scope": _scope(answer.network), "ipam": {"driver": "default", "config": [subnet]}}
+
+
+def rm(
+    context: typer.Context,
+    networks: Networks,
+    force: Annotated[bool, typer.Option("--force", "-f", help="No error if there is no such network")] = False,
+    *,
+    node: OnNode = "",
+) -> None:
+    """Remove networks."""
+    made = session(context)
+
+    def remove(reference: str) -> None:
+        request = control.RemoveRequest(reference=reference)
+        try:
+            _found(
+                made,
+                node,
+                lambda: made.control().call(lambda stub: stub.RemoveNetwork, request),
+                lambda host: bridges.remove(host, reference),
+            )
+        except NotFound:
+            if not force:
+                raise
+            return
+        output.line(reference)
+
+    for_each(networks, remove)
+
+
+def prune(
+    context: typer.Context,
+    filter_: PruneFilterFlag = None,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False,
+) -> None:
+    """Remove the networks that no service uses."""
+    managers = session(context).control()
+    pages = listed(managers, lambda stub: stub.ListNetworks, filters(filter_))
+    found = [network for page in pages for network in page.networks]
+    if not force:
+        typer.confirm("This removes all networks that no service uses. Go on?", abort=True, err=True)
+
+    def remove(network_id: str) -> None:
+        with suppress(InUse, NotFound, FailedPrecondition):  # the last one: part of the swarm itself
+            managers.call(lambda stub: stub.RemoveNetwork, control.RemoveRequest(reference=network_id))
+            output.line(names[network_id])
+
+    names = {network.id: network.spec.name for network in found}
+    for_each(names, remove)

@@ -1,0 +1,74 @@
+"""`swarmctl service create`."""
+
+from __future__ import annotations
+
+import os
+from itertools import count
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from swarm.errors import AlreadyExists
+from swarm.specs.services import flags, new_spec
+from swarm.specs.setting import Given, Surroundings
+from swarm.v1 import control_pb2 as control
+
+from orchestrator.cli import completion
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import listed, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, ChangeFlags, show_warnings, wait_seconds
+from orchestrator.cli.text_files import read_text
+from orchestrator.cli.user_credentials import service_login
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.cli.caller import Caller
+
+
+@takes(ChangeFlags, flags(new=True))
+def create(
+    context: typer.Context,
+    image: Annotated[
+        str, typer.Argument(metavar="IMAGE", help="Image of the tasks", autocompletion=completion.names_of("image"))
+    ],
+    command: Annotated[
+        list[str] | None, typer.Argument(metavar="[COMMAND] [ARG]…", help="Replaces the image's command")
+    ] = None,
+    *,
+    options: ChangeFlags,
+    given: Given,
+) -> None:
+    """Create a service.
+
+    Flags come before IMAGE; what follows it belongs to the container.
+    """
+    spec = new_spec(image, command or (), given, Surroundings(os.environ, read_text=read_text))
+    seconds = wait_seconds(options)
+    managers = session(context).control()
+    login = service_login(managers, image) if options.with_registry_auth else None
+    request = control.CreateServiceRequest(spec=spec, no_resolve_image=options.no_resolve_image, login=login)
+    try:
+        answer = managers.call(lambda stub: stub.CreateService, request, timeout=RESOLVE_TIMEOUT)
+    except AlreadyExists:
+        if "name" in given or not _rename(managers, request):
+            raise
+        answer = managers.call(lambda stub: stub.CreateService, request, timeout=RESOLVE_TIMEOUT)
+    show_warnings(answer.warnings)
+    output.line(answer.service.id)
+    if not options.detach:
+        from orchestrator.cli.progress import wait  # not for `--help`
+
+        wait.wait(managers, answer.service, quiet=options.quiet, timeout=seconds)
+
+
+def _rename(managers: Caller[ControlStub], request: control.CreateServiceRequest) -> bool:
+    """Numbers the name that came from the image, as in `busybox-2`. False if that name is free, so something else is taken."""
+    summaries = (summary for page in listed(managers, lambda stub: stub.ListServices) for summary in page.services)
+    taken = {summary.service.spec.name for summary in summaries}
+    name = request.spec.name
+    if name not in taken:
+        return False
+    request.spec.name = next(free for number in count(2) if (free := f"{name}-{number}") not in taken)
+    request.request_id = ""  # the changed request needs a new id
+    return True

@@ -1,0 +1,210 @@
+"""`swarmctl service logs` and `swarmctl logs`: prints the output of all tasks of services, which the managers merge, or of a
+container that somebody runs by hand."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Annotated, Any, TextIO
+
+import typer
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.clock import rfc3339_fixed, seconds_of, timestamp
+from swarm.errors import InvalidArgument, Unavailable
+from swarm.log_lines import Line, Source, lines_of
+from swarm.specs.quantities import count, duration
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import node_pb2
+from swarm.visible import visible, visible_output
+
+from orchestrator.cli import completion
+from orchestrator.cli.commands.container.exec import Target
+from orchestrator.cli.container_host import OnNode, container_named
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import session
+from orchestrator.cli.lazy import takes
+
+if TYPE_CHECKING:
+    from orchestrator.cli.caller import Caller
+
+_COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours; each task gets the next one
+
+
+@dataclass
+class LogFlags:
+    """The flags of `service logs`."""
+
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Go on with what is printed from now on")] = False
+    tail: Annotated[str, typer.Option("--tail", "-n", metavar="N|all", help="Lines of each task from the end")] = "all"
+    since: Annotated[
+        str | None, typer.Option("--since", metavar="TIME", help="From a time (2026-01-31T12:00:00) or age (10m) on")
+    ] = None
+    until: Annotated[str | None, typer.Option("--until", metavar="TIME", help="Up to a time or age")] = None
+    timestamps: Annotated[bool, typer.Option("--timestamps", "-t", help="Show when each line was printed")] = False
+    ended: Annotated[bool, typer.Option("--all", "-a", help="Also tasks that ended and were replaced")] = False
+    no_task_ids: Annotated[bool, typer.Option("--no-task-ids", help="Label without task ids")] = False
+    no_resolve: Annotated[bool, typer.Option("--no-resolve", help="Label with ids instead of names")] = False
+    no_trunc: Annotated[bool, typer.Option("--no-trunc", help="Show whole ids")] = False
+    raw: Annotated[bool, typer.Option("--raw", help="Show the lines as they are, without labels")] = False
+
+    def __post_init__(self) -> None:
+        """Refuses malformed times before anything connects to a manager."""
+        moment(self.since, "--since", 0.0)
+        moment(self.until, "--until", 0.0)
+
+
+@takes(LogFlags)
+def logs(
+    context: typer.Context,
+    service: Annotated[
+        str, typer.Argument(metavar="SERVICE|TASK", help="Name or id", autocompletion=completion.names_of("service"))
+    ],
+    *,
+    options: LogFlags,
+) -> None:
+    """Show the output of a service, or of one task."""
+    show_logs(context, control.ServiceLogsRequest(reference=service), options)
+
+
+@dataclass
+class TargetLogFlags(LogFlags):
+    """The flags of `logs`."""
+
+    node: OnNode = ""
+
+
+@takes(TargetLogFlags)
+def target_logs(context: typer.Context, target: Target, *, options: TargetLogFlags) -> None:
+    """Show the output of a container, of a service, or of one task."""
+    found = container_named(session(context), options.node, target)
+    if found is None:
+        show_logs(context, control.ServiceLogsRequest(reference=target), options)
+        return
+    host, container = found
+    wanted = _request(options)
+    request = node_pb2.TaskLogsRequest(task_ids=[container.id], follow=wanted.follow, tail=wanted.tail)
+    for name in ("since", "until"):
+        if wanted.HasField(name):
+            getattr(request, name).CopyFrom(getattr(wanted, name))
+    printer = Printer(replace(options, raw=True), colour=False)
+    caller, method = host.logs
+    for line in resumed_logs(caller, request, method):
+        printer.show(line)
+
+
+def show_logs(context: typer.Context, subject: control.ServiceLogsRequest, options: LogFlags) -> None:
+    """`subject` says whose logs."""
+    request = _request(options)
+    request.MergeFrom(subject)
+    printer = Printer(options, colour=output.is_terminal())
+    is_missing = False
+    for line in resumed_logs(session(context).control(), request):
+        printer.show(line)
+        is_missing |= line.source.missing
+    if is_missing:
+        raise typer.Exit(Unavailable.exit_code)  # the notices say why
+
+
+def _request(options: LogFlags) -> control.ServiceLogsRequest:
+    now = time.time()
+    return control.ServiceLogsRequest(
+        follow=options.follow,
+        tail=-1 if options.tail == "all" else count(options.tail, "--tail"),
+        ended=options.ended,
+        since=moment(options.since, "--since", now),
+        until=moment(options.until, "--until", now),
+    )
+
+
+def resumed_logs(
+    caller: Caller[Any],
+    request: control.ServiceLogsRequest | node_pb2.TaskLogsRequest,
+    method: Callable[[Any], Any] = lambda stub: stub.ServiceLogs,
+) -> Iterator[Line]:
+    """The lines that the request asks for. After a lost connection, it continues behind the last line."""
+    request.in_runs = True
+    last = 0
+    records: Iterator[control.LogRecord] = caller.stream(method, lambda: request)
+    for record in records:
+        lines = lines_of(record)
+        last = max(last, lines[-1].at)
+        if last:
+            request.tail = -1
+            request.since.FromNanoseconds(last + 1)
+        yield from lines
+
+
+def moment(text: str | None, where: str, now: float) -> Timestamp | None:
+    """A time (RFC 3339, or seconds since the epoch), or how long ago. Raises InvalidArgument."""
+    if text is None:
+        return None
+    try:
+        return timestamp(float(text))
+    except ValueError:
+        pass
+    try:
+        found = datetime.fromisoformat(text)
+        return timestamp((found if found.tzinfo else found.astimezone()).astimezone(UTC).timestamp())
+    except (ValueError, OverflowError):
+        pass
+    try:
+        span = duration(text, where)
+    except InvalidArgument as error:
+        raise InvalidArgument(
+            f"{where} {text!r} is neither a time nor an age: write 2026-01-31T12:00:00Z or 10m"
+        ) from error
+    return timestamp(now - seconds_of(span))
+
+
+class Printer:
+    """Labels lines and writes them: what a task wrote to stderr goes to stderr."""
+
+    def __init__(self, options: LogFlags, *, colour: bool, streams: Callable[[], tuple[TextIO, TextIO]] | None = None):
+        self._options = options
+        self._colour = colour
+        self._streams = streams or (lambda: (sys.stdout, sys.stderr))
+        self._colours: dict[str, int] = {}
+        self._width = 0
+        self._prefixes: dict[Source, str] = {}
+
+    def show(self, line: Line) -> None:
+        stdout, stderr = self._streams()
+        if line.source.notice:
+            stdout.flush()
+            stderr.write(f"Note: {visible(line.source.notice)}\n")
+            stderr.flush()
+            return
+        text = line.text.decode("utf-8", "replace")
+        stream = stderr if line.source.stream == control.LOG_STREAM_STDERR else stdout
+        if stream.isatty():  # files and pipes get what the program wrote
+            text = visible_output(text, colours=output.is_terminal(stream))
+        stamp = f"{rfc3339_fixed(*divmod(line.at, 10**9))} " if self._options.timestamps else ""
+        stream.write(f"{stamp}{self._prefix(line.source)}{text}\n")
+        if self._options.follow or stream is stderr:
+            stream.flush()
+
+    def _prefix(self, source: Source) -> str:
+        if self._options.raw:
+            return ""
+        if source not in self._prefixes:
+            label = visible(self._label(source))
+            if len(label) > self._width:
+                self._width = len(label)
+                self._prefixes.clear()
+            padded = label.ljust(self._width)
+            if self._colour:
+                colour = self._colours.setdefault(source.task_id, _COLOURS[len(self._colours) % len(_COLOURS)])
+                padded = f"\033[{colour}m{padded}\033[0m"
+            self._prefixes[source] = f"{padded} | "
+        return self._prefixes[source]
+
+    def _label(self, source: Source) -> str:
+        options = self._options
+        identity = source.task_id if options.no_trunc else source.task_id[:12]
+        if options.no_resolve:
+            return f"{identity}@{source.node_id if options.no_trunc else source.node_id[:12]}"
+        name = source.task_name if options.no_task_ids else f"{source.task_name}.{identity}"
+        return f"{name}@{source.node_name or source.node_id[:12]}"

@@ -1,0 +1,194 @@
+"""`swarmctl service move` and `swarmctl node drain`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from swarm.clock import seconds_of
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from swarm.names import task_name
+from swarm.specs.modes import mode_name
+from swarm.specs.quantities import byte_count
+from swarm.specs.volumes import binds
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli import completion
+from orchestrator.cli.commands.nodes import change_node
+from orchestrator.cli.commands.volume.volumes import all_volumes, summary_of
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.generic import PlainCommands
+from orchestrator.cli.invocation import session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.progress import wait
+from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.cli.caller import Caller
+
+PAUSE = 0.5  # seconds between two looks at a volume
+MIN_RATE = 64 << 10  # bytes per second
+_VOLUMES = PlainCommands("volume")
+
+
+@dataclass
+class MoveFlags(WaitFlags):
+    """The flags of `service move`."""
+
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would move, and move nothing")] = False
+    rate: Annotated[
+        str, typer.Option("--rate", metavar="BYTES", help="Limit for each volume per second while tasks run, as in 20m")
+    ] = "0"
+
+
+@takes(MoveFlags)
+def move(
+    context: typer.Context,
+    service: Annotated[
+        str,
+        typer.Argument(metavar="SERVICE[.SLOT]", help="Service or task", autocompletion=completion.names_of("service")),
+    ],
+    node: Annotated[str, typer.Argument(metavar="NODE", help="Where to", autocompletion=completion.names_of("node"))],
+    *,
+    options: MoveFlags,
+) -> None:
+    """Move a service to another node, with its volumes.
+
+    The volumes are copied while the tasks run. Then the tasks stop, the last differences follow, and the tasks start on the
+    other node. If anything fails before that, they go on where they were.
+    """
+    seconds, rate = wait_seconds(options), byte_count(options.rate, "--rate")
+    if 0 < rate < MIN_RATE:
+        raise InvalidArgument(f"--rate {options.rate} is too slow; write at least 64k, or 0 for no limit")
+    managers = session(context).control()
+    request = control.MoveServiceRequest(reference=service, node=node, dry_run=options.dry_run, rate=rate)
+    answer = managers.call(lambda stub: stub.MoveService, request)
+    moving = [task_name(task.service_name, task.slot, task.node_id) for task in answer.tasks]
+    moving += [f"volume {volume.spec.name}" for volume in answer.volumes]
+    for name in moving:
+        output.line(f"{name} → {node}")
+    for volume in answer.volumes:
+        if any(node in (each.node_id, each.node_name) for each in summary_of(managers, volume.spec.name).nodes):
+            output.note(f"The older contents on {node} become the volume {volume.spec.name}.before-TIME")
+    if not moving:
+        output.note(f"{service} is on {node} already, and stays there")
+    if not moving or options.dry_run or options.detach:
+        return
+    ends = time.monotonic() + seconds if seconds is not None else float("inf")
+    _wait_for(managers, answer.volumes, ends, quiet=options.quiet)
+    wait.wait(managers, answer.service, quiet=options.quiet, timeout=seconds)
+    if answer.volumes and (gap := _gap(managers, answer.service)) is not None:
+        output.line(f"The service was down for {gap:.1f}s")
+
+
+@takes(WaitFlags)
+def drain(
+    context: typer.Context,
+    node: Annotated[str, typer.Argument(metavar="NODE", help="Name or id", autocompletion=completion.names_of("node"))],
+    *,
+    options: WaitFlags,
+) -> None:
+    """Move all tasks away from a node, and wait for those that take volumes along.
+
+    `swarmctl node update --availability active NODE` ends the drain.
+    """
+    managers, seconds = session(context).control(), wait_seconds(options)
+    ends = time.monotonic() + seconds if seconds is not None else float("inf")
+    drained = change_node(managers, node, lambda spec: setattr(spec, "availability", types.AVAILABILITY_DRAIN))
+    moving = []
+    for volume in all_volumes(managers, [control.Filter(key="node", value=drained.id)], sizes=False):
+        if volume.home.node_id == drained.id and volume.home.next_node_id:
+            moving.append(volume)
+            output.line(f"volume {volume.spec.name} → {_node(managers, volume.home.next_node_id).description.hostname}")
+        elif volume.services and volume.home.node_id in ("", drained.id) and binds(volume.spec):
+            if (users := [each.node_id for each in volume.nodes if each.tasks]) and drained.id not in users:
+                continue  # only older contents are here
+            output.note(
+                f"The volume {volume.spec.name} stays on {node}; `swarmctl status` names tasks that wait for it"
+            )
+    if not options.detach:
+        _wait_for(managers, moving, ends, quiet=options.quiet)
+        for name in sorted({name for volume in moving for name in volume.services}):
+            service = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=name)).summary.service
+            if mode_name(service.spec) == "replicated" and not service.stopped:
+                wait.wait(managers, service, quiet=options.quiet, timeout=seconds)
+                output.line(f"{name} was down for {_gap(managers, service) or 0:.1f}s")
+    output.line(node)
+
+
+def _node(managers: Caller[ControlStub], node_id: str) -> types.Node:
+    return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=node_id)).node
+
+
+def _state(managers: Caller[ControlStub], name: str, home: types.VolumeHome) -> str:
+    """How far a move is."""
+    reports = _node(managers, home.node_id).description.volumes
+    held = next((each for each in reports if each.name == name), types.HeldVolume())
+    if held.problem:
+        return f"{held.problem}; trying again"
+    if home.HasField("leaving_since"):
+        return "the tasks stop, and the last differences follow"
+    return f"{words.size(held.moved_bytes)} sent, of {words.size(held.size_bytes)}" if held.size_bytes else "copying"
+
+
+def _wait_for(
+    managers: Caller[ControlStub], volumes: Sequence[types.Volume | control.VolumeSummary], ends: float, *, quiet: bool
+) -> None:
+    """Waits until the volumes have their new homes. Raises FailedPrecondition if the managers gave a move up."""
+    try:
+        _follow(managers, volumes, ends, quiet=quiet)
+    except KeyboardInterrupt:
+        output.note(
+            "Stopped waiting; the move goes on. To give it up, end the drain, or move the service to the node where it is"
+        )
+        raise
+
+
+def _follow(
+    managers: Caller[ControlStub], volumes: Sequence[types.Volume | control.VolumeSummary], ends: float, *, quiet: bool
+) -> None:
+    shown: dict[str, str] = {}
+    moving = list(volumes)
+    while moving:
+        time.sleep(PAUSE)
+        for volume in tuple(moving):
+            name, home = volume.spec.name, _VOLUMES.get(managers, volume.id).home
+            if home.node_id == volume.home.next_node_id:
+                moving.remove(volume)
+            elif home.next_node_id != volume.home.next_node_id:
+                raise FailedPrecondition(_given_up(managers, name, volume.home))
+            elif time.monotonic() > ends:
+                raise DeadlineExceeded(f"volume {name} is still being copied; the move goes on")
+            elif not quiet and (state := _state(managers, name, home)) != shown.get(name):
+                shown[name] = state
+                output.note(f"volume {name}: {state}")
+
+
+def _given_up(managers: Caller[ControlStub], name: str, planned: types.VolumeHome) -> str:
+    """Says why a move ended, and what the service does now."""
+    source, target = _node(managers, planned.node_id), _node(managers, planned.next_node_id)
+    if source.status.state == types.NODE_STATE_DOWN:
+        return (
+            f"volume {name} could not move, because its node {source.description.hostname} is down; "
+            "`swarmctl status` says how to go on"
+        )
+    is_down = target.status.state == types.NODE_STATE_DOWN
+    why = f"{target.description.hostname} is down" if is_down else "`swarmctl status` says if something is wrong"
+    return f"volume {name} did not move, and the service goes on where it was; {why}"
+
+
+def _gap(managers: Caller[ControlStub], service: types.Service) -> float | None:
+    """The seconds for which the slot of the service's newest task had none."""
+    request = control.ListTasksRequest(filters=[control.Filter(key="service", value=service.id)])
+    tasks = managers.call(lambda stub: stub.ListTasks, request).tasks
+    ran = [task for task in tasks if task.status.HasField("running_since")]
+    newest = max(ran, key=lambda task: seconds_of(task.status.running_since), default=types.Task())
+    started, slot = seconds_of(newest.status.running_since), [task for task in ran if task.slot == newest.slot]
+    ended = [seconds_of(task.status.at) for task in slot if task.status.state >= types.TASK_STATE_COMPLETE]
+    return max(0.0, started - max(ended)) if ended else None

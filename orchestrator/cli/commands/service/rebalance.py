@@ -1,0 +1,68 @@
+"""`swarmctl service rebalance`."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+from swarm.errors import FailedPrecondition
+from swarm.names import task_name
+from swarm.v1 import control_pb2 as control
+
+from orchestrator.cli import completion
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.progress import wait
+from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+
+PATIENCE = 60  # seconds to wait if no further task can move yet
+
+
+@dataclass
+class RebalanceFlags(WaitFlags):
+    """The flags of `service rebalance`."""
+
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show which tasks would move, and move none")] = False
+
+
+@takes(RebalanceFlags)
+def rebalance(
+    context: typer.Context,
+    services: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[SERVICE…]", help="Default: all", autocompletion=completion.names_of("service")),
+    ] = None,
+    *,
+    options: RebalanceFlags,
+) -> None:
+    """Move tasks from crowded nodes to emptier ones.
+
+    As many tasks move at a time as an update replaces. After Ctrl-C, or with --detach, no further ones begin to move.
+    """
+    seconds = wait_seconds(options)
+    managers = session(context).control()
+    request = control.RebalanceServicesRequest(references=services or (), dry_run=options.dry_run)
+    moved, patience = False, PATIENCE
+    while patience:
+        answer = managers.call(lambda stub: stub.RebalanceServices, request)
+        for move in answer.moves:
+            name = task_name(move.task.service_name, move.task.slot, move.task.node_id)
+            output.line(f"{name}: {move.source} → {move.target}")
+        moved = moved or bool(answer.moves)
+        if options.dry_run or options.detach or not answer.unfinished:
+            break
+        for service_id in sorted({move.task.service_id for move in answer.moves}):
+            found = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=service_id))
+            wait.wait(managers, found.summary.service, quiet=True, timeout=seconds)
+        patience = PATIENCE if answer.moves else patience - 1
+        if not answer.moves:
+            threading.Event().wait(1)  # wait for old tasks that are still stopping
+    if not patience:
+        raise FailedPrecondition(
+            "tasks have been starting or stopping for a minute; see `swarmctl service ls` and try again"
+        )
+    if not moved:
+        output.note("No task has to move")

@@ -1,0 +1,83 @@
+"""`swarmctl service history | diff`."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+from swarm.errors import NotFound
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.service.listing import network_names
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import SwarmListOptions
+from orchestrator.cli.invocation import Service, reading, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.service_differences import print_differences
+from orchestrator.differences import differences
+
+COLUMNS = ("REVISION", "CREATED", "STATE", "IMAGE", "CHANGES")
+
+
+@takes(SwarmListOptions)
+def history(context: typer.Context, service: Service, *, options: SwarmListOptions) -> None:
+    """List the revisions of a service: what its tasks were, the newest first."""
+    managers = reading(context, options.stale)
+    answer = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
+    states = {answer.previous_id: "previous", answer.current_id: "current"}
+    older = dict(zip((one.id for one in answer.revisions), answer.revisions[1:], strict=False))
+
+    def row(revision: types.ServiceRevision) -> list[str | output.Cell]:
+        before = older.get(revision.id)
+        changed = [] if before is None else differences(task_spec(before), task_spec(revision), {})
+        state = states.get(revision.id, "")
+        return [
+            str(revision.number),
+            words.ago(output.since(revision.meta.created_at)),
+            output.Cell(state, "green" if state == "current" else ""),
+            revision.spec.task.container.image,
+            ", ".join(difference.title for difference in changed),
+        ]
+
+    output.print_list(
+        options,
+        COLUMNS,
+        answer.revisions,
+        row=row,
+        identity=lambda revision: str(revision.number),
+        document=as_json,
+    )
+
+
+Revision = Annotated[int | None, typer.Argument(metavar="[REVISION]", min=1, help="As `service history` shows it")]
+
+
+def diff(context: typer.Context, service: Service, first: Revision = None, second: Revision = None) -> None:
+    """Show what differs between two revisions of a service.
+
+    By default the previous and the current one; with one number that one and the current one.
+    """
+    managers = session(context).control()
+    answer = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
+    by_number = {revision.number: revision for revision in answer.revisions}
+    by_id = {revision.id: revision for revision in answer.revisions}
+
+    def numbered(number: int) -> types.ServiceRevision:
+        if number not in by_number:
+            known = ", ".join(str(known) for known in sorted(by_number))
+            raise NotFound(f"service {service} has no revision {number}; it has {known}")
+        return by_number[number]
+
+    others = [revision for revision in answer.revisions if revision.id != answer.current_id]
+    old = by_id.get(answer.previous_id, next(iter(others), None)) if first is None else numbered(first)
+    if old is None:
+        raise NotFound(f"service {service} has only one revision: its tasks were never changed")
+    new = by_id[answer.current_id] if second is None else numbered(second)
+    print_differences(task_spec(old), task_spec(new), network_names(managers))
+
+
+def task_spec(revision: types.ServiceRevision) -> types.ServiceSpec:
+    """What a revision is about: replicas, labels and ports change without one."""
+    return types.ServiceSpec(name=revision.spec.name, task=revision.spec.task)

@@ -1,0 +1,127 @@
+"""`swarmctl service scale | rollback | stop | start`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from swarm.errors import InvalidArgument
+from swarm.specs.modes import set_mode, set_replicas
+from swarm.specs.quantities import count
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.service.changes import DRY_RUN, finish, roll_back
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import Service, Services, for_each, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.progress import wait
+from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.cli.caller import Caller
+
+
+@takes(WaitFlags)
+def scale(
+    context: typer.Context,
+    scales: Annotated[list[str], typer.Argument(metavar="SERVICE=REPLICAS…", help="As in web=5")],
+    *,
+    options: WaitFlags,
+) -> None:
+    """Set the number of replicas of services."""
+    wanted: dict[str, int] = {}
+    for word in scales:
+        name, equals, number = word.rpartition("=")
+        if not name or not equals:
+            raise InvalidArgument(f"{word!r} is not SERVICE=REPLICAS, as in web=5")
+        wanted[name] = count(number, f"replicas of {name}:")
+    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    managers = session(context).control()
+    changed: dict[str, types.Service] = {}
+
+    def scale_one(name: str) -> None:
+        # Without a version, the update changes only the replicas and cannot conflict with other changes.
+        request = control.UpdateServiceRequest(reference=name)
+        set_mode(request.spec, "replicated")
+        set_replicas(request.spec, wanted[name])
+        answer = managers.call(lambda stub: stub.UpdateService, request)
+        changed[name] = answer.service
+        show_warnings(answer.warnings)
+        output.line(f"{name} scaled to {wanted[name]}")
+
+    _change_each(managers, wanted, scale_one, changed, options)
+
+
+@dataclass
+class RollbackFlags(WaitFlags):
+    """The flags of `service rollback`."""
+
+    to: Annotated[
+        int | None, typer.Option("--to", metavar="REVISION", min=1, help="As in `service history` (default: previous)")
+    ] = None
+    dry_run: Annotated[bool, typer.Option("--dry-run", help=DRY_RUN)] = False
+
+
+@takes(RollbackFlags)
+def rollback(context: typer.Context, service: Service, *, options: RollbackFlags) -> None:
+    """Return a service's tasks to an earlier spec. Replicas, labels and ports stay as they are."""
+    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    managers = session(context).control()
+    changed = roll_back(managers, service, revision=options.to or 0, dry_run=options.dry_run)
+    finish(managers, service, changed, options, dry_run=options.dry_run)
+
+
+@takes(WaitFlags)
+def stop(context: typer.Context, services: Services, *, options: WaitFlags) -> None:
+    """Stop the tasks of services. The services stay as they are, and can be started again."""
+    _set_stopped(context, services, True, options)
+
+
+@takes(WaitFlags)
+def start(context: typer.Context, services: Services, *, options: WaitFlags) -> None:
+    """Start services that were stopped."""
+    _set_stopped(context, services, False, options)
+
+
+def _set_stopped(context: typer.Context, services: list[str], stopped: bool, options: WaitFlags) -> None:
+    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    managers = session(context).control()
+    changed: dict[str, types.Service] = {}
+
+    def change_one(name: str) -> None:
+        request = control.SetServiceStoppedRequest(reference=name, stopped=stopped)
+        changed[name] = managers.call(lambda stub: stub.SetServiceStopped, request).service
+        output.line(name)
+
+    _change_each(managers, services, change_one, changed, options)
+
+
+def _change_each(
+    managers: Caller[ControlStub],
+    names: Iterable[str],
+    change_one: Callable[[str], None],
+    changed: Mapping[str, types.Service],
+    options: WaitFlags,
+) -> None:
+    """Changes services, and then waits for those that `change_one` put into `changed`."""
+
+    def wait_one(name: str) -> None:
+        wait.wait(managers, changed[name], quiet=options.quiet, timeout=wait_seconds(options))
+
+    failed: typer.Exit | None = None
+    try:
+        for_each(names, change_one)
+    except typer.Exit as some:  # still wait for the changed services
+        failed = some
+    try:
+        if not options.detach:
+            for_each(changed, wait_one)
+    except typer.Exit as some:
+        failed = failed or some
+    if failed is not None:
+        raise failed

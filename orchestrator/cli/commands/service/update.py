@@ -1,0 +1,65 @@
+"""`swarmctl service update`."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from functools import cache
+from typing import Annotated
+
+import typer
+from swarm.errors import InvalidArgument
+from swarm.specs.services import changed_spec, flags
+from swarm.specs.setting import Given, Surroundings
+from swarm.v1 import control_pb2 as control
+
+from orchestrator.cli.commands.service.changes import DRY_RUN, change_service, finish, roll_back
+from orchestrator.cli.invocation import Service, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.progress.flags import ChangeFlags, wait_seconds
+from orchestrator.cli.user_credentials import service_login
+
+
+@dataclass
+class UpdateFlags(ChangeFlags):
+    """The flags of `service update` that are no settings of the service."""
+
+    rollback: Annotated[bool, typer.Option("--rollback", help="Return to the previous revision")] = False
+    dry_run: Annotated[bool, typer.Option("--dry-run", help=DRY_RUN)] = False
+
+
+@takes(UpdateFlags, flags(new=False))
+def update(context: typer.Context, service: Service, *, options: UpdateFlags, given: Given) -> None:
+    """Change a service.
+
+    Only what is named changes; tasks are replaced as the service's --update-… settings say.
+    """
+    wait_seconds(options)  # reports an invalid --wait-timeout before anything changes
+    managers = session(context).control()
+    if options.rollback:
+        if given:
+            raise InvalidArgument(
+                "--rollback returns to the task spec of the previous revision; give it without other changes"
+            )
+        changed = roll_back(managers, service, dry_run=options.dry_run)
+    else:
+
+        @cache
+        def network_id(name: str) -> str:
+            return managers.call(lambda stub: stub.GetNetwork, control.GetRequest(reference=name)).network.id
+
+        around = Surroundings(os.environ, network_id=network_id)
+        login = None
+        if options.with_registry_auth:
+            request = control.GetRequest(reference=service)
+            present = managers.call(lambda stub: stub.GetService, request).summary.service.spec
+            login = service_login(managers, changed_spec(present, given, around).task.container.image)
+        changed = change_service(
+            managers,
+            service,
+            lambda spec: changed_spec(spec, given, around),
+            no_resolve_image=options.no_resolve_image,
+            dry_run=options.dry_run,
+            login=login,
+        )
+    finish(managers, service, changed, options, dry_run=options.dry_run)

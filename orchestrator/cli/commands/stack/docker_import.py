@@ -1,0 +1,145 @@
+"""`swarmctl import`: writes Compose files for what a Docker Swarm runs."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import socket
+from pathlib import Path
+from typing import Annotated, Any
+from urllib.parse import urlsplit
+
+import typer
+from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+
+from orchestrator.cli.commands.stack.listing import as_compose_file
+from orchestrator.cli.formatting import output
+from orchestrator.cli.text_files import read_text_if_there
+from orchestrator.compose.converting import converted
+from orchestrator.compose.docker_swarm import DockerSwarm, StackFiles, stacks_of
+from orchestrator.compose.loading import Place, load
+from orchestrator.compose.nodes import Problems
+from orchestrator.compose.project_files import Files
+
+API = "/v1.41"  # the first version with jobs; all later engines answer it too, up to those of 2026
+TIMEOUT = 30.0
+COMPOSE_FILE = "compose.yaml"
+
+
+def import_(
+    directory: Annotated[str, typer.Argument(metavar="[DIR]", help="Where to write: a folder for each stack")] = ".",
+    *,
+    from_docker: Annotated[
+        bool, typer.Option("--from-docker", help="Read a Docker Swarm (all there is today)")
+    ] = False,
+    host: Annotated[
+        str,
+        typer.Option(
+            "--host", "-H", envvar="DOCKER_HOST", metavar="ADDRESS", help="One of its managers: unix:// or tcp://"
+        ),
+    ] = "unix:///var/run/docker.sock",
+) -> None:
+    """Write Compose files for what a Docker Swarm runs, and list what is left for you to do. Changes nothing there."""
+    if not from_docker:
+        raise typer.BadParameter("say what to read: --from-docker", param_hint="'--from-docker'")
+    found = stacks_of(read_swarm(host))
+    if not found:
+        output.line("This Docker Swarm runs no services")
+        return
+    root = Path(directory)
+    for name in found:
+        if (root / name / COMPOSE_FILE).exists():
+            raise AlreadyExists(f"{root / name / COMPOSE_FILE} is there already; name another directory")
+    for name, stack in found.items():
+        _write(root / name, stack)
+        stack.notes += _complaints(root / name, name, stack)
+    for name, stack in found.items():
+        output.line(f"{root / name}: {'left for you to do' if stack.notes else 'complete'}")
+        for note in stack.notes:
+            output.line(f"  * {note}")
+    output.line("Then deploy, in this order:")
+    for name in found:
+        output.line(f"  swarmctl stack deploy -c {root / name / COMPOSE_FILE} {name}")
+
+
+def _write(directory: Path, stack: StackFiles) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    (directory / COMPOSE_FILE).write_text(as_compose_file(stack.document), encoding="utf-8")
+    for path, content in stack.files.items():
+        (directory / path).parent.mkdir(exist_ok=True, mode=0o700)
+        if content is not None:
+            (directory / path).write_bytes(content)
+
+
+def _complaints(directory: Path, name: str, stack: StackFiles) -> list[str]:
+    """What `stack deploy` would say of the files."""
+    problems = Problems()
+    place = Place(directory.absolute(), {}, read_text_if_there)
+    try:
+        converted(load([COMPOSE_FILE], place, problems, name=name), {}, Files(lambda path: b"a secret"), problems)
+    except InvalidArgument as error:
+        return [*str(error).splitlines(), *problems.warnings]
+    return problems.warnings
+
+
+# ------------------------------------------------------------------------------------------------------ the Engine API
+
+
+def read_swarm(host: str) -> DockerSwarm:
+    """Raises Unavailable, FailedPrecondition (no manager), InvalidArgument (the address)."""
+    found = DockerSwarm(*(_get(host, f"/{kind}") or [] for kind in ("services", "networks", "secrets", "configs")))
+    used = {
+        one["Target"] for service in found.services for one in service["Spec"]["TaskTemplate"].get("Networks") or ()
+    }
+    listed = {network["Id"] for network in found.networks}
+    found.networks += [
+        _get(host, f"/networks/{id_}") for id_ in sorted(used - listed)
+    ]  # the swarm's `host` is in no list
+    return found
+
+
+class _LocalConnection(http.client.HTTPConnection):
+    def __init__(self, path: str) -> None:
+        super().__init__("localhost", timeout=TIMEOUT)
+        self._path = path
+
+    def connect(self) -> None:
+        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self.sock.settimeout(TIMEOUT)
+        self.sock.connect(self._path)
+
+
+def _connection(host: str) -> http.client.HTTPConnection:
+    address = urlsplit(host)
+    if address.scheme == "unix":
+        return _LocalConnection(address.path)
+    if address.scheme != "tcp" or not address.hostname:
+        raise InvalidArgument(
+            f"--host {host!r} is not an address; write unix:///PATH or tcp://HOST:PORT (ssh -L makes one)"
+        )
+    certificates = os.environ.get("DOCKER_CERT_PATH")
+    if not certificates:
+        return http.client.HTTPConnection(address.hostname, address.port or 2375, timeout=TIMEOUT)
+    from swarm.host.tls import client_context
+
+    trust = client_context(f"{certificates}/ca.pem")
+    trust.load_cert_chain(f"{certificates}/cert.pem", f"{certificates}/key.pem")
+    return http.client.HTTPSConnection(address.hostname, address.port or 2376, timeout=TIMEOUT, context=trust)
+
+
+def _get(host: str, path: str) -> Any:
+    connection = _connection(host)
+    try:
+        connection.request("GET", f"{API}{path}")
+        answer = connection.getresponse()
+        body = json.loads(answer.read())
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        reason = getattr(error, "strerror", None) or str(error)
+        raise Unavailable(f"no Docker answers on {host}: {reason.lower()}") from error
+    finally:
+        connection.close()
+    if answer.status != http.HTTPStatus.OK:
+        kind = FailedPrecondition if answer.status == http.HTTPStatus.SERVICE_UNAVAILABLE else SwarmError
+        raise kind(f"Docker on {host} says: {body.get('message', answer.reason)}")
+    return body

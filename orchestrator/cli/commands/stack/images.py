@@ -1,0 +1,95 @@
+"""The images of a stack: `stack deploy` builds them, and asks the registries for the others."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from swarm.errors import NotFound
+from swarm.specs.references import parse_image_reference
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import node_pb2 as node
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.image.build import build_image
+from orchestrator.cli.commands.image.images import has_own_registry
+from orchestrator.cli.formatting import output
+from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
+from orchestrator.cli.session import Session
+from orchestrator.cli.text_files import read_text_if_there
+from orchestrator.compose.converting import Build, Stack
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.cli.caller import Caller
+
+BUILT = "com.docker.stack.built"  # label with the id of an image that is in no registry
+
+
+def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapping[str, str]:
+    """Builds images and sends them where all nodes can fetch them. Returns the id of each image that stays here, and "" for the
+    others."""
+    own_registry, built = has_own_registry(made), {}
+    for build in builds:
+        push = own_registry or bool(parse_image_reference(build.image).domain)
+        if not push:
+            output.note(
+                f"Warning: {build.image} stays on this host, because its name has no registry and the swarm has none of its "
+                "own (`swarmctl swarm update --default-registry`)"
+            )
+        output.line(f"Building {build.image}")
+        file, text = _build_file(build)
+        wanted = node.BuildRequest.Options(
+            tags=[build.image, *build.tags],
+            file=file,
+            build_args=build.arguments,
+            target=build.target,
+            no_cache=build.no_cache,
+            push=push,
+        )
+        id_ = build_image(made, build.context, wanted, text=text, quiet=quiet)
+        built[build.image] = "" if push else id_
+    return built
+
+
+def _build_file(build: Build) -> tuple[str, str]:
+    """The path of the Dockerfile, or its text if it is not in the context. Raises NotFound."""
+    if not build.dockerfile:
+        return "", build.text
+    path = os.path.normpath(Path(build.context, build.dockerfile))
+    text = read_text_if_there(path)
+    if text is None:
+        raise NotFound(f"{path}, which should build {build.image}, is not there")
+    return (path, "") if Path(path).is_relative_to(build.context) else ("", text)
+
+
+def note_build(spec: types.ServiceSpec, built: Mapping[str, str], resolve: str) -> str:
+    """How to resolve a service's image: the tag of a new image is looked up. If the image is in no registry, a label of the
+    containers changes instead, so that the tasks are replaced."""
+    image = spec.task.container.image
+    if not built.get(image):
+        return "always" if image in built else resolve
+    spec.task.container.labels[BUILT] = built[image]
+    return "never"
+
+
+def check_images(
+    managers: Caller[ControlStub], stack: Stack, resolving: Mapping[str, str], present: Iterable[types.Service]
+) -> None:
+    """Raises NotFound if registries lack images of the stack. `resolving`: see the flag --resolve-image, for each service."""
+    used = {service.spec.name: service.spec.task.container.image for service in present}
+    images = {
+        spec.task.container.image
+        for spec in stack.services
+        if resolving[spec.name] == "always"
+        or (resolving[spec.name] == "changed" and spec.task.container.image != used.get(spec.name))
+    }
+    if not images:
+        return
+    request = control.CheckImagesRequest(images=sorted(images))
+    missing = managers.call(lambda stub: stub.CheckImages, request, timeout=RESOLVE_TIMEOUT).missing
+    if missing:
+        raise NotFound("\n".join([*missing, "Nothing was deployed."]))

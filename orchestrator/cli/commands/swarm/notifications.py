@@ -1,0 +1,41 @@
+"""`swarmctl swarm notify`: where the swarm reports its problems."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+from swarm.errors import InvalidArgument
+from swarm.v1 import overview_pb2 as overview
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import session
+
+TIMEOUT = 30.0  # seconds; the manager gives the receiver 15
+
+
+def notify(
+    context: typer.Context,
+    url: Annotated[
+        str, typer.Argument(metavar="[URL]", help="Webhook that takes JSON, or @FILE (default: test the present one)")
+    ] = "",
+    off: Annotated[bool, typer.Option("--off", help="Report nothing from now on")] = False,
+) -> None:
+    """Report problems of the swarm to a webhook: when they appear, and when they are over.
+
+    Sends a test message first. A URL that does not take it is not kept.
+    """
+    if off and url:
+        raise InvalidArgument("--off takes no URL")
+    if url.startswith("@"):
+        from orchestrator.cli.text_files import read_text
+
+        url = read_text(url[1:]).strip()  # a file keeps the secret out of the list of processes
+    request = overview.NotifyRequest(url=url, off=off)
+    answer = session(context).overview().call(lambda stub: stub.Notify, request, timeout=TIMEOUT)
+    if off:
+        output.line("The swarm sends no notifications.")
+    elif url:
+        output.line(f"{answer.receiver} got a test message. The swarm reports its problems there from now on.")
+    else:
+        output.line(f"{answer.receiver} got a test message.")

@@ -1,0 +1,141 @@
+"""`swarmctl system df | prune`: the disk space of all nodes."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+from swarm.errors import InvalidArgument
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import system_pb2 as system
+
+from orchestrator.cli.commands.service.logs import moment
+from orchestrator.cli.commands.volume.volumes import remove_copy, remove_everywhere, unused, unused_copies
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import LIST_FORMATS, Cell, ListOptions
+from orchestrator.cli.invocation import NodesOrAll, filters, session
+from orchestrator.cli.lazy import takes
+
+TIMEOUT = 330.0  # seconds; the nodes look at every file
+COLUMNS = ("NODE", "TYPE", "TOTAL", "ACTIVE", "SIZE", "RECLAIMABLE")
+ITEM_COLUMNS = ("NODE", "TYPE", "NAME", "SIZE", "CREATED", "USED BY")
+
+
+@dataclass
+class DiskFlags:
+    """The flags of `system df`."""
+
+    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="How to print")] = "table"
+    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Show each image, container, volume and log")] = False
+
+
+@takes(DiskFlags)
+def df(
+    context: typer.Context,
+    nodes: NodesOrAll = None,
+    *,
+    options: DiskFlags,
+) -> None:
+    """Show what takes disk space on the nodes, and how much `system prune --all` can free."""
+    how = ListOptions(format=options.format)
+    request = system.DiskUsageRequest(nodes=nodes, items=options.verbose)
+    answer = session(context).system().call(lambda stub: stub.GetDiskUsage, request, timeout=TIMEOUT)
+    if options.verbose:
+        output.print_list(
+            how, ITEM_COLUMNS, list(_items(answer.usage)),
+            row=lambda one: _item_row(*one), identity=lambda one: one[1].name, document=lambda one: as_json(one[1]),
+        )  # fmt: skip
+    else:
+        output.print_list(
+            how, COLUMNS, answer.usage,
+            row=_row, identity=lambda usage: usage.type, document=as_json,
+            fields=lambda usage: {"TotalCount": str(usage.total)},
+        )  # fmt: skip
+    for each in answer.missing:
+        output.note(f"{each}. It is missing here.")
+
+
+def _row(usage: system.DiskUsage) -> list[str | Cell]:
+    share = f" ({100 * usage.reclaimable_bytes // usage.size_bytes}%)" if usage.size_bytes else ""
+    reclaimable = f"{words.size(usage.reclaimable_bytes)}{share}"
+    counts = (str(usage.total), str(usage.active), words.size(usage.size_bytes))
+    return [Cell(usage.node_name, "bold"), usage.type, *counts, reclaimable]
+
+
+def _items(usage: Iterable[system.DiskUsage]) -> Iterator[tuple[system.DiskUsage, system.DiskItem]]:
+    """Each item with what it belongs to; the largest of each type first."""
+    for one in usage:
+        for item in sorted(one.items, key=lambda item: (-item.size_bytes, item.name)):
+            yield one, item
+
+
+def _item_row(usage: system.DiskUsage, item: system.DiskItem) -> list[str | Cell]:
+    created = words.ago(output.since(item.created_at)) if item.created_at.seconds else ""
+    name = Cell(item.name, short=words.short_image(item.name))
+    return [usage.node_name, usage.type, name, words.size(item.size_bytes), created, ", ".join(item.tasks)]
+
+
+@dataclass
+class PruneFlags:
+    """The flags of `system prune`."""
+
+    all: Annotated[
+        bool, typer.Option("--all", "-a", help="All images that no task uses, not only those without a tag")
+    ] = False
+    volumes: Annotated[bool, typer.Option("--volumes", help="Unused anonymous volumes and copies of volumes, too")] = (
+        False
+    )
+    filter: Annotated[
+        list[str] | None,
+        typer.Option("--filter", metavar="KEY=VALUE", help="until=TIME or AGE, label=KEY[=VALUE], node=NODE"),
+    ] = None
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False
+
+
+@takes(PruneFlags)
+def prune(context: typer.Context, *, options: PruneFlags) -> None:
+    """Remove images, build caches and logs that no task uses, on all nodes."""
+    request = _request(options)
+    where = f"on {', '.join(request.nodes)}" if request.nodes else "on all nodes"
+    if not options.force:
+        output.note(f"This removes {where}:")
+        output.note(f"  - all images {'that no task uses' if options.all else 'without a tag that no task uses'}")
+        output.note("  - the build cache")
+        output.note("  - the logs of tasks that have ended")
+        if options.volumes:
+            output.note("  - all anonymous volumes that no task uses, and all unused copies of volumes")
+        typer.confirm("Go on?", abort=True, err=True)
+    made = session(context)
+    answer = made.system().call(lambda stub: stub.Prune, request, timeout=TIMEOUT)
+    reclaimed = sum(pruned.reclaimed_bytes for pruned in answer.pruned)
+    rows = [(pruned.node_name, pruned.type, name) for pruned in answer.pruned for name in pruned.names]
+    if options.volumes:
+        managers = made.control()
+        labels = [control.Filter(key="label", value=label) for label in request.labels]
+        for name in unused(managers, labels, every=False):
+            reclaimed += remove_everywhere(managers, name)
+            rows.append(("", "Local Volumes", name))
+        for copy in unused_copies(managers, labels):
+            reclaimed += remove_copy(managers, copy)
+            rows.append((copy.node_name, "Volume Copies", copy.volume))
+    if rows:
+        output.table(("NODE", "TYPE", "REMOVED"), rows)
+    output.line(f"Total reclaimed space: {words.size(reclaimed)}")
+    for each in answer.missing:
+        output.note(f"{each}. Nothing was removed there.")
+
+
+def _request(options: PruneFlags) -> system.PruneRequest:
+    found: dict[str, list[str]] = {"until": [], "label": [], "node": []}
+    for each in filters(options.filter):
+        if each.key not in found:
+            raise InvalidArgument(f"--filter {each.key} is not known here; there are {', '.join(found)}")
+        if options.volumes and each.key != "label":
+            raise InvalidArgument(f"--filter {each.key} does not work with --volumes; leave out one of them")
+        found[each.key].append(each.value)
+    until = moment(found["until"][-1] if found["until"] else None, "--filter until", time.time())
+    return system.PruneRequest(all=options.all, nodes=found["node"], labels=found["label"], until=until)

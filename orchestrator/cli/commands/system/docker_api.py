@@ -1,0 +1,57 @@
+"""`swarmctl docker-api`: lets Docker's own clients manage the swarm."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import astuple
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from swarm.errors import FailedPrecondition
+from swarm.http.server import HttpServer
+from swarm.v1 import control_pb2 as control
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import new_session
+from orchestrator.cli.target import Target
+from orchestrator.docker_api.apis import LIMITS, api_of_swarm
+from orchestrator.docker_api.remote import Endpoint, Managers
+
+SOCKET = "/run/swarm-docker.sock"
+
+
+def docker_api(
+    context: typer.Context,
+    socket: Annotated[
+        Path, typer.Option("--socket", metavar="PATH", help="Where clients connect; only this user can")
+    ] = Path(SOCKET),
+) -> None:
+    """Serve Docker's API for the swarm, until Ctrl-C.
+
+    `docker service`, `node`, `stack`, `network`, `secret` and `config` work with it. `docker ps`, `logs`, `exec` and `stats`
+    show the containers of all nodes. Programs such as Traefik work too. All have the rights of this command."""
+    with closing(new_session(context)) as session:  # fails now if it cannot work
+        session.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
+    gc.enable()  # unlike other commands, this one runs for months
+    target = context.find_root().obj or Target()
+    asyncio.run(_serve(lambda: [Endpoint(*each) for each in map(astuple, target.find().control)], socket))
+
+
+async def _serve(managers: Callable[[], Sequence[Endpoint]], socket: Path) -> None:
+    server = HttpServer(api_of_swarm(Managers(managers)).answer, LIMITS)
+    try:
+        await server.start_unix(socket)
+    except OSError as error:
+        raise FailedPrecondition(f"--socket {socket}: {(error.strerror or str(error)).lower()}") from error
+    output.line(f"export DOCKER_HOST=unix://{socket.absolute()}")
+    sys.stdout.flush()
+    output.note("Set this variable for Docker's clients. Ctrl-C ends the API.")
+    try:
+        await asyncio.Event().wait()
+    finally:
+        socket.unlink(missing_ok=True)

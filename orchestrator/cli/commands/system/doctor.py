@@ -1,0 +1,66 @@
+"""`swarmctl doctor`: looks for defects of the hosts and of the network between them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+from swarm.v1 import system_pb2 as system
+from swarm.v1.overview_pb2 import Finding
+
+from orchestrator.cli.commands.system.status import EXIT_PROBLEMS, finding_lines, text_width
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
+from orchestrator.cli.invocation import NodesOrAll, session
+from orchestrator.cli.lazy import takes
+
+TIMEOUT = 90.0  # seconds
+COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")
+
+
+@dataclass
+class DoctorFlags:
+    """The flags of `doctor`."""
+
+    fix: Annotated[bool, typer.Option("--fix", help="Program networks anew if they are not as they should be")] = False
+    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="How to print")] = "table"
+
+
+@takes(DoctorFlags)
+def doctor(
+    context: typer.Context,
+    nodes: NodesOrAll = None,
+    *,
+    options: DoctorFlags,
+) -> None:
+    """Look for what keeps hosts from working well: kernel, programs, control groups, disk, clock, firewall, the ports and
+    packets between hosts, and networks that somebody changed.
+
+    Ends with exit code 1 if problems are left.
+    """
+    how = ListOptions(format=options.format)
+    request = system.DiagnoseRequest(nodes=nodes, fix=options.fix)
+    answer = session(context).system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)
+    problems = sum(not finding.note for finding in answer.findings)
+    if how.is_table:
+        output.line(f"{words.plural(problems, 'problem') if problems else 'No problems'} on {', '.join(answer.nodes)}")
+        if answer.findings:
+            output.line()
+        for finding in answer.findings:
+            for line in finding_lines(_shown(finding), text_width()):
+                output.line(line)
+    else:
+        output.print_list(
+            how, COLUMNS, answer.findings,
+            row=lambda finding: (finding.name, finding.type, finding.problem, finding.advice),
+            identity=lambda finding: finding.type, document=as_json,
+        )  # fmt: skip
+    if problems:
+        raise typer.Exit(EXIT_PROBLEMS)
+
+
+def _shown(finding: Finding) -> Finding:
+    advice = "repaired" if finding.note else finding.advice
+    return Finding(problem=f"{finding.name}: {finding.problem}", advice=advice, note=finding.note)

@@ -1,0 +1,121 @@
+"""`swarmctl events`: prints what happened in the swarm, and goes on with `--follow`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Annotated, Any
+
+import typer
+from swarm.v1 import overview_pb2 as overview
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.service.logs import moment
+from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.messages import UserKeys
+from orchestrator.cli.invocation import filters, session
+from orchestrator.cli.lazy import takes
+
+
+@dataclass
+class EventFlags:
+    """The flags of `events`."""
+
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Go on with new events; only these, without --since")
+    ] = False
+    since: Annotated[
+        str | None, typer.Option("--since", metavar="TIME", help="From a time (2026-01-31T12:00:00) or age (10m) on")
+    ] = None
+    until: Annotated[str | None, typer.Option("--until", metavar="TIME", help="Up to a time or age")] = None
+    filter: Annotated[
+        list[str] | None,
+        typer.Option("--filter", metavar="KEY=VALUE", help="Show only what matches, as in type=node or service=web"),
+    ] = None
+    format: Annotated[str, typer.Option("--format", metavar="json|TEMPLATE", help="How to print")] = "text"
+    no_trunc: Annotated[bool, typer.Option("--no-trunc", help="Show ids and exact times")] = False
+
+    def __post_init__(self) -> None:
+        output.check_format(self.format, ("text", "json"), templates=True)
+
+
+@takes(EventFlags)
+def events(context: typer.Context, *, options: EventFlags) -> None:
+    """Show what happened to services, tasks, nodes and other objects of the swarm.
+
+    The managers keep the last 2000 events of each kind."""
+    now = time.time()
+    request = overview.ListEventsRequest(
+        filters=filters(options.filter),
+        since=moment(options.since, "--since", now),
+        until=moment(options.until, "--until", now),
+        follow=options.follow,
+        only_new=options.follow and options.since is None,
+    )
+    managers = session(context).overview()
+    show = printer(options)
+    answers: Any = managers.stream(lambda stub: stub.ListEvents, lambda: request)
+    for answer in answers:
+        request.after = answer.index  # after a lost connection, continue from here
+        for event in answer.events:
+            show(event)
+        sys.stdout.flush()
+
+
+def printer(options: EventFlags) -> Any:
+    """What prints one event."""
+    if options.format == "text":
+        whole = options.no_trunc or not output.is_terminal()
+        return lambda event: output.line(docker_line(event) if whole else short_line(event))
+    return lambda event: output.print_records(options.format, [record(event)], {})
+
+
+def docker_line(event: types.Event) -> str:
+    """As `docker events` prints it: `2026-12-17T12:00:00.000000000+01:00 service update ID (image=web, name=web)`."""
+    local = datetime.fromtimestamp(event.at.seconds).astimezone()
+    offset = local.isoformat()[19:]
+    attributes = ", ".join(f"{key}={value}" for key, value in sorted(event.attributes.items()))
+    return (
+        f"{local:%Y-%m-%dT%H:%M:%S}.{event.at.nanos:09d}{offset} {event.type} {event.action} {event.id} ({attributes})"
+    )
+
+
+def short_line(event: types.Event) -> str:
+    """For people: `12-17 12:00:00  service web update (replicas 1 → 3)`."""
+    attributes = dict(event.attributes)
+    name = attributes.pop("name", event.id)
+    local = datetime.fromtimestamp(event.at.seconds)
+    if event.type == "task":
+        attributes.pop("service", None)
+        name = f"{name} on {attributes.pop('node')}" if attributes.get("node") else name
+    details = [attributes.pop(name) for name in ("error", "reason") if name in attributes]
+    if details:
+        attributes.pop("exitCode", None)  # the error mentions it
+    for key, value in sorted(attributes.items()):
+        what, _, age = key.rpartition(".")
+        if age == "new":
+            old = attributes.get(f"{what}.old")
+            details.append(f"{what} {old} → {value}" if old else f"{what} {value}")
+        elif age != "old" or f"{what}.new" not in attributes:
+            details.append(f"{key} {value}")
+    return f"{local:%m-%d %H:%M:%S}  {event.type} {name}: {event.action}" + (
+        f" ({', '.join(details)})" if details else ""
+    )
+
+
+def record(event: types.Event) -> Any:
+    """The fields that Docker's templates and JSON have."""
+    from orchestrator.cli.formatting.templates import Record
+
+    return Record(
+        {
+            "Type": event.type,
+            "Action": event.action,
+            "Actor": {"ID": event.id, "Attributes": UserKeys(event.attributes)},
+            "scope": "swarm",
+            "time": event.at.seconds,
+            "timeNano": event.at.ToNanoseconds(),
+        }
+    )

@@ -1,0 +1,136 @@
+"""`swarmctl status` and `swarmctl service explain`."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import textwrap
+import time
+from collections.abc import Iterator, Sequence
+from typing import Annotated
+
+import typer
+from swarm.errors import Unavailable
+from swarm.v1 import overview_pb2 as overview
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import Cell
+from orchestrator.cli.formatting.words import about, plural, wrapped
+from orchestrator.cli.invocation import Service, session
+from orchestrator.cli.session import Session
+from orchestrator.cli.target import Target
+
+EXIT_PROBLEMS = 1
+PATIENCE = 1.0  # seconds to find a leader after a manager said that there is none
+_WIDTH = 100  # columns for text that does not go to a terminal
+Format = Annotated[str, typer.Option("--format", "-f", metavar="text|json|TEMPLATE", help="How to print")]
+
+
+def status(context: typer.Context, output_format: Format = "text") -> None:
+    """Show all problems of the swarm, and what to do. Ends with exit code 1 if there is a problem."""
+    output.check_format(output_format, ("text", "json"), templates=True)
+    answer = _status(context)
+    problems = sum(not finding.note for finding in answer.findings)
+    if output_format == "text":
+        rows = shutil.get_terminal_size().lines if output.is_terminal() else 0
+        for line in status_lines(answer, text_width(), rows):
+            output.line(line)
+    else:
+        output.print_document(output_format, as_json(answer))
+    if problems:
+        raise typer.Exit(EXIT_PROBLEMS)
+
+
+def text_width() -> int:
+    return shutil.get_terminal_size().columns if output.is_terminal() else _WIDTH
+
+
+def _status(context: typer.Context) -> overview.GetStatusResponse:
+    """The leader's answer. Without a leader, that of any manager, which still knows what is missing."""
+    target: Target = context.find_root().obj
+    made = Session(target.find(), patience=PATIENCE)
+    context.call_on_close(made.close)
+    managers = made.overview()
+    try:
+        return managers.call(lambda stub: stub.GetStatus, overview.GetStatusRequest())
+    except Unavailable:
+        return managers.call(lambda stub: stub.GetStatus, overview.GetStatusRequest(stale=True))
+
+
+def status_lines(answer: overview.GetStatusResponse, columns: int, rows: int = 0) -> Iterator[str]:
+    """The text for one screen. With `rows`, leaves out the last findings if there are too many."""
+    problems = sum(not finding.note for finding in answer.findings)
+    leader = f"leader {answer.leader}" if answer.leader else "no leader, so this may be outdated"
+    size = (
+        f"{plural(answer.nodes, 'node')}, {plural(answer.managers, 'manager')} ({leader}), "
+        f"{plural(answer.services, 'service')}, {plural(answer.running_tasks, 'running task')}"
+    )
+    heading = f"{plural(problems, 'problem')} in the swarm" if problems else "The swarm is well"
+    first = textwrap.wrap(f"{heading}: {size}", columns)
+    yield from first
+    blocks = [list(finding_lines(finding, columns)) for finding in answer.findings]
+    # Beside the findings, there are an empty line, the last line and the prompt.
+    left = rows - len(first) - 3 if rows else sum(map(len, blocks))
+    if blocks:
+        yield ""
+    for number, block in enumerate(blocks):
+        left -= len(block)
+        if left < 0 and number:
+            yield f"… and {len(blocks) - number} more: swarmctl status | less"
+            return
+        yield from block
+
+
+def finding_lines(finding: overview.Finding, columns: int) -> Iterator[str]:
+    mark = "-" if finding.note else "!"
+    for_long = f"(for {about(max(0.0, time.time() - finding.since.ToSeconds()))})" if finding.HasField("since") else ""
+    text = " ".join(filter(None, (finding.name and f"{finding.type} {finding.name}", finding.problem, for_long)))
+    yield from textwrap.wrap(text, columns, initial_indent=f"{mark} ", subsequent_indent="  ", break_on_hyphens=False)
+    if finding.advice:
+        ways = re.split(
+            r"(?<=, or:) |(?<=:) (?=swarmctl volume promote .*, or: )", finding.advice
+        )  # each starts a line
+        advice = [line for way in ways for line in wrapped(way, columns - 5)]
+        yield from (f"  {'→ ' if number == 0 else '  '}{line}" for number, line in enumerate(advice))
+
+
+def explain(context: typer.Context, service: Service, output_format: Format = "text") -> None:
+    """Say for each node whether it can take another task of the service, and why not."""
+    output.check_format(output_format, ("text", "json"), templates=True)
+    request = overview.ExplainServiceRequest(reference=service)
+    answer = session(context).overview().call(lambda stub: stub.ExplainService, request)
+    if output_format != "text":
+        output.print_document(output_format, as_json(answer))
+        return
+    summary = answer.summary
+    output.line(f"Service {summary.service.spec.name}: {summary.running} of {summary.desired} tasks running")
+    if summary.service.stopped:
+        output.line(f"It is stopped; `swarmctl service start {summary.service.spec.name}` starts it.")
+    elif summary.service.waiting:
+        output.line("It waits for other services (--depends-on).")
+    for task in answer.waiting:
+        for line in textwrap.wrap(f"Task {task.task_name} waits: {task.reason}", text_width(), subsequent_indent="  "):
+            output.line(line)
+    output.line()
+    output.table(
+        ("NODE", "TASKS", "ALL TASKS", "ANOTHER TASK", "WHY NOT"), [_verdict_row(node) for node in answer.nodes]
+    )
+    if any(node.next for node in answer.nodes):
+        output.line()
+        output.line(rule(answer.spread))
+
+
+def _verdict_row(node: overview.NodeVerdict) -> Sequence[str | Cell]:
+    verdict = Cell("no", "yellow") if node.refusal else Cell("yes, the next" if node.next else "yes", "green")
+    return [Cell(node.node_name, "bold"), str(node.tasks), str(node.all_tasks), verdict, node.refusal]
+
+
+def rule(spread: Sequence[str]) -> str:
+    """How the scheduler chooses among the nodes that can take a task."""
+    choice = "to the node with the fewest tasks of this service, then of all services."
+    if not spread:
+        return f"The next task goes {choice}"
+    return (
+        f"Tasks are spread over the values of {', then '.join(spread)}. Among equal ones, the next task goes {choice}"
+    )

@@ -1,0 +1,303 @@
+"""`swarmctl volume backup | backups | restore`."""
+
+from __future__ import annotations
+
+import itertools
+import queue
+import re
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import IO, TYPE_CHECKING, Annotated, Any
+
+import typer
+from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.names import is_volume_name, some_of
+from swarm.packing import unpacked
+from swarm.specs.volumes import binds, has_lost
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.service.logs import moment
+from orchestrator.cli.commands.volume.copies import confirm_off, promoted
+from orchestrator.cli.commands.volume.volumes import Name, Node, summary_of
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import ListOptions
+from orchestrator.cli.generic import PlainCommands
+from orchestrator.cli.invocation import session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.progress import wait
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.cli.caller import Caller
+
+TRANSFER_TIMEOUT = 7 * 86400.0  # seconds
+LIST_TIMEOUT = 150.0
+STOP_TIMEOUT = 1800.0
+PAUSE = 0.5  # seconds between two looks at a volume
+PIECE_BYTES = 256 << 10
+_VOLUMES = PlainCommands("volume")
+
+
+def backup(
+    context: typer.Context,
+    volume: Name,
+    node: Node = "",
+    at: Annotated[
+        str, typer.Option("--at", metavar="TIME", help="Write the newest copy up to this time or age, not the volume")
+    ] = "",
+) -> None:
+    """Write a volume to stdout as a tar archive. Tasks may use it.
+
+    The archive shows one moment. Containers are frozen only while the last differences are copied.
+    """
+    if sys.stdout.isatty():
+        raise InvalidArgument("the archive does not go to a terminal; write `swarmctl volume backup NAME > FILE`")
+    start = control.VolumeTransfer(start=control.VolumeTransfer.Start(name=volume, node=node))
+    if at:
+        copy = _copy_at(summary_of(session(context).control(), volume), at, node, volume)
+        start.start.node = copy.node_id
+        start.start.copy_at.CopyFrom(copy.contents_at)
+        output.note(f"Reading the copy of {_exact(copy)} on {copy.node_name}")
+    size = 0
+    try:
+        for answer in _transfer(context, iter([start])):
+            if answer.WhichOneof("part") == "end":
+                sys.stdout.buffer.flush()
+                if answer.end == size:
+                    return
+                break
+            size += len(answer.data)
+            sys.stdout.buffer.write(answer.data)
+    except SwarmError:
+        if size:
+            output.note("The archive is incomplete; delete it and make another.")
+        raise
+    raise InternalError(f"the archive broke off after {size} bytes; make it again")
+
+
+def _copy_at(summary: control.VolumeSummary, at: str, node: str, volume: str) -> control.VolumeCopyOnNode:
+    """The newest copy up to this time, also among the earlier ones. Raises InvalidArgument, NotFound."""
+    if not summary.spec.name:
+        raise NotFound(f'volume "{volume}" was not found; `swarmctl volume ls` lists what is there')
+    until = None if at == "latest" else moment(at, "--at", time.time())
+    copies = [each for each in (*summary.copies, *summary.earlier_copies) if node in ("", each.node_id, each.node_name)]
+    copies.sort(key=lambda each: each.contents_at.ToNanoseconds(), reverse=True)
+    for copy in copies:
+        if until is None or copy.contents_at.seconds <= until.seconds:
+            return copy
+    known = f"; there are copies of {some_of(list(map(_exact, copies)))}" if copies else ""
+    if summary.spec.backups.target:
+        known += f"; to read a scheduled backup: swarmctl volume restore --from {volume} --at {at} NEW-VOLUME"
+    raise NotFound(f'volume "{volume}" has no copy for --at {at}{known}')
+
+
+def _exact(copy: control.VolumeCopyOnNode) -> str:
+    return f"{copy.contents_at.ToDatetime():%Y-%m-%dT%H:%M:%SZ}"
+
+
+@dataclass
+class BackupListOptions(ListOptions):
+    """The flags of `volume backups`."""
+
+    now: Annotated[bool, typer.Option("--now", help="First make a backup, and wait for it")] = False
+    node: Annotated[str, typer.Option("--node", metavar="NODE", help="Look at the target from this node")] = ""
+
+
+@takes(BackupListOptions)
+def backups(context: typer.Context, volume: Name, *, options: BackupListOptions) -> None:
+    """List the scheduled backups of a volume. `volume update --backup-to` schedules them."""
+    managers = session(context).control()
+    if options.now:
+        _back_up_now(managers, volume)
+    output.print_list(
+        options,
+        ("ID", "TIME", "AGE"),
+        _backups(managers, volume, options.node),
+        row=lambda each: [each.id, each.contents_at.ToJsonString(), words.about(output.since(each.contents_at))],
+        identity=lambda each: each.id,
+        document=as_json,
+    )
+
+
+def _back_up_now(managers: Caller[ControlStub], name: str) -> None:
+    request = control.RequestBackupRequest(volume=name)
+    volume: Any = unpacked(managers.call(lambda stub: stub.RequestBackup, request).object)
+    number = volume.backup.requested
+    output.waiting(f"Backing up {name}; this goes on if you interrupt the command")
+    while volume.backup.served < number:
+        if not volume.spec.backups.target or _is_lost(managers, volume):
+            raise FailedPrecondition(
+                f'volume "{name}" lost its node or its target, or has newer contents elsewhere; `swarmctl status` says more'
+            )
+        time.sleep(PAUSE)
+        volume = _VOLUMES.get(managers, volume.id)
+    if volume.backup.problem:
+        raise FailedPrecondition(f'the backup of volume "{name}" failed: {volume.backup.problem}')
+
+
+def _backups(managers: Caller[ControlStub], volume: str, node: str) -> Sequence[control.Backup]:
+    request = control.ListBackupsRequest(volume=volume, node=node)
+    return managers.call(lambda stub: stub.ListBackups, request, timeout=LIST_TIMEOUT).backups
+
+
+def _chosen(found: Sequence[control.Backup], at: str, volume: str) -> control.Backup:
+    """The backup with this id, or the newest one up to this time. Raises InvalidArgument, NotFound."""
+    matching = [each for each in found if at in (each.id, "latest")]
+    is_id = re.fullmatch("[0-9a-f]{8}|latest", at)  # some ids look like numbers of seconds
+    if not is_id and (until := moment(at, "--at", time.time())) is not None:
+        matching = [each for each in found if each.contents_at.seconds <= until.seconds]
+    if not matching:
+        raise NotFound(f'volume "{volume}" has no backup for --at {at}; `swarmctl volume backups {volume}` lists them')
+    return matching[-1]
+
+
+def restore(
+    context: typer.Context,
+    volume: Name,
+    node: Node = "",
+    *,
+    at: Annotated[
+        str,
+        typer.Option("--at", metavar="TIME|ID|latest", help="Use the newest scheduled backup up to this time or age"),
+    ] = "",
+    source: Annotated[
+        str,
+        typer.Option(
+            "--from", metavar="VOLUME", help="Use a scheduled backup of this other volume; default --at latest"
+        ),
+    ] = "",
+    restart: Annotated[
+        bool, typer.Option("--restart", help="Stop the volume's services for the exchange, and start them again")
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", "-f", help="Do not ask whether the volume's lost node is off")
+    ] = False,
+) -> None:
+    """Replace a volume's content with a scheduled backup, or with a tar archive from stdin.
+
+    The volume stays as it is, and its services run, until all files have arrived.
+    """
+    if not is_volume_name(volume):
+        raise InvalidArgument(
+            f"{volume[:80]!r} is not the name of a volume: two or more letters, digits, '_', '.', '-'"
+        )
+    at = at or ("latest" if source else "")
+    if not at and sys.stdin.isatty():
+        raise InvalidArgument("the archive does not come from a terminal; write `swarmctl volume restore NAME < FILE`")
+    managers = session(context).control()
+    summary = summary_of(managers, volume)
+    start = control.VolumeTransfer.Start(name=volume, node=node, restore=True, backup_of=source)
+    start.staged = bool(at or restart or summary.home.node_id)
+    node_id = _node(managers, node).id if node else summary.home.node_id
+    counts = summary.home.node_id in ("", node_id) or _is_lost(managers, _VOLUMES.get(managers, summary.id))
+    elsewhere = _used_elsewhere(summary, node_id)
+    running = _running(managers, summary.services) if start.staged and counts and not elsewhere else []
+    if running and not restart:
+        raise InUse(f'volume "{volume}" is used by {", ".join(running)}; add --restart to stop that for a moment')
+    if summary.home.node_id not in ("", node_id) and not force:
+        confirm_off(managers, summary.id)
+    if at:
+        chosen = _chosen(_backups(managers, source or volume, node), at, source or volume)
+        start.backup_id = chosen.id
+        output.note(f"Fetching the backup of {chosen.contents_at.ToJsonString()}")
+    later: queue.SimpleQueue[control.VolumeTransfer | None] = queue.SimpleQueue()
+    requests = itertools.chain(
+        [control.VolumeTransfer(start=start)],
+        () if at else _pieces(sys.stdin.buffer),
+        iter(later.get, None) if start.staged else (),
+    )
+    with ExitStack() as afterwards:
+        afterwards.callback(later.put, None)
+        for answer in _transfer(context, requests):
+            if answer.ready:
+                _stop(managers, running, afterwards)
+                home = _bring_home(managers, summary, node_id) if counts else types.Volume()
+                later.put(control.VolumeTransfer(proceed=home))
+                later.put(None)
+            elif answer.aside:
+                output.note(f"The old contents are now the volume {answer.aside}")
+    if not counts:
+        output.note(f"Tasks do not use these contents: {volume} is in use on another node")
+    elif elsewhere:
+        output.note(f"Tasks that used {volume} on {' or '.join(elsewhere)} stay there, without these contents")
+        request = control.GetRequest(reference=summary.services[0])
+        service = managers.call(lambda stub: stub.GetService, request).summary.service.spec
+        if service.mode.replicated.replicas == 1:  # the constraint would take other slots from their data
+            constraint = f"node.hostname=={_node(managers, node_id).description.hostname}"
+            output.note(f"To go on with them: swarmctl service update --constraint-add {constraint} {service.name}")
+    output.line(volume)
+
+
+def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
+    """The other nodes that may bind the services of a volume without a home. Empty if tasks use it on this node."""
+    is_used_here = any(each.tasks for each in summary.nodes if each.node_id == node_id)
+    if summary.home.node_id or not node_id or not summary.services or is_used_here or not binds(summary.spec):
+        return []
+    return [*(each.node_name for each in summary.nodes if each.node_id != node_id), *summary.down_nodes]
+
+
+def _running(managers: Caller[ControlStub], services: Sequence[str]) -> list[str]:
+    """The names of those services that nobody has stopped."""
+    requests = (control.GetRequest(reference=name) for name in services)
+    found = (managers.call(lambda stub: stub.GetService, request).summary.service for request in requests)
+    return [service.spec.name for service in found if not service.stopped]
+
+
+def _stop(managers: Caller[ControlStub], services: Sequence[str], afterwards: ExitStack) -> None:
+    """Stops services until `afterwards` is closed."""
+
+    def set_stopped(name: str, stopped: bool) -> types.Service:
+        output.note(f"{'Stopping' if stopped else 'Starting'} service {name}")
+        request = control.SetServiceStoppedRequest(reference=name, stopped=stopped)
+        return managers.call(lambda stub: stub.SetServiceStopped, request).service
+
+    stopping = []
+    for name in services:
+        afterwards.callback(set_stopped, name, False)
+        stopping.append(set_stopped(name, True))
+    for service in stopping:
+        wait.wait(managers, service, quiet=True, timeout=STOP_TIMEOUT)
+
+
+def _bring_home(managers: Caller[ControlStub], summary: control.VolumeSummary, node_id: str) -> types.Volume:
+    """Makes the node the home of a volume whose home is lost. Returns the volume, or an empty one if it has no home."""
+    if not summary.home.node_id:
+        return types.Volume()
+    volume: types.Volume = _VOLUMES.get(managers, summary.id)
+    if volume.home.next_node_id:
+        raise FailedPrecondition(f'volume "{volume.spec.name}" moves to another node; restore it when it has arrived')
+    if volume.home.node_id == node_id and not _is_lost(managers, volume):
+        return volume
+    empty = all(copy.node_id != node_id for copy in summary.copies)
+    return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))
+
+
+def _node(managers: Caller[ControlStub], reference: str) -> types.Node:
+    return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
+
+
+def _is_lost(managers: Caller[ControlStub], volume: types.Volume) -> bool:
+    """Also true if the home's contents conflict with others."""
+    try:
+        return volume.home.conflict or has_lost(_node(managers, volume.home.node_id), volume)
+    except NotFound:
+        return True
+
+
+def _pieces(archive: IO[bytes]) -> Iterator[control.VolumeTransfer]:
+    size = 0
+    while piece := archive.read(PIECE_BYTES):
+        size += len(piece)
+        yield control.VolumeTransfer(data=piece)
+    yield control.VolumeTransfer(end=size)
+
+
+def _transfer(context: typer.Context, requests: Iterator[control.VolumeTransfer]) -> Iterator[control.VolumeTransfer]:
+    managers = session(context).control()
+    return managers.send_stream(lambda stub: stub.TransferVolume, requests, timeout=TRANSFER_TIMEOUT)

@@ -1,0 +1,211 @@
+"""`swarmctl volume update | promote`, and the flags for copies of volumes."""
+
+from __future__ import annotations
+
+import sys
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Any, cast
+
+import typer
+from swarm.clock import seconds_of
+from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound
+from swarm.leases import TAKEN_AFTER
+from swarm.names import SINGLE_WRITER_LABEL
+from swarm.packing import unpacked
+from swarm.specs.quantities import duration
+from swarm.specs.schedules import show_time
+from swarm.specs.volumes import MAX_COPIES, failover_warning
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+from swarm.visible import visible
+
+from orchestrator.cli import completion
+from orchestrator.cli.backup_flags import BackupFlags
+from orchestrator.cli.formatting import output
+from orchestrator.cli.generic import ChangeFlags, PlainCommands, change_labels
+from orchestrator.cli.invocation import for_each, session
+from orchestrator.cli.lazy import takes
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.cli.caller import Caller
+
+NONE = "none"  # as a value of --failover
+PAUSE = 0.5  # seconds between two looks at the volume
+PROMOTED_WITHIN = TAKEN_AFTER + 30.0  # seconds
+
+_names = completion.names_of("volume")
+_VOLUMES = PlainCommands("volume")
+
+
+@dataclass
+class CopyFlags:
+    """The flags for copies of a volume on other nodes, and for its writers."""
+
+    copies: Annotated[
+        int | None, typer.Option("--copies", metavar="N", min=0, max=MAX_COPIES, help="Keep copies on N other nodes")
+    ] = None
+    every: Annotated[
+        str | None, typer.Option("--every", metavar="DURATION", help="Time between two copies; default 1m")
+    ] = None
+    failover: Annotated[
+        str | None,
+        typer.Option(
+            "--failover",
+            metavar="DURATION|none",
+            help="If the node of the volume is down for so long, go on with the newest copy; default none: ask",
+        ),
+    ] = None
+    before: Annotated[
+        str | None,
+        typer.Option(
+            "--before", metavar="COMMAND", help="Run this in the containers before a copy, instead of freezing them"
+        ),
+    ] = None
+    after: Annotated[
+        str | None, typer.Option("--after", metavar="COMMAND", help="Run this in the containers after a copy")
+    ] = None
+    single_writer: Annotated[
+        bool | None,
+        typer.Option("--single-writer/--no-single-writer", help="Refuse a second container that may write to it"),
+    ] = None
+
+    def set_writers(self, spec: types.VolumeSpec) -> None:
+        if self.single_writer:
+            spec.labels[SINGLE_WRITER_LABEL] = "true"
+        elif self.single_writer is not None:
+            spec.labels.pop(SINGLE_WRITER_LABEL, None)
+
+
+@dataclass
+class VolumeChanges(ChangeFlags, BackupFlags, CopyFlags):
+    """The flags of `volume update`."""
+
+
+def set_copies(spec: types.VolumeSpec, flags: CopyFlags) -> None:
+    """Changes what a volume says about copies as the flags say. Raises InvalidArgument."""
+    if all(value is None for value in (flags.copies, flags.every, flags.failover, flags.before, flags.after)):
+        return
+    copies = spec.copies
+    if flags.copies is not None:
+        copies.count = flags.copies
+    if flags.every is not None:
+        copies.every.CopyFrom(duration(flags.every, "--every"))
+    if flags.failover == NONE:
+        copies.ClearField("failover")
+    elif flags.failover is not None:
+        copies.failover.CopyFrom(duration(flags.failover, "--failover"))
+        if warning := failover_warning(copies):
+            output.note(f"Warning: {warning}")
+    copies.before = copies.before if flags.before is None else flags.before
+    copies.after = copies.after if flags.after is None else flags.after
+    if not copies.count:
+        if flags.copies is None:
+            raise FailedPrecondition("the volume has no copies; say how many: --copies 1")
+        spec.ClearField("copies")
+
+
+@takes(VolumeChanges)
+def update(
+    context: typer.Context,
+    volumes: Annotated[list[str], typer.Argument(metavar="VOLUME…", help="Names", autocompletion=_names)],
+    *,
+    options: VolumeChanges,
+) -> None:
+    """Change the labels, copies and backups of declared volumes."""
+    managers = session(context).control()
+
+    def apply(spec: types.VolumeSpec) -> None:
+        change_labels(spec, options)
+        set_copies(spec, options)
+        options.set_backups(spec)
+        options.set_writers(spec)
+
+    def update_one(name: str) -> None:
+        try:
+            _VOLUMES.get(managers, name)
+        except NotFound:
+            raise NotFound(
+                f'volume "{name}" is not declared; `swarmctl volume create --copies 1 {name}` (or --backup-to) '
+                "declares it and keeps its contents"
+            ) from None
+        _VOLUMES.change(managers, name, apply)
+        output.line(name)
+
+    for_each(volumes, update_one)
+
+
+def promote(
+    context: typer.Context,
+    volume: Annotated[str, typer.Argument(metavar="VOLUME", help="Name", autocompletion=_names)],
+    *,
+    node: Annotated[
+        str,
+        typer.Option(
+            "--node",
+            metavar="NODE",
+            help="Use the copy or else the volume of this node; default: the newest copy",
+            autocompletion=completion.names_of("node"),
+        ),
+    ] = "",
+    own: Annotated[bool, typer.Option("--own", help="Use the node's own volume, although it has a copy")] = False,
+    empty: Annotated[bool, typer.Option("--empty", help="Begin with an empty volume on the node")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask whether the lost node is off")] = False,
+) -> None:
+    """Choose the contents of a volume whose node is lost, or whose contents conflict.
+
+    `swarmctl status` lists the candidates. Writes that only the others have are missing, but their nodes keep them.
+    The other volumes of its services go on with their copies on the same node.
+
+    Without --failover, a node that is only cut off goes on writing. So you must confirm that it is off.
+    """
+    managers = session(context).control()
+    if not force:
+        confirm_off(managers, volume)
+    home = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)).home
+    name = managers.call(
+        lambda stub: stub.GetNode, control.GetRequest(reference=home.node_id)
+    ).node.description.hostname
+    at = seconds_of(home.contents_at)
+    contents = f"with its contents of {show_time(at, '')}" if at else "empty"
+    output.line(f"{volume} goes on on {name}, {'with the contents of that node' if home.keeps_own else contents}")
+
+
+def confirm_off(managers: Caller[ControlStub], reference: str) -> None:
+    """Asks the user if the volume's home is down, and no lease ends its tasks. Raises FailedPrecondition, typer.Abort."""
+    try:
+        volume: types.Volume = _VOLUMES.get(managers, reference)
+        if not volume.home.node_id:
+            return
+        node = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=volume.home.node_id)).node
+    except NotFound:
+        return  # the managers explain an unknown volume, and whoever removed the node has given it up
+    is_leased = any(held.name == volume.spec.name and held.leased for held in node.description.volumes)
+    if node.status.state != types.NODE_STATE_DOWN or is_leased:
+        return
+    name = node.spec.name or node.description.hostname
+    danger = f"{name} may only be cut off and still write to {volume.spec.name}"
+    if not sys.stdin.isatty():
+        raise FailedPrecondition(f"{danger}; make sure that it is off, and repeat with --force")
+    typer.confirm(visible(f"{danger}.\nIs {name} off, or are its tasks stopped?"), abort=True, err=True)
+
+
+def promoted(managers: Caller[ControlStub], request: control.PromoteVolumeRequest) -> types.Volume:
+    """Gives a volume another home, and waits until it has it. Raises SwarmError."""
+    before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
+    if not before.home.promoted_node_id:  # the volume had no home, so there is nothing to wait for
+        return cast("types.Volume", before)
+    if before.home.HasField("leaving_since") or before.spec.copies.HasField("failover"):
+        output.note(f"Waiting up to {TAKEN_AFTER:.0f}s, until the old node has certainly stopped its tasks")
+    ends = time.monotonic() + PROMOTED_WITHIN
+    while True:
+        volume: types.Volume = _VOLUMES.get(managers, before.id)
+        if volume.home.generation > before.home.generation:
+            return volume
+        if not volume.home.promoted_node_id:
+            raise FailedPrecondition(f"the node of volume {request.reference} is back, so the volume goes on there")
+        if time.monotonic() > ends:
+            raise DeadlineExceeded(f"volume {request.reference} still waits for its copy; `swarmctl status` says why")
+        time.sleep(PAUSE)

@@ -1,0 +1,293 @@
+"""`swarmctl volume create | ls | inspect | rm | prune`."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, NamedTuple
+
+import typer
+from swarm.errors import AlreadyExists, NotFound
+from swarm.names import is_kept_aside
+from swarm.specs.fields import assignments
+from swarm.specs.volumes import is_single_writer
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli import completion
+from orchestrator.cli.backup_flags import BackupFlags
+from orchestrator.cli.commands.volume.copies import CopyFlags, set_copies
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.output import Cell, ListOptions
+from orchestrator.cli.generic import NewFlags, PlainCommands
+from orchestrator.cli.invocation import (
+    ALL_NODES_TIMEOUT,
+    FilterFlag,
+    PruneFilterFlag,
+    filters,
+    for_each,
+    inspect_each,
+    pages,
+    session,
+)
+from orchestrator.cli.lazy import takes
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.cli.caller import Caller
+
+COLUMNS = ("DRIVER", "VOLUME NAME", "NODES", "USED BY")
+SIZES_TIMEOUT = 300.0
+REMOVE_TIMEOUT = 600.0
+ANONYMOUS = "anonymous."
+
+_names = completion.names_of("volume")
+Name = Annotated[str, typer.Argument(metavar="VOLUME", help="Name", autocompletion=_names)]
+Names = Annotated[list[str], typer.Argument(metavar="VOLUME…", help="Names", autocompletion=_names)]
+Node = Annotated[
+    str, typer.Option("--node", metavar="NODE", help="Only on this node", autocompletion=completion.names_of("node"))
+]
+_VOLUMES = PlainCommands("volume")
+
+
+@dataclass
+class VolumeFlags(NewFlags, BackupFlags, CopyFlags):
+    """The flags of `volume create`."""
+
+    driver: Annotated[str, typer.Option("--driver", "-d", metavar="local", help="Volume driver")] = "local"
+    opt: Annotated[
+        list[str] | None,
+        typer.Option("--opt", "-o", metavar="KEY=VALUE", help="type=, device= and o=: what each node mounts"),
+    ] = None
+
+
+@dataclass
+class VolumeListOptions(ListOptions):
+    """The flags of `volume ls`."""
+
+    size: Annotated[bool, typer.Option("--size", "-s", help="Also the sizes, which may take long")] = False
+
+
+@takes(VolumeFlags)
+def create(
+    context: typer.Context,
+    name: Annotated[str, typer.Argument(metavar="[VOLUME]", help="Name; chosen at random if it is left out")] = "",
+    *,
+    options: VolumeFlags,
+) -> None:
+    """Declare a volume. Each node makes its own when a task first needs it."""
+    name = name or secrets.token_hex(32)
+    spec = types.VolumeSpec(driver=options.driver, options=assignments(options.opt or (), "--opt"))
+    set_copies(spec, options)
+    options.set_backups(spec)
+    options.set_writers(spec)
+    try:
+        _VOLUMES.new(context, name, options, spec)
+    except AlreadyExists:  # as in Docker, it is no error if the volume is the same
+        found = _VOLUMES.get(session(context).control(), name)
+        if (found.spec.driver, dict(found.spec.options)) != (spec.driver, dict(spec.options)):
+            raise
+        differs = any(
+            spec.HasField(key) and getattr(spec, key) != getattr(found.spec, key) for key in ("copies", "backups")
+        )
+        if differs or is_single_writer(spec) > is_single_writer(found.spec):
+            raise AlreadyExists(f'volume "{name}" exists already; `swarmctl volume update` changes it') from None
+    output.line(name)
+
+
+@takes(VolumeListOptions)
+def ls(context: typer.Context, filter_: FilterFlag = None, *, options: VolumeListOptions) -> None:
+    """List the volumes of the swarm, and the nodes that hold them."""
+    found = all_volumes(session(context).control(), filters(filter_), sizes=options.size)
+    output.print_list(
+        options,
+        (*COLUMNS, *(("SIZE",) if options.size else ())),
+        found,
+        row=lambda volume: _row(volume, options),
+        identity=lambda volume: volume.spec.name,
+        document=as_json,
+    )
+
+
+def _row(volume: control.VolumeSummary, options: VolumeListOptions) -> list[str | Cell]:
+    name = volume.spec.name if options.no_trunc else volume.spec.name[:64]
+    cells: list[str | Cell] = [volume.spec.driver, Cell(name, "bold")]
+    cells += [_nodes(volume), ", ".join(volume.services)]
+    if options.size:
+        places: list[control.VolumeOnNode | control.UnusedCopy] = [*volume.nodes, *volume.unused_copies]
+        is_known = all(place.HasField("size_bytes") for place in places)
+        cells.append(words.size(sum(place.size_bytes for place in places)) if is_known else "unknown")
+    return cells
+
+
+def _nodes(volume: control.VolumeSummary) -> Cell:
+    """The nodes that have the volume. First those where it is in use, then the copies and the others, with their age."""
+    names = [node.node_name for node in volume.nodes]
+    used = [node for node in volume.nodes if node.tasks]
+    ordered = sorted(volume.nodes, key=lambda node: not _is_in_use(node, volume))
+    marked = [node.node_name + _use(node, volume) for node in ordered]
+    lost = [f"{name} (missing)" for name in volume.missing_nodes]
+    lost += [f"{name} (down)" for name in volume.down_nodes if name not in names]
+    lacks_home = volume.home.node_id not in ("", *(node.node_id for node in volume.nodes))
+    shown = marked if lost or lacks_home or len(used) < len(names) > 1 else names
+    copies = [f"{copy.node_name} (copy, {words.ago(output.since(copy.contents_at))})" for copy in volume.copies]
+    first = sum(_is_in_use(node, volume) for node in ordered)  # narrow terminals cut off the end
+    parts = [*shown[:first], *copies, *lost, *shown[first:]] if first else [*lost, *copies, *shown]
+    parts += [f"{copy.node_name} ({'unused' if copy.superseded else 'old'} copy)" for copy in volume.unused_copies]
+    return Cell(", ".join(parts), value=", ".join(names))
+
+
+def _is_in_use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> bool:
+    return bool(node.tasks) or node.node_id == volume.home.node_id
+
+
+def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
+    if _is_in_use(node, volume):
+        return " (in conflict)" if volume.home.conflict else " (in use)"
+    return f" (used {words.ago(output.since(node.used_at))})" if node.HasField("used_at") else ""
+
+
+def inspect(
+    context: typer.Context,
+    volumes: Names,
+    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="How to print")] = "json",
+) -> None:
+    """Show volumes in full."""
+    output.check_format(form, ("json",), templates=True)
+    found = {volume.spec.name: volume for volume in all_volumes(session(context).control(), [], sizes=False)}
+
+    def get(name: str) -> control.VolumeSummary:
+        if name not in found:
+            raise NotFound(f'volume "{name}" was not found; `swarmctl volume ls` lists what is there')
+        return found[name]
+
+    inspect_each(volumes, get, document=as_json, form=form)
+
+
+def rm(
+    context: typer.Context,
+    volumes: Names,
+    node: Node = "",
+    force: Annotated[bool, typer.Option("--force", "-f", help="No error if there is no such volume")] = False,
+) -> None:
+    """Remove volumes with all that is in them. Tasks and services must not use them."""
+    managers = session(context).control()
+
+    def remove_one(name: str) -> None:
+        try:
+            remove_everywhere(managers, name, node)
+        except NotFound:
+            if not force:
+                raise
+        output.line(name)
+
+    for_each(volumes, remove_one)
+
+
+def remove_everywhere(managers: Caller[ControlStub], name: str, node: str = "") -> int:
+    """Removes a volume from all nodes, or from one. Returns how many bytes it had."""
+    request = control.RemoveVolumeRequest(name=name, node=node)
+    answer = managers.call(lambda stub: stub.RemoveVolume, request, timeout=REMOVE_TIMEOUT)
+    for each in answer.missing:
+        output.note(f"{each}. If it has the volume {name}, it keeps it.")
+    return answer.reclaimed_bytes
+
+
+def prune(
+    context: typer.Context,
+    filter_: PruneFilterFlag = None,
+    every: Annotated[bool, typer.Option("--all", "-a", help="Named volumes too, not only anonymous ones")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False,
+) -> None:
+    """Remove the volumes that no task and no service uses, and unused copies of volumes."""
+    managers = session(context).control()
+    names = unused(managers, filters(filter_), every=every)
+    copies = {str(copy): copy for copy in unused_copies(managers, filters(filter_)) if copy.volume not in names}
+    if (names or copies) and not force:
+        output.note("These volumes will be removed with all that is in them:")
+        for name in (*names, *copies):
+            output.note(f"  {name}")
+        typer.confirm("Remove them?", abort=True, err=True)
+    reclaimed = 0
+
+    def remove_one(name: str) -> None:
+        nonlocal reclaimed
+        reclaimed += remove_copy(managers, copies[name]) if name in copies else remove_everywhere(managers, name)
+        output.line(name)
+
+    try:
+        for_each([*names, *copies], remove_one)
+    finally:
+        output.line(f"Total reclaimed space: {words.size(reclaimed)}")
+
+
+def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
+    """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all.
+
+    Contents that were kept aside may exist nowhere else. They are left out, with a note."""
+    dangling = [*wanted, control.Filter(key="dangling", value="true")]
+    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
+    names = [name for name in names if every or name.startswith(ANONYMOUS)]
+    for name in filter(is_kept_aside, names):
+        output.note(f"{name} has contents that were kept aside, and stays; `swarmctl volume rm {name}` removes it.")
+    return [name for name in names if not is_kept_aside(name)]
+
+
+class Copy(NamedTuple):
+    """A copy of a volume on one node."""
+
+    volume: str
+    node_id: str
+    node_name: str
+
+    def __str__(self) -> str:
+        return f"{self.volume} (only its unused copy on {self.node_name})"
+
+
+def unused_copies(managers: Caller[ControlStub], wanted: Sequence[control.Filter]) -> list[Copy]:
+    """The copies that can go without any loss. The filter `node` means the node of the copy."""
+    nodes = {each.value for each in wanted if each.key == "node"}
+    volumes = all_volumes(managers, [each for each in wanted if each.key != "node"], sizes=False, quiet=True)
+    return [
+        Copy(volume.spec.name, copy.node_id, copy.node_name)
+        for volume in volumes
+        for copy in volume.unused_copies
+        if copy.superseded and (not nodes or nodes & {copy.node_id, copy.node_name})
+    ]
+
+
+def remove_copy(managers: Caller[ControlStub], copy: Copy) -> int:
+    """Returns how many bytes the copy had. Raises FailedPrecondition if it is needed by now."""
+    request = control.RemoveVolumeRequest(name=copy.volume, node=copy.node_id)
+    return managers.call(lambda stub: stub.RemoveVolumeCopy, request, timeout=REMOVE_TIMEOUT).reclaimed_bytes
+
+
+def all_volumes(
+    managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool, quiet: bool = False
+) -> list[control.VolumeSummary]:
+    """All volumes that pass the filters. Names the nodes that did not answer, unless it is `quiet`."""
+    timeout = SIZES_TIMEOUT if sizes else ALL_NODES_TIMEOUT
+
+    def fetch(token: str) -> control.ListVolumesResponse:
+        request = control.ListVolumesRequest(filters=wanted, sizes=sizes, page_token=token)
+        return managers.call(lambda stub: stub.ListVolumes, request, timeout=timeout)
+
+    answers = list(pages(fetch))
+    for each in dict.fromkeys(each for answer in answers for each in answer.missing if not quiet):
+        output.note(f"{each}. Its volumes are missing here.")
+    return [volume for answer in answers for volume in answer.volumes]
+
+
+def summary_of(managers: Caller[ControlStub], name: str) -> control.VolumeSummary:
+    """What the swarm knows of a volume. Empty if there is none."""
+    request = control.ListVolumesRequest(filters=[control.Filter(key="name", value=name)])
+    found = managers.call(lambda stub: stub.ListVolumes, request, timeout=ALL_NODES_TIMEOUT).volumes
+    return next((volume for volume in found if volume.spec.name == name), control.VolumeSummary())
+
+
+def of_service(managers: Caller[ControlStub], service: str) -> list[str]:
+    """The names of the volumes that a service uses."""
+    return [volume.spec.name for volume in all_volumes(managers, [], sizes=False) if service in volume.services]

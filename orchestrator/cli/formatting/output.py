@@ -1,0 +1,249 @@
+"""Prints the results of commands as tables, JSON or names.
+
+A terminal gets tables with colours, and a pipe gets plain aligned text. If a table is too wide for the terminal,
+`cli.formatting.tables`
+leaves out columns and shortens cells. Pipes and `--no-trunc` always get the whole table.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Annotated, Any, TextIO
+
+import typer
+from swarm.visible import visible, visible_in_json
+
+if TYPE_CHECKING:
+    from google.protobuf.timestamp_pb2 import Timestamp
+
+    from orchestrator.cli.formatting.templates import Record
+
+GAP = 3  # spaces between the columns of a table
+
+
+@dataclass(slots=True)
+class Cell:
+    """A cell's text and its style in a terminal (a style of rich). Plain output uses only the text."""
+
+    text: str
+    style: str = ""
+    short: str | None = None  # replaces the text if the terminal is too narrow
+    value: str | None = None  # replaces the text in templates and JSON
+
+
+LIST_FORMATS = "table|json|full|TEMPLATE"
+INSPECT_FORMATS = "json|pretty|TEMPLATE"
+Stale = Annotated[
+    bool,
+    typer.Option(
+        "--stale", help="Let any one manager answer from its own replica: also without a quorum, maybe outdated"
+    ),
+]
+
+
+@dataclass
+class ListOptions:
+    """The flags of all commands that print lists."""
+
+    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="How to print")] = "table"
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print ids only")] = False
+    no_trunc: Annotated[bool, typer.Option("--no-trunc", help="Do not shorten the output")] = False
+
+    def __post_init__(self) -> None:
+        check_format(self.format, ("table", "json", "full"), templates=True)
+
+    @property
+    def is_table(self) -> bool:
+        """Whether to print the usual table."""
+        return self.format == "table" and not self.quiet
+
+
+@dataclass
+class SwarmListOptions(ListOptions):
+    """The flags of commands that list objects of the cluster."""
+
+    stale: Stale = False
+
+
+@dataclass
+class InspectOptions:
+    """The flags of all `inspect` commands."""
+
+    format: Annotated[str, typer.Option("--format", "-f", metavar=INSPECT_FORMATS, help="How to print")] = "json"
+    pretty: Annotated[bool, typer.Option("--pretty", help="Print for people instead of JSON")] = False
+    stale: Stale = False
+
+    def __post_init__(self) -> None:
+        check_format(self.format, ("json", "pretty"), templates=True)
+        self.pretty = self.pretty or self.format == "pretty"
+
+
+def check_format(name: str, known: tuple[str, ...] = ("table", "json"), *, templates: bool = False) -> None:
+    """Raises a usage error if the format is unknown."""
+    if templates and "{{" in name:
+        from swarm.errors import InvalidArgument
+
+        from orchestrator.cli.formatting.templates import Template
+
+        try:
+            Template(name)
+        except InvalidArgument as error:
+            raise typer.BadParameter(str(error), param_hint="'--format'") from error
+    elif name not in known:
+        hint = " or a template, as in '{{.ID}}'" if templates else ""
+        raise typer.BadParameter(f"{name!r} is not one of {', '.join(known)}{hint}", param_hint="'--format'")
+
+
+def is_terminal(stream: TextIO | None = None) -> bool:
+    """Whether the output goes to a terminal that can show colours and replace lines."""
+    return (stream or sys.stdout).isatty() and os.environ.get("TERM") != "dumb"
+
+
+def line(text: str = "") -> None:
+    """Prints one line to stdout. Control characters become visible, because the text may come from a container."""
+    sys.stdout.write(f"{visible(text)}\n")
+
+
+def finished_line(text: str) -> None:
+    """Prints a line with our own colours, or with data for scripts. What others wrote in it must be visible already."""
+    sys.stdout.write(f"{text}\n")
+
+
+def note(text: str) -> None:
+    """Prints one line to stderr. It is not part of the result."""
+    sys.stdout.flush()
+    sys.stderr.write(f"{visible(text)}\n")
+    sys.stderr.flush()
+
+
+def waiting(text: str) -> None:
+    """Tells a person what the command waits for. Scripts do not need it."""
+    if is_terminal(sys.stderr):
+        note(text)
+
+
+def print_json(value: Any) -> None:
+    finished_line(visible_in_json(json.dumps(value, indent=2, ensure_ascii=False)))
+
+
+def table(columns: Sequence[str], rows: Iterable[Sequence[str | Cell]], *, whole: bool = False) -> None:
+    """Prints a table with its headings, even if it has no rows. With `whole`, a narrow terminal does not shorten it."""
+    if is_terminal():
+        from orchestrator.cli.formatting.tables import terminal_table
+
+        cells = [[_visible(cell if isinstance(cell, Cell) else Cell(cell)) for cell in row] for row in rows]
+        lines = terminal_table(columns, cells, None if whole else shutil.get_terminal_size().columns)
+    else:
+        lines = _aligned([columns, *map(_visible_texts, rows)])
+    finished_line("\n".join(lines))
+
+
+def _visible_texts(row: Sequence[str | Cell]) -> list[str]:
+    texts = [cell if isinstance(cell, str) else cell.text for cell in row]
+    return texts if "".join(texts).isprintable() else [_visible(Cell(text)).text for text in texts]
+
+
+def _visible(cell: Cell) -> Cell:
+    """A row stays one line."""
+    return cell if cell.text.isprintable() else replace(cell, text=visible(cell.text.replace("\n", " ")), short=None)
+
+
+def _for_reader(text: str) -> str:
+    """Scripts get the exact values of templates. A terminal must not obey them."""
+    return visible(text) if sys.stdout.isatty() else text
+
+
+def plain_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[str]:
+    """The lines of an aligned table. Each column is as wide as its widest cell."""
+    return _aligned([columns, *([cell.text for cell in row] for row in rows)])
+
+
+def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return [(" " * GAP).join(map(str.ljust, row, widths)).rstrip() for row in rows]
+
+
+def column_widths(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[int]:
+    return [max(len(name), *(len(row[number].text) for row in rows), 0) for number, name in enumerate(columns)]
+
+
+def print_list(
+    options: ListOptions,
+    columns: Sequence[str],
+    items: Sequence[Any],
+    *,
+    row: Callable[[Any], Sequence[str | Cell]],
+    identity: Callable[[Any], str],
+    document: Callable[[Any], Any],
+    fields: Callable[[Any], Mapping[str, Any]] = lambda _: {},
+) -> None:
+    """Prints a list in the format that the flags name. Templates and JSON can use the columns, the `fields`, and the
+    whole object, which `document` returns."""
+    if options.format == "table" and options.quiet:
+        for item in items:
+            line(identity(item))
+    elif options.format == "full":
+        print_json([document(item) for item in items])
+    elif options.format == "table":
+        table(columns, [row(item) for item in items], whole=options.no_trunc)
+    else:
+        names = [field_name(column) for column in columns]
+        records = [_record(names, row(item), fields(item), document(item)) for item in items]
+        print_records(options.format, records, dict(zip(names, columns, strict=True)))
+
+
+def field_name(column: str) -> str:
+    """Docker's field name for a column in templates and JSON: `DESIRED STATE` is `.DesiredState`."""
+    if column in ("CONTAINER ID", "NETWORK ID", "IMAGE ID", "VOLUME NAME"):
+        column = column.split()[1]
+    return "".join(word if word == "ID" else word.capitalize() for word in column.split())
+
+
+def _record(names: Sequence[str], row: Sequence[str | Cell], fields: Mapping[str, Any], document: Any) -> Record:
+    from orchestrator.cli.formatting.templates import Record, labels_of
+
+    texts = [(cell.text if cell.value is None else cell.value) if isinstance(cell, Cell) else cell for cell in row]
+    return Record({**dict(zip(names, texts, strict=True)), **labels_of(document), **fields}, document)
+
+
+def print_records(form: str, records: Iterable[Record], headings: Mapping[str, str]) -> None:
+    """Prints one JSON object or one rendered template per record. `table TEMPLATE` adds headings."""
+    from orchestrator.cli.formatting.templates import Template, headings_of
+
+    if form == "json":
+        for record in records:
+            finished_line(visible_in_json(json.dumps(record, ensure_ascii=False)))
+        return
+    is_table = form.startswith("table ")
+    template = Template(form.removeprefix("table ").strip() if is_table else form)
+    lines = [template.render(record, visible if is_table else _for_reader) for record in records]
+    if not is_table:
+        for text in lines:
+            finished_line(text)
+        return
+    columns = headings_of(form.removeprefix("table "), headings)
+    rows = [[Cell(text) for text in each.split("\t")] for each in lines]
+    for text in plain_table(columns, [(row + [Cell("")] * len(columns))[: len(columns)] for row in rows]):
+        finished_line(text)
+
+
+def print_document(form: str, document: Mapping[str, Any]) -> None:
+    """Prints an object in the format `json` or by a template."""
+    from orchestrator.cli.formatting.docker_names import renamed
+    from orchestrator.cli.formatting.templates import Record, Template
+
+    if form == "json":
+        print_json(document)
+    else:
+        finished_line(Template(form).render(Record(renamed(document), document), _for_reader))
+
+
+def since(moment: Timestamp, now: float | None = None) -> float:
+    """The seconds from `moment` until now."""
+    return (time.time() if now is None else now) - (moment.seconds + moment.nanos / 1e9)

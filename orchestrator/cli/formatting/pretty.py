@@ -1,0 +1,156 @@
+"""Formats objects for `inspect --pretty`. Each function returns lines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from swarm.clock import rfc3339, seconds_of
+from swarm.specs import wording
+from swarm.specs.modes import is_job
+from swarm.specs.services import SECTIONS
+from swarm.specs.setting import Section
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.formatting import words
+
+_WIDTH = 20
+
+
+def field_line(name: str, value: str, indent: int = 0) -> str:
+    value = value.replace("\n", f"\n{' ' * (_WIDTH + 1)}")  # further lines must not look like other fields
+    return f"{' ' * indent}{name + ':':<{max(1, _WIDTH - indent)}} {value}".rstrip()
+
+
+def label_lines(labels: Mapping[str, str], name: str = "Labels") -> Iterator[str]:
+    if labels:
+        yield f"{name}:"
+        for key in sorted(labels):
+            yield f" {key}={labels[key]}".replace("\n", "\n  ")
+
+
+def service_lines(summary: control.ServiceSummary, names: Mapping[str, str]) -> Iterator[str]:
+    """All settings of a service that are set. `names` maps the ids of the objects that it uses to their names."""
+    service = summary.service
+    spec = types.ServiceSpec()
+    spec.CopyFrom(service.spec)
+    if service.published_ports:  # these include the port numbers that the swarm chose
+        del spec.ports[:]
+        spec.ports.extend(service.published_ports)
+    yield field_line("ID", service.id)
+    yield from _section(SECTIONS[0], spec, names)
+    if is_job(spec):
+        yield field_line("Completed", f"{summary.completed} of {summary.desired}, {summary.running} running")
+        yield from _runs(service)
+    else:
+        yield field_line("Running", f"{summary.running} of {summary.desired}, {summary.healthy} healthy")
+    if service.update_status.state:
+        yield from _update_status(service.update_status)
+    for section in SECTIONS[1:]:
+        if not (is_job(spec) and section.title in ("Updates", "Rollbacks")):
+            yield from _section(section, spec, names)
+    for address in service.virtual_ips:
+        yield field_line("Virtual IP", f"{address.address} ({names.get(address.network_id, address.network_id)})")
+
+
+def _section(section: Section, spec: types.ServiceSpec, names: Mapping[str, str]) -> Iterator[str]:
+    lines = [field_line(title, text, 1 if section.title else 0) for title, text in section.lines(spec, names)]
+    if lines and section.title:
+        yield f"{section.title}:"
+    yield from lines
+
+
+def _runs(service: types.Service) -> Iterator[str]:
+    if service.runs:
+        yield "Runs:"
+    for run in service.runs:
+        yield field_line(str(run.number), ", ".join(_run(run)), 1)
+    if service.schedule_status.HasField("missed"):
+        yield field_line("Missed", f"runs planned from {moment(service.schedule_status.missed)} on came too late")
+
+
+def _run(run: types.JobRun) -> Iterator[str]:
+    late = seconds_of(run.started_at) - seconds_of(run.planned_at)
+    if not run.HasField("planned_at"):
+        yield f"started {moment(run.started_at)}"
+    else:
+        yield f"planned {moment(run.planned_at)}"
+        if late >= 1:
+            yield f"started {wording.duration(round(late))} late"
+    if not run.HasField("ended_at"):
+        yield "goes on"
+        return
+    end = "replaced by a later run" if run.replaced else "failed" if run.failed else "complete"
+    yield f"{end} after {wording.duration(round(seconds_of(run.ended_at) - seconds_of(run.started_at)))}"
+
+
+def _update_status(status: types.UpdateStatus) -> Iterator[str]:
+    yield "Update status:"
+    yield field_line("State", words.enum_word(types.UpdateState.DESCRIPTOR, status.state), 1)
+    if status.HasField("started_at"):
+        yield field_line("Started", moment(status.started_at), 1)
+    if status.HasField("completed_at"):
+        yield field_line("Completed", moment(status.completed_at), 1)
+    if status.message:
+        yield field_line("Message", status.message, 1)
+
+
+def moment(value: object) -> str:
+    return rfc3339(value.seconds, 0)  # type: ignore[attr-defined]
+
+
+def node_lines(node: types.Node, manager_status: str = "") -> Iterator[str]:
+    """A node. `manager_status` is Leader, Reachable or Unreachable, and empty for a worker."""
+    description = node.description
+    yield field_line("ID", node.id)
+    if node.spec.name:
+        yield field_line("Name", node.spec.name)
+    yield from label_lines(node.spec.labels)
+    yield field_line("Hostname", description.hostname)
+    if node.meta.HasField("created_at"):
+        yield field_line("Joined at", moment(node.meta.created_at))
+    yield "Status:"
+    yield field_line("State", words.enum_word(types.NodeState.DESCRIPTOR, node.status.state).capitalize(), 1)
+    if node.status.message:
+        yield field_line("Message", node.status.message, 1)
+    availability = words.enum_word(types.Availability.DESCRIPTOR, node.spec.availability) or "active"
+    yield field_line("Availability", availability.capitalize(), 1)
+    yield field_line("Role", words.enum_word(types.NodeRole.DESCRIPTOR, node.role), 1)
+    yield field_line("Address", description.address, 1)
+    for conflict in description.port_conflicts:
+        protocol = words.enum_word(types.PortProtocol.DESCRIPTOR, conflict.protocol)
+        yield field_line("Port not published", f"{conflict.port}/{protocol}, used by {conflict.program}", 1)
+    if node.HasField("manager"):
+        yield "Manager:"
+        if manager_status:
+            yield field_line("Status", manager_status, 1)
+        yield field_line("Raft address", node.manager.address, 1)
+    yield "Platform:"
+    yield field_line("System", f"{description.os} {description.architecture}, kernel {description.kernel}", 1)
+    yield field_line("Version", description.engine_version, 1)
+    yield "Resources:"
+    yield field_line("CPUs", words.cpus(description.resources.nano_cpus), 1)
+    yield field_line("Memory", words.memory(description.resources.memory_bytes), 1)
+    for resource in description.resources.generic:
+        yield field_line(resource.kind, ", ".join(resource.ids) or str(resource.count), 1)
+    yield from label_lines(description.engine_labels, "Engine labels")
+
+
+def network_lines(answer: control.GetNetworkResponse) -> Iterator[str]:
+    """A network and the tasks that are attached to it."""
+    network = answer.network
+    yield field_line("ID", network.id)
+    yield field_line("Name", network.spec.name)
+    yield from label_lines(network.spec.labels)
+    yield field_line("Driver", network.spec.driver or "overlay")
+    yield field_line("Subnet", network.subnet)
+    yield field_line("Gateway", network.gateway)
+    yield field_line("VXLAN id", str(network.vni))
+    flags = [name for name in ("internal", "attachable", "ingress") if getattr(network.spec, name)]
+    if flags:
+        yield field_line("Flags", ", ".join(flags))
+    if answer.tasks:
+        yield "Tasks:"
+    for task in answer.tasks:
+        address = next((one.address for one in task.attachments if one.network_id == network.id), "")
+        yield field_line(f"{task.service_name}.{task.slot or task.node_id[:12]}", address, 1)

@@ -1,0 +1,142 @@
+"""Shows the progress of a service. A terminal is redrawn, a pipe gets a line for each change, and `--quiet` shows nothing."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.task_words import problem_of, task_label
+from orchestrator.cli.progress.tracker import Tracker
+
+
+def display(quiet: bool) -> Display:
+    """That for our stdout. Used as a context."""
+    return Quiet() if quiet else Redrawn() if output.is_terminal() else Lines()
+
+
+class Display:
+    """How progress is shown. Used as a context."""
+
+    def __enter__(self) -> Display:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Leaves the last state on the screen."""
+
+    def show(self, tracker: Tracker) -> None:
+        raise NotImplementedError
+
+    def problem(self, text: str) -> None:
+        raise NotImplementedError
+
+
+class Quiet(Display):
+    def show(self, tracker: Tracker) -> None:
+        """Shows nothing."""
+
+    def problem(self, text: str) -> None:
+        """Tells nothing."""
+
+
+class Lines(Display):
+    """For a pipe: a line for each change."""
+
+    def __init__(self) -> None:
+        self._summary = ""
+        self._is_verifying = False
+
+    def show(self, tracker: Tracker) -> None:
+        summary, remark = tracker.summary(), tracker.remark()
+        if summary != self._summary:
+            output.line(summary)
+        if remark and not self._is_verifying:  # print it only once, not every second
+            output.line(remark)
+        sys.stdout.flush()
+        self._summary, self._is_verifying = summary, bool(remark)
+
+    def problem(self, text: str) -> None:
+        output.note(text)
+
+
+class Redrawn(Display):
+    """For a terminal: one line a task with a bar, redrawn in place."""
+
+    def __init__(self) -> None:
+        from rich.console import Console
+        from rich.live import Live
+
+        self._console = Console(file=sys.stdout, highlight=False)
+        self._live = Live(console=self._console, auto_refresh=False, transient=False)
+
+    def __enter__(self) -> Display:
+        self._live.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._live.stop()
+
+    def show(self, tracker: Tracker) -> None:
+        self._live.update(self._drawing(tracker), refresh=True)
+
+    def problem(self, text: str) -> None:
+        self._console.print(_styled(text, "red"))
+
+    def _drawing(self, tracker: Tracker) -> Any:
+        lines = [(tracker.summary(), "bold"), *task_lines(tracker, self._console.size)]
+        lines += [(tracker.remark(), "")] if tracker.remark() else []
+        return _styled("\n", "").join(_styled(text, style) for text, style in lines)
+
+
+def _styled(text: str, style: str) -> Any:
+    from rich.text import Text
+
+    return Text(words.visible(text), style=style)
+
+
+_STEPS = (
+    types.TASK_STATE_NEW,
+    types.TASK_STATE_PENDING,
+    types.TASK_STATE_ASSIGNED,
+    types.TASK_STATE_ACCEPTED,
+    types.TASK_STATE_PREPARING,
+    types.TASK_STATE_READY,
+    types.TASK_STATE_STARTING,
+    types.TASK_STATE_RUNNING,
+)
+_BAR = 40  # columns; fewer in a narrow terminal
+_BESIDE = 13 + 6  # columns for the task's state, and for the characters around the state and the bar
+
+
+def task_lines(tracker: Tracker, size: tuple[int, int]) -> list[tuple[str, str]]:
+    """A line and its style for each task, only unfinished ones if not all fit. `size`: columns and lines of the terminal."""
+    width, most = size[0], size[1] - 4
+    # Managers of the previous version do not report which tasks have arrived.
+    tasks = list(zip(tracker.latest.tasks, tracker.latest.arrived, strict=False))
+    hidden = 0
+    if len(tasks) > most:
+        unfinished = [pair for pair in tasks if not pair[1]]
+        hidden = len(tasks) - most
+        tasks = (unfinished or tasks)[: max(1, most)]
+    lines = []
+    length = max(10, min(_BAR, width - _BESIDE - max((len(task_label(task)) for task, _ in tasks), default=0)))
+    for task, arrived in tasks:
+        state = task.status.state
+        word = words.enum_word(types.TaskState.DESCRIPTOR, state)
+        reached = _STEPS.index(state) + 1 if state in _STEPS else len(_STEPS) if arrived else 0
+        is_old = task.revision_id != tracker.latest.summary.service.revision_id
+        if state == types.TASK_STATE_RUNNING and not arrived and not task.run and is_old:
+            word, reached = "to be updated", 0
+        bar = ("=" * (length * reached // len(_STEPS)) + ">").ljust(length + 1)
+        problem = problem_of(task)
+        lines.append(
+            (
+                f"{task_label(task)}: {word:<13} [{bar}] {words.shorten(problem, 60)}".rstrip(),
+                "green" if arrived else "red" if problem else "yellow",
+            )
+        )
+    if hidden:
+        lines.append((f"… and {words.plural(hidden, 'more task')}", ""))
+    return lines

@@ -1,0 +1,57 @@
+"""The common flags of commands that change a service, and the managers' warnings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+from swarm.clock import seconds_of
+
+from orchestrator.cli.formatting import output
+
+# Seconds for a call in which the manager may ask a registry for the image's digest.
+RESOLVE_TIMEOUT = 30.0
+CHECK_TIMEOUT = 30.0  # seconds for the managers to ask a registry whether it accepts a login
+Text = str | None
+
+
+@dataclass
+class WaitFlags:
+    """Whether and how long the command waits for the service."""
+
+    detach: Annotated[bool, typer.Option("--detach", "-d", help="Return at once instead of waiting")] = False
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Wait without showing progress")] = False
+    wait_timeout: Annotated[
+        Text,
+        typer.Option("--wait-timeout", metavar="DURATION", help="Give up waiting after this time (exit code 7)"),
+    ] = None
+
+
+@dataclass
+class ChangeFlags(WaitFlags):
+    """The common flags of `service create` and `service update`, except the settings."""
+
+    no_resolve_image: Annotated[
+        bool,
+        typer.Option("--no-resolve-image", help="Do not ask the registry what the tag means: each host takes its own"),
+    ] = False
+    with_registry_auth: Annotated[
+        bool, typer.Option("--with-registry-auth", help="Nodes pull the image with your own login for its registry")
+    ] = False
+
+
+def wait_seconds(flags: WaitFlags) -> float | None:
+    """The seconds of --wait-timeout. None means no limit."""
+    if flags.wait_timeout is None:
+        return None
+    from swarm.specs.quantities import duration
+
+    return seconds_of(duration(flags.wait_timeout, "--wait-timeout"))
+
+
+def show_warnings(warnings: Iterable[str]) -> None:
+    """Prints the managers' warnings about a change."""
+    for warning in warnings:
+        output.note(f"Warning: {warning}")

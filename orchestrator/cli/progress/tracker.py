@@ -1,0 +1,63 @@
+"""Collects the answers of `WatchService` after a change of a service, and summarises them."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+
+from swarm.clock import seconds_of
+from swarm.specs.modes import is_job
+from swarm.v1 import control_pb2 as control
+
+from orchestrator.cli.formatting import words
+from orchestrator.cli.formatting.task_words import problem_of, task_label
+
+
+@dataclass
+class Tracker:
+    """Keeps the latest answer, and remembers which errors of tasks were shown."""
+
+    latest: control.ServiceProgress = field(default_factory=control.ServiceProgress)
+    _told: set[tuple[str, str]] = field(default_factory=set)
+
+    def feed(self, progress: control.ServiceProgress) -> list[str]:
+        """Takes an answer. Returns the errors of tasks that were not shown yet."""
+        self.latest = progress
+        found = []
+        for task in progress.tasks:
+            problem = problem_of(task)
+            key = (task_label(task), problem)
+            if problem and key not in self._told:
+                self._told.add(key)
+                found.append(f"{key[0]}: {problem}")
+        return found
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the change has ended."""
+        return bool(self.latest.outcome)
+
+    @property
+    def counts(self) -> tuple[int, int]:
+        """How many tasks are in the wanted state, and how many there should be."""
+        return self.latest.arrived_count, self.latest.summary.desired
+
+    @property
+    def waits(self) -> str:
+        """What holds the change up, for example `; waiting until service db is healthy`. Empty if `feed` returned it."""
+        message = self.latest.message
+        is_told = message.partition(": ")[2] in {problem for _, problem in self._told}
+        return f"; {message}" if message and not is_told and not self.has_ended else ""
+
+    def summary(self) -> str:
+        done, desired = self.counts
+        if is_job(self.latest.summary.service.spec):
+            return f"job progress: {done} out of {desired} complete{self.waits}"
+        return f"overall progress: {done} out of {words.plural(desired, 'task')}{self.waits}"
+
+    def remark(self) -> str:
+        """What the change still waits for after all tasks run. Empty if some tasks do not run, or if it has ended."""
+        seconds = math.ceil(seconds_of(self.latest.watching))
+        if self.has_ended or not seconds:
+            return ""
+        return f"verify: Waiting {words.plural(seconds, 'second')} to verify that tasks are stable..."

@@ -1,0 +1,65 @@
+"""The user's own logins for registries: those that `docker login` stored on the machine where the command runs.
+
+A login is only sent for images of its registry. So commands must know which registry an image name without a host means.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from typing import TYPE_CHECKING
+
+from swarm.errors import SwarmError
+from swarm.host.docker_logins import docker_config, login_from, read_config
+from swarm.specs.references import parse_image_reference
+from swarm.specs.registries import registry_of
+from swarm.v1.types_pb2 import LoginSpec
+
+from orchestrator.cli.formatting import output
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.cli.caller import Caller
+    from orchestrator.cli.session import Session
+
+
+def own_login(registry: str) -> LoginSpec | None:
+    """The user's login for a registry. Raises SwarmError if Docker's configuration or one of its programs fails."""
+    config = read_config(docker_config())
+    return asyncio.run(login_from(config, registry)) if has_logins(config) else None
+
+
+def has_logins(config: dict[str, object]) -> bool:
+    return any(config.get(key) for key in ("auths", "credHelpers", "credsStore"))
+
+
+def service_login(managers: Caller[ControlStub], image: str) -> LoginSpec | None:
+    """The user's login for the image of a service, for `--with-registry-auth`. Raises what `own_login` raises."""
+    from swarm.v1.control_pb2 import GetClusterRequest
+
+    default = ""
+    if not parse_image_reference(image).domain:
+        default = managers.call(lambda stub: stub.GetCluster, GetClusterRequest()).cluster.spec.default_registry
+    return own_login(registry_of(image, default))
+
+
+def image_auth(made: Session, image: str) -> str:
+    """The user's login for an image of this host, as base64 of `user:password`. Empty if there is none.
+
+    Many images need no login. So if it cannot be read, the user is told, and the command goes on without it."""
+    try:
+        if not has_logins(read_config(docker_config())):
+            return ""
+        default = ""
+        if not parse_image_reference(image).domain:
+            # Older daemons do not say which registry they would send the login to.
+            known = [state.default_registry for state in made.states() if state.HasField("default_registry")]
+            if not known:
+                return ""
+            default = known[0]
+        found = own_login(registry_of(image, default))
+    except SwarmError as error:
+        output.note(f"Warning: {error}")
+        return ""
+    return "" if found is None else base64.b64encode(f"{found.username}:{found.password}".encode()).decode()

@@ -1,0 +1,322 @@
+"""Decides which node is the home of a volume.
+
+The first home is the node with the current contents, or if there are none, the node of the first task. Later the
+home changes in one of these ways:
+
+* **A move.** `next_node_id` names the new home, which gets a copy while the tasks run. When it has a recent copy,
+  `leaving_since` stops the tasks. The old home sends what is left, and the new one reports a complete copy (`settled`). Then it
+  becomes the home. If anything fails before that, the old home stays, and the tasks start there again.
+* **A lost home.** The newest copy becomes the volume if somebody says so (`promoted_node_id`), if the node was removed from the
+  swarm, or after the volume's failover time. If the volume has a failover time, the old home may still run tasks with it, and
+  its lease must end first. So `leaving_since` is committed as soon as the node is down: from then on no manager renews the
+  lease. `TAKEN_AFTER` seconds later the lease has certainly ended.
+  A home that is up is lost too if it once reported the contents (`filled`) and no longer does. Then somebody has to decide.
+* **A conflict.** Newer or diverged contents are known (`scheduler.volumes.contents`). Nothing happens until the
+  operator promotes some.
+
+No decision that the managers take by themselves passes over newer or diverged contents, except those of the lost home.
+
+The leader measures that time with its monotonic clock, from the moment when it first sees `leaving_since` in the store. A new
+leader measures anew. Clocks of different hosts are never compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm import contents as versions
+from swarm.clock import seconds_of, timestamp
+from swarm.leases import TAKEN_AFTER
+from swarm.specs.volumes import has_contents, has_home, has_lost
+from swarm.v1.types_pb2 import (
+    AVAILABILITY_DRAIN,
+    Node,
+    Volume,
+    VolumeCopy,
+    VolumeHome,
+)
+
+from orchestrator.controllers.volumes.copies import can_receive, can_run, choose_copies, demands_on, rank, siblings
+from orchestrator.scheduler.volumes.contents import (
+    Candidate,
+    awaited_node,
+    candidates,
+    conflict_on,
+    has_unknown_backups,
+    is_current,
+    on_node,
+)
+from orchestrator.scheduler.volumes.placement import (
+    Copy,
+    begin,
+    copies_of,
+    is_lost,
+    report_of,
+    users_of,
+    uses,
+    volumes_with_home,
+)
+from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earliest, features, kinds
+from orchestrator.store.states import has_run, is_live
+
+RECENT = (
+    300.0  # seconds, or two periods of the volume's copies; with an older copy, the tasks do not stop for a move yet
+)
+SETTLING = 600.0  # seconds in which a stopped volume must arrive at its new home; then the tasks go on at the old one
+SETTLING_BADLY = 30.0  # the same if the old home reports a problem
+
+
+@dataclass
+class VolumeHomes:
+    """The leader's memory of the volumes that leave their home. A new leader starts with an empty one."""
+
+    _leaving: dict[str, tuple[bytes, float]] = field(default_factory=dict)  # volume → what was seen, and since when
+
+    def step(self, snapshot: Snapshot, now: float, steady: float) -> Decision:
+        """Decides for all volumes. `now` is the wall-clock time, `steady` the monotonic time, both in seconds."""
+        if awaited_node(snapshot) is not None:
+            return Decision()
+        changes: list[Change] = []
+        wakes: list[float | None] = []
+        for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id):
+            if has_home(volume) and not has_unknown_backups(snapshot, volume):
+                changed = copy_of(volume)
+                waited = self._waited(volume, steady)
+                wakes += [decide_home(snapshot, changed, now, waited), _renew_copies(snapshot, changed, now)]
+                if changed != volume:
+                    changes.append(Update(changed))
+                    snapshot = snapshot.with_changes(changes[-1:])  # the volume's siblings follow it
+        return Decision(tuple(changes), earliest(wakes))
+
+    def _waited(self, volume: Volume, steady: float) -> float:
+        """The seconds since this leader first saw that the volume leaves its home."""
+        if not volume.home.HasField("leaving_since"):
+            self._leaving.pop(volume.id, None)
+            return 0.0
+        since = volume.home.leaving_since.SerializeToString()
+        known = self._leaving.get(volume.id)
+        if known is None or known[0] != since:
+            known = self._leaving[volume.id] = since, steady
+        return steady - known[1]
+
+
+def decide_home(snapshot: Snapshot, volume: Volume, now: float, waited: float) -> float | None:
+    """Changes `volume.home` if that is due. Returns when to decide again, as wall-clock time.
+
+    `waited`: the seconds for which the volume has certainly been leaving its home."""
+    home = volume.home
+    if not home.node_id:
+        if node_id := _first_home(snapshot, volume):
+            begin(snapshot, volume, node_id, now, keeps_own=True)
+        return None
+    node = snapshot.nodes.get(home.node_id)
+    if node is None or has_lost(node, volume):
+        return _replace_lost(snapshot, volume, node, now, waited)
+    home.conflict = conflict_on(snapshot, volume.spec.name, node) is not None
+    if home.conflict and home.promoted_node_id:
+        return _replace_lost(snapshot, volume, node, now, waited)
+    home.promoted_node_id, home.promoted_own, home.promoted_empty = "", False, False
+    home.filled = has_contents(node, volume)
+    return _move(snapshot, volume, node, now, waited)
+
+
+def _first_home(snapshot: Snapshot, volume: Volume) -> str:
+    """The node where tasks use the volume, or else the only one with current contents. Empty if there is none."""
+    found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
+    current = [each for each in found if each.is_own and is_current(each, found)]
+    node_id = _last_user(snapshot, volume)
+    if not found or any(each.node_id == node_id for each in current):
+        return node_id
+    current = [each for each in current if not each.is_standalone] or current
+    return current[0].node_id if len(current) == 1 else ""
+
+
+def _last_user(snapshot: Snapshot, volume: Volume) -> str:
+    """The node of the newest task that uses the volume. It had no copies before. Empty if there is no such task."""
+    users = [
+        task
+        for service in snapshot.services
+        if uses(snapshot, service, volume)
+        for task in snapshot.tasks.of_service(service.id)
+        if task.node_id in snapshot.nodes
+        and (has_run(task) or is_live(task))
+        and volume.id
+        in [used.id for used in volumes_with_home(snapshot, service.spec.task, task.service_name, task.slot)]
+    ]
+    newest = max(users, key=lambda task: (task.status.HasField("running_since"), task.meta.created_index), default=None)
+    return newest.node_id if newest is not None else ""
+
+
+# ----------------------------------------------------------------------------------------------------------- lost homes
+
+
+def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: float, waited: float) -> float | None:
+    home = volume.home
+    if home.next_node_id:  # this node may have the newest copy
+        if home.next_node_id not in [copy.node_id for copy in volume.copies]:
+            volume.copies.add(node_id=home.next_node_id)
+        home.next_node_id = ""
+    found, promoted = candidates(snapshot, volume.spec.name), home.promoted_node_id
+    is_given_up = node is None and (home.removed.given_up or not home.HasField("removed"))
+    if not promoted and node is None and (back := _joined_again(volume, found)):
+        begin(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
+        return None
+    if not promoted and not copies_of(snapshot, volume):
+        if is_given_up and all(each.is_empty or each.is_standalone for each in found):
+            _start_empty(volume)
+        return None
+    fails_over = volume.spec.copies.HasField("failover")
+    is_leased = fails_over if node is None else report_of(node, volume).leased
+    if is_leased and not home.HasField("leaving_since"):
+        home.leaving_since.CopyFrom(timestamp(now))
+        return now + TAKEN_AFTER
+    due = now + TAKEN_AFTER - waited if is_leased else now
+    if not promoted and not is_given_up:
+        if not (fails_over and is_leased):
+            return None  # somebody has to decide
+        since = home.leaving_since if node is None else node.status.since
+        due = max(due, seconds_of(since) + seconds_of(volume.spec.copies.failover))
+    if due > now:
+        return due
+    if promoted:
+        take_promoted(snapshot, volume, now)
+    elif copy := successor_copy(snapshot, volume):
+        lost = [each for each in found if each.node_id in (home.node_id, copy.node.id) and _is_replaced(each, volume)]
+        begin(snapshot, volume, copy.node.id, now, copy.held.contents_at, given_up=lost)
+    return None
+
+
+def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
+    """Whether the candidate is the home's own volume, or a copy on another node."""
+    return candidate.is_own == (candidate.node_id == volume.home.node_id)
+
+
+def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
+    """The copy that takes over from a lost home if nobody chooses. None if it would pass over other contents."""
+    home, found = volume.home, candidates(snapshot, volume.spec.name)
+    lost = on_node(found, home.node_id, own=True)
+    last, others = (
+        home.removed.contents if lost is None else lost.contents,
+        [each for each in found if each is not lost],
+    )
+
+    def may_take_over(copy: Copy) -> bool:
+        reported = on_node(others, copy.node.id, own=False)
+        assert reported is not None
+        was_passed_over = versions.supersedes(last.version, reported.contents.version.term)
+        is_behind = versions.contains(last.version, reported.contents.version)
+        return copy.is_reachable and is_current(reported, others) and (is_behind or not was_passed_over)
+
+    beside, demands = _places_of_siblings(snapshot, volume), demands_on(snapshot, volume)
+    fit = [] if home.conflict else filter(may_take_over, copies_of(snapshot, volume))
+    return min(fit, key=lambda copy: (not can_run(copy.node, demands), copy.node.id not in beside), default=None)
+
+
+def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
+    """Carries out the operator's choice, which gives up all other known contents. It waits while their node is down."""
+    home, found = volume.home, candidates(snapshot, volume.spec.name)
+    node_id, chosen = home.promoted_node_id, on_node(found, home.promoted_node_id, own=home.promoted_own)
+    is_unspecific = features.level_of(snapshot.cluster) < features.CONTENTS  # an older manager may have written it
+    if home.promoted_empty or (chosen is None and is_unspecific):
+        begin(snapshot, volume, node_id, now, Timestamp(), given_up=found)
+    elif chosen is None:
+        home.promoted_node_id = ""
+    elif chosen.is_reachable:
+        at = None if chosen.is_own else chosen.contents.contents_at
+        begin(snapshot, volume, node_id, now, at, keeps_own=chosen.is_own, given_up=found)
+
+
+def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
+    """The contents of a removed home whose host is a node again."""
+    for each in found:
+        is_that_host = each.node is not None and each.node.description.hostname == volume.home.removed.hostname
+        is_its_volume = each.contents.version.term == volume.home.removed.contents.version.term
+        if is_that_host and is_its_volume and each.is_own and each.is_reachable and is_current(each, found):
+            return each
+    return None
+
+
+def _start_empty(volume: Volume) -> None:
+    """Nothing is left of the contents, so the next task may start on any node."""
+    generation, lost = volume.home.generation, volume.home.removed.contents.version.term
+    terms = versions.latest((*volume.home.supersedes, lost))
+    volume.ClearField("home")
+    if has_home(volume):
+        volume.home.CopyFrom(VolumeHome(generation=generation, supersedes=terms))
+
+
+# ---------------------------------------------------------------------------------------------------------------- moves
+
+
+def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: float) -> float | None:
+    home = volume.home
+    target = snapshot.nodes.get(home.next_node_id)
+    if target is None or not can_receive(target) or home.conflict:
+        # The target is lost, the contents are not the right ones, or the old home came back before a copy took over.
+        home.next_node_id, home.rate = "", 0
+        home.ClearField("leaving_since")
+        if node.spec.availability == AVAILABILITY_DRAIN and not home.conflict:
+            home.next_node_id = refuge(snapshot, volume)
+        return None
+    is_empty = home.HasField("contents_at") and not home.contents_at.ToNanoseconds() and not home.filled
+    if is_empty and any(other.home.node_id != node.id for other in siblings(snapshot, volume)):
+        begin(snapshot, volume, target.id, now, Timestamp())  # no task could start with it, so there is nothing to send
+        return None
+    if not home.HasField("leaving_since"):
+        together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]
+        if all(_has_arrived(node, target, each, now) for each in (volume, *together)):
+            home.leaving_since.CopyFrom(timestamp(now))
+            return now + SETTLING
+        return None
+    return _settle(snapshot, volume, node, target, now=now, waited=waited)
+
+
+def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:
+    """Ends a move whose tasks were told to stop: the target has everything, or the time is up."""
+    home, held, problem = volume.home, report_of(target, volume), report_of(node, volume).problem
+    if held.HasField("settled") and held.settled == home.leaving_since:
+        begin(snapshot, volume, target.id, now)
+        return None
+    stopping = (seconds_of(each.spec.task.container.stop_grace_period) for each in users_of(snapshot, volume))
+    patience = SETTLING_BADLY if problem else SETTLING
+    patience += 2 * max(stopping, default=0.0)  # once for the connections of a task, and once for its process
+    if waited >= patience:
+        home.next_node_id = ""
+        home.ClearField("leaving_since")
+        return None
+    return now + patience - waited
+
+
+def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
+    """Whether the target has a recent copy, so that little is left to send."""
+    held, recent = report_of(target, volume), max(RECENT, 2 * seconds_of(volume.spec.copies.every))
+    is_recent = held.generation == volume.home.generation and seconds_of(held.contents_at) > now - recent
+    own = report_of(node, volume)
+    return (is_recent or own.sent_ahead_to == target.id) and not own.problem
+
+
+def _places_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:
+    return {other.home.next_node_id or other.home.node_id for other in siblings(snapshot, volume)}
+
+
+def refuge(snapshot: Snapshot, volume: Volume) -> str:
+    """Where a volume goes from a drained node: with the other volumes of its tasks, to its newest copy, or else to any
+    node that can run its tasks. Empty if there is none."""
+    demands = [demand for each in (volume, *siblings(snapshot, volume)) for demand in demands_on(snapshot, each)]
+    nodes = [copy.node for copy in copies_of(snapshot, volume)] + rank(snapshot, volume, {volume.home.node_id})
+    beside = _places_of_siblings(snapshot, volume)
+    nodes.sort(key=lambda node: node.id not in beside)
+    return next((node.id for node in nodes if can_receive(node) and can_run(node, demands)), "")
+
+
+def _renew_copies(snapshot: Snapshot, volume: Volume, now: float) -> float | None:
+    if volume.home.node_id and (is_lost(snapshot, volume) or volume.home.conflict):
+        return None  # nobody can make a new copy, so all that there are stay
+    chosen = choose_copies(snapshot, volume, now) if volume.home.node_id else None
+    nodes = [copy.node_id for copy in volume.copies]
+    if chosen is None or list(chosen.nodes) != nodes:
+        del volume.copies[:]
+        volume.copies.extend(VolumeCopy(node_id=node_id) for node_id in (chosen.nodes if chosen is not None else ()))
+    return chosen.wake_at if chosen is not None else None

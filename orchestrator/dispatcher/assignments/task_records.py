@@ -1,0 +1,209 @@
+"""Follows the assigned tasks: what their nodes need for them, their endpoints, and what their agents must hear.
+
+Each task has a small record of what it added to the mirrors, so that a change can undo this. Most status reports
+change neither the task's signature nor its phase, and cost nothing more. Pure.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Iterable
+from functools import lru_cache
+from typing import NamedTuple
+
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.dispatcher.assignments import wire
+from orchestrator.dispatcher.assignments.endpoints import Phase, endpoints_of, phase_of
+from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.dispatcher.assignments.needs import Needs
+from orchestrator.dispatcher.assignments.networks import Contents
+from orchestrator.store import Key, Snapshot, copy_of, kinds
+from orchestrator.store.collector import acyclic
+
+
+class _Uses(NamedTuple):
+    """What a task uses. Equal tasks share one object."""
+
+    service_id: str
+    needs: tuple[Key, ...]
+    networks: tuple[str, ...]
+
+
+@acyclic
+class _Record(NamedTuple):
+    node_id: str
+    signature: int
+    phase: Phase
+    uses: _Uses
+
+
+class _Tally:
+    """The number of a service's tasks in each phase."""
+
+    def __init__(self) -> None:
+        self.tasks = self.starting = self.coming = self.serving = 0
+        self.leaving: set[str] = set()
+        self.serve_on = False  # the leaving tasks serve, because no other task does and one soon will
+
+
+class TaskRecords:
+    """Writes the needs and endpoints of tasks to `needs` and `contents`."""
+
+    def __init__(self, needs: Needs, contents: Contents) -> None:
+        self._needs = needs
+        self._contents = contents
+        self._records: dict[str, _Record] = {}
+        self._tallies: dict[str, _Tally] = {}  # by service
+        self._stopping: dict[str, int] = {}  # node → number of stopping tasks
+        self._live_nodes: set[str] = set()
+        self._counted: dict[str, _Tally] = {}  # the tallies that this batch changed
+        self._uses: dict[tuple[object, ...], _Uses] = {}  # found in this batch
+
+    @property
+    def stopping_nodes(self) -> Collection[str]:
+        return self._stopping.keys()
+
+    def apply(
+        self, snapshot: Snapshot, task_ids: Iterable[str], node_ids: Iterable[str], diff: MirrorDiff | None
+    ) -> None:
+        """Takes the tasks and nodes that may have changed. Adds what agents must hear of their tasks to `diff`."""
+        tasks = snapshot.tasks
+        for node_id in node_ids:
+            node = snapshot.nodes.get(node_id)
+            is_live = node is not None and node.status.state != types.NODE_STATE_DOWN
+            (self._live_nodes.add if is_live else self._live_nodes.discard)(node_id)
+            for task in tasks.on_node(node_id):
+                if task.id in self._records:
+                    self._apply(snapshot, task.id, task, diff)
+                    self._put_endpoints(snapshot, task)  # a hostname may contain the node's
+        for task_id in task_ids:
+            self._apply(snapshot, task_id, tasks.get(task_id), diff)
+        self._settle(snapshot)
+        if diff is not None:
+            # Hold updates back only while the service still has starting tasks.
+            diff.begin_serving = {key: id_ for key, id_ in diff.begin_serving.items() if self._tallies[id_].starting}
+
+    def _settle(self, snapshot: Snapshot) -> None:
+        """Decides whether leaving tasks serve on. This depends on all other tasks of their service."""
+        for service_id, tally in self._counted.items():
+            serve_on = tally.coming > 0 and tally.serving == 0
+            if serve_on != tally.serve_on:
+                tally.serve_on = serve_on
+                for task_id in sorted(tally.leaving):
+                    self._put_endpoints(snapshot, snapshot.tasks[task_id])
+            if not tally.tasks:
+                del self._tallies[service_id]
+        self._counted, self._uses = {}, {}
+
+    def _apply(self, snapshot: Snapshot, task_id: str, task: types.Task | None, diff: MirrorDiff | None) -> None:
+        old = self._records.get(task_id)
+        node_id = task.node_id if task is not None else ""
+        phase = phase_of(task, node_is_live=node_id in self._live_nodes) if task is not None and node_id else None
+        if old is not None and (phase is None or node_id != old.node_id):
+            self._remove(task_id, old, diff)
+            old = None
+        if task is None or phase is None:
+            return
+        signature = _signature(task, phase)
+        if old is None or old.signature != signature:
+            new = _Record(sys.intern(node_id), signature, phase, self._uses_of(snapshot, task, phase))
+            if diff is not None:
+                diff.nodes.setdefault(node_id, {})[wire.task_key(task_id)] = wire.changed_task(task)
+                if not task.opens_slot:
+                    diff.replacing.add(node_id)
+        elif old.phase != phase:
+            new = _Record(old.node_id, signature, phase, old.uses)
+        else:
+            return
+        self._replace(task_id, old, new)
+        if new.uses.networks:
+            self._put_endpoints(snapshot, task)
+            if diff is not None and old is not None and phase.serving:
+                for network_id in old.uses.networks:
+                    diff.begin_serving[wire.endpoint_key(network_id, task_id)] = new.uses.service_id
+
+    def _replace(self, task_id: str, old: _Record | None, new: _Record) -> None:
+        self._records[task_id] = new
+        if old is None or old.uses is not new.uses:
+            self._needs.add(new.node_id, new.uses.needs)
+            if old is not None:
+                self._release(task_id, old, kept=new.uses.networks)
+        if old is not None:
+            self._count(task_id, old, -1)
+        self._count(task_id, new, 1)
+
+    def _remove(self, task_id: str, old: _Record, diff: MirrorDiff | None) -> None:
+        del self._records[task_id]
+        self._release(task_id, old, kept=())
+        self._count(task_id, old, -1)
+        if diff is not None:
+            key = wire.task_key(task_id)
+            diff.nodes.setdefault(old.node_id, {})[key] = wire.removed(key)
+
+    def _release(self, task_id: str, old: _Record, *, kept: tuple[str, ...]) -> None:
+        self._needs.remove(old.node_id, old.uses.needs)
+        for network_id in old.uses.networks:
+            if network_id not in kept:
+                self._contents.remove_endpoint(network_id, old.uses.service_id, task_id, old.node_id)
+
+    def _count(self, task_id: str, record: _Record, step: int) -> None:
+        node_id, _, phase, (service_id, _, _) = record
+        tally = self._counted.get(service_id)
+        if tally is None:
+            tally = self._counted[service_id] = self._tallies.setdefault(service_id, _Tally())
+        tally.tasks += step
+        tally.starting += step * phase.starting
+        tally.coming += step * phase.coming
+        tally.serving += step * phase.serving
+        if phase.leaving:
+            (tally.leaving.add if step > 0 else tally.leaving.discard)(task_id)
+        if phase.stopping:
+            self._stopping[node_id] = self._stopping.get(node_id, 0) + step
+            if not self._stopping[node_id]:
+                del self._stopping[node_id]
+
+    def _put_endpoints(self, snapshot: Snapshot, task: types.Task) -> None:
+        record = self._records.get(task.id)
+        if record is None or not record.uses.networks:
+            return
+        serving = record.phase.serving or (record.phase.leaving and self._tallies[record.uses.service_id].serve_on)
+        node, revision = snapshot.nodes.get(record.node_id), snapshot.revisions.get(task.revision_id)
+        named = revision is not None and bool(revision.spec.task.container.hostname)
+        for endpoint in endpoints_of(task, node, revision, serving=serving):
+            self._contents.put_endpoint(endpoint, record.node_id, named=named)
+
+    def _uses_of(self, snapshot: Snapshot, task: types.Task, phase: Phase) -> _Uses:
+        """After the task has ended, only its revision stays on the node."""
+        service_id, revision_id, attachments = task.service_id, task.revision_id, task.attachments
+        networks = tuple([one.network_id for one in attachments[:]]) if attachments and phase.placed else ()
+        key = service_id, revision_id, networks, phase.placed
+        uses = self._uses.get(key)
+        if uses is None:
+            needs: list[Key] = [(kinds.REVISION, revision_id)] if revision_id else []
+            if phase.placed:
+                revision = snapshot.revisions.get(revision_id)
+                needs += [(kinds.SERVICE_LOGINS, service_id), *((kinds.NETWORK, id_) for id_ in networks)]
+                needs += kinds.named_by(revision.spec.task) if revision is not None else ()
+            uses = self._uses[key] = _shared(_Uses(service_id, tuple(needs), networks))
+        return uses
+
+
+@lru_cache(maxsize=4096)
+def _shared(uses: _Uses) -> _Uses:
+    """Returns the same object for equal values, also across batches."""
+    return uses
+
+
+def _signature(task: types.Task, phase: Phase) -> int:
+    """A hash of the parts of a task whose changes are sent to its agent.
+
+    The version is left out, and so is the status, because the agent reports it. The end of a task is included: another
+    component may have written it, and the task's ports are then free.
+    """
+    bare = copy_of(task)
+    bare.ClearField("meta")
+    bare.ClearField("status")
+    if not phase.placed:
+        bare.status.state = task.status.state
+    return hash(bare.SerializeToString())

@@ -1,0 +1,406 @@
+"""The leader's side of the dispatcher. It judges all nodes, including those with sessions at other managers.
+
+It decides which session of a node counts, which nodes are alive, and which reports are written to the store. It also
+decides up to which index all live nodes have programmed the endpoint table. Pure modules make these decisions
+(`registry`, `liveness`, `statuses`, `nodes`, `watermark`). This module feeds them and carries out the results.
+
+Each term that this manager leads has its own instance. A new leader inherits no knowledge from the previous one: the
+managers announce their sessions to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
+from typing import Protocol
+
+from swarm.errors import Conflict, SwarmError
+from swarm.names import NODE_LEFT
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.dispatcher.assignments.tracker import MirrorDiff
+from orchestrator.dispatcher.dispatcher import Dispatcher
+from orchestrator.dispatcher.leader.leases import Answer, LeaseOffice
+from orchestrator.dispatcher.leader.nodes import Cloned, Down, NodeIntents, Ready
+from orchestrator.dispatcher.leader.registry import Claim, SessionRegistry
+from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
+from orchestrator.dispatcher.leader.watermark import AcknowledgementTable
+from orchestrator.dispatcher.liveness import TICK, Liveness
+from orchestrator.dispatcher.sessions.session import Session
+from orchestrator.dispatcher.sessions.settings import is_sparse
+from orchestrator.dispatcher.sessions.statuses import StatusBatch, status_changes
+from orchestrator.store import Change, Transactions
+
+log = logging.getLogger(__name__)
+
+GATHER = 0.03  # seconds between two log entries with statuses; a single status is written at once
+GATHER_NODES = 0.015  # seconds to gather changes of nodes into one log entry, for each node in the entry before
+LONGEST_GATHER = 0.25  # seconds
+WATERMARK_PAUSE = 0.05  # seconds between two announcements
+FAILED_COMMIT_PAUSE = 0.2
+
+
+class RelayedManager(Protocol):
+    """A follower that relays its sessions to this leader."""
+
+    manager_id: str
+    number: int  # unique for each connection within this process
+
+    def acknowledge(self, sequence: int) -> None: ...
+
+    def watermark(self, index: int) -> None: ...
+
+    def supersede(self, node_id: str, session_id: str, end: dispatcher.SessionEnd) -> None: ...
+
+    def alive(self, period: float, now: float) -> None: ...
+
+    def grant(self, session_id: str, leases: dispatcher.Leases) -> None: ...
+
+    def close(self) -> None:
+        """Ends the connection. The follower then opens another one."""
+        ...
+
+
+class LeaderSide:
+    """The leader's `Uplink`. It also receives the reports that followers relay."""
+
+    def __init__(
+        self, hub: Dispatcher, transactions: Transactions, slow_nodes: SlowNodes, *, previous_leader: str = ""
+    ) -> None:
+        now = hub.clock.monotonic()
+        self._hub = hub
+        self._transactions = transactions
+        self._slow_nodes = slow_nodes
+        self._previous_leader = previous_leader
+        self._registry = SessionRegistry()
+        self._liveness = Liveness(hub.fitting_period(), now)
+        self._acknowledgements = AcknowledgementTable()
+        self._moved_to = hub.mirrors.index
+        self._intents = NodeIntents()
+        self._leases = LeaseOffice(lambda timeout: transactions.barrier(timeout=timeout), hub.store_snapshot)
+        self._down: set[str] = set()  # nodes that this leader declared down
+        self._leaving: set[str] = set()  # nodes that announced in their current session that they leave
+        self._relays: dict[str, RelayedManager] = {}
+        self._expected: dict[str, float] = {}  # node → time until which the watermark waits for its first session
+        self._statuses_waiting = asyncio.Event()
+        self._intents_waiting = asyncio.Event()
+        self._watermark_moves = asyncio.Event()
+        self._expect_nodes(now)
+
+    def _expect_nodes(self, now: float) -> None:
+        """Gives the nodes that were alive before this term time to reach the new leader."""
+        ready = [node.id for node in self._hub.snapshot.nodes if node.status.state == types.NODE_STATE_READY]
+        suspects = {self._previous_leader} - {self._hub.node_id}
+        self._liveness.expect(ready, suspects=suspects)
+        self._down = {node.id for node in self._hub.snapshot.nodes if node.status.state == types.NODE_STATE_DOWN}
+        for node_id in ready:
+            self._acknowledgements.expect(node_id, self._hub.mirrors.index)
+            self._expected[node_id] = now + self._liveness.period
+
+    @property
+    def period(self) -> float:
+        """The current heartbeat period in seconds."""
+        return self._liveness.period
+
+    @property
+    def session_count(self) -> int:
+        """The number of sessions in the whole cluster."""
+        return len(self._registry)
+
+    # ----------------------------------------------------------------------------------------- what sessions here report
+
+    def began(self, session: Session, *, resumed: bool) -> None:
+        self.announced(session.node_id, session.session_id, session.hello, via="", resumed=resumed)
+        if session.leaving:
+            self.leaving(session)
+
+    def ended(self, session: Session) -> None:
+        self.over(session.node_id, session.session_id)
+
+    def leaving(self, session: Session) -> None:
+        self.left(session.node_id, session.session_id)
+
+    def described(self, session: Session) -> None:
+        self.redescribed(session.node_id, session.session_id, session.hello.description)
+
+    def alive(self, node_id: str) -> None:
+        self.heard(node_id)
+
+    def lease_asked(self, session: Session, request: int) -> None:
+        answer = partial(self._hub.grant, session.session_id)
+        self.lease_wanted(session.node_id, session.session_id, request, answer)
+
+    def programmed(self, node_id: str, index: int) -> None:
+        self._acknowledgements.acknowledged(node_id, index)
+        self._watermark_moves.set()
+
+    def moved(self, diff: MirrorDiff | None) -> None:
+        snapshot = self._hub.snapshot
+        index = self._hub.mirrors.index
+        concerned = None if diff is None else diff.programming()
+        node_ids = snapshot.nodes.ids() if concerned is None else concerned
+        self._acknowledgements.changed(node_ids, index, max(1, index - self._moved_to))
+        self._moved_to = index
+        self._watermark_moves.set()
+
+    def reported(self) -> None:
+        self._statuses_waiting.set()
+
+    # ------------------------------------------------------------------------------------ the same, from everywhere else
+
+    def announced(
+        self, node_id: str, session_id: str, hello: dispatcher.SessionHello, *, via: str, resumed: bool
+    ) -> None:
+        """A session of a node began at the manager `via`. An empty `via` means this manager."""
+        claim = Claim(node_id, session_id, hello.boot_id, hello.boot_counter, via, resumed)
+        verdict = self._registry.claim(claim)
+        if verdict.loser is not None:
+            end = dispatcher.SessionEnd(reason=verdict.reason, message=verdict.message)
+            self._end(verdict.loser, end)
+            if verdict.reason == dispatcher.SESSION_END_REASON_CLONED:
+                log.warning("node %s: %s", node_id, verdict.message)
+                self._intents.put(node_id, Cloned(verdict.message))
+                self._intents_waiting.set()
+        if not verdict.accepted:
+            return
+        self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
+        self._expected.pop(node_id, None)
+        self._acknowledgements.expect(node_id, self._hub.mirrors.index)
+        self._down.discard(node_id)
+        self._leaving.discard(node_id)
+        self._intents.put(node_id, Ready(hello.boot_id, hello.description))
+        self._intents_waiting.set()
+
+    def over(self, node_id: str, session_id: str) -> None:
+        """A session ended. The node still counts as alive until it has been silent for too long."""
+        if self._registry.end(node_id, session_id):
+            self._liveness.disconnected(node_id, self._hub.clock.monotonic())
+            self._acknowledgements.drop(node_id)
+            self._watermark_moves.set()
+
+    def left(self, node_id: str, session_id: str) -> None:
+        """The node of this session leaves the swarm.
+
+        The node is down from now on, even if the session still sends heartbeats. Its tasks are replaced at once, and
+        the watermark no longer waits for it.
+        """
+        holder = self._registry.holder(node_id)
+        if holder is None or holder.session_id != session_id:
+            return
+        log.info("node %s leaves the swarm", node_id)
+        self._leaving.add(node_id)
+        self._liveness.forget(node_id)
+        self._acknowledgements.drop(node_id)
+        self._watermark_moves.set()
+        self._intents.put(node_id, Down(NODE_LEFT))
+        self._intents_waiting.set()
+
+    def redescribed(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
+        """The node of this session has another description now."""
+        holder = self._registry.holder(node_id)
+        if holder is not None and holder.session_id == session_id and node_id not in self._leaving:
+            self.heard(node_id, holder.via)
+            self._intents.put(node_id, Ready(holder.boot_id, description))
+            self._intents_waiting.set()
+
+    def lease_wanted(self, node_id: str, session_id: str, request: int, answer: Answer) -> None:
+        """The node asked for leases in this session. A host that only has a copy of its state directory gets none."""
+        holder = self._registry.holder(node_id)
+        if holder is not None and holder.session_id == session_id:
+            self._leases.ask(node_id, request, answer)
+
+    def heard(self, node_id: str, via: str = "") -> None:
+        """Notes a sign of life from a node whose session is at `via`."""
+        holder = self._registry.holder(node_id)
+        if holder is None or holder.via != via or node_id in self._leaving:
+            return
+        self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
+        if node_id in self._down:  # the node was only slow
+            self._down.discard(node_id)
+            self._acknowledgements.expect(node_id, self._hub.mirrors.index)
+            node = self._hub.snapshot.nodes.get(node_id)
+            if node is not None:
+                self._intents.put(node_id, Ready(holder.boot_id, node.description))
+                self._intents_waiting.set()
+
+    def relay_opened(self, relay: RelayedManager) -> None:
+        """A follower connected. This replaces an older connection of the same follower."""
+        self._relays[relay.manager_id] = relay
+        relay.alive(self.period, self._hub.clock.wall())
+        relay.watermark(self._acknowledgements.watermark(self._hub.catch_up()))
+
+    def relay_silent(self, manager_id: str) -> None:
+        """A follower has been silent for a while. Its nodes get time to find another manager."""
+        self._liveness.manager_lost(manager_id, self._hub.clock.monotonic())
+
+    def relay_closed(self, relay: RelayedManager) -> None:
+        """A follower's connection ended. The follower announces its sessions again when it reconnects."""
+        if self._relays.get(relay.manager_id) is not relay:
+            return
+        del self._relays[relay.manager_id]
+        self._liveness.manager_lost(relay.manager_id, self._hub.clock.monotonic())
+        for claim in self._registry.end_via(relay.manager_id):
+            self._acknowledgements.drop(claim.node_id)
+        self._watermark_moves.set()
+
+    def _end(self, loser: Claim, end: dispatcher.SessionEnd) -> None:
+        if loser.via == "":
+            self._hub.end_session(loser.session_id, end)
+        elif loser.via in self._relays:
+            self._relays[loser.via].supersede(loser.node_id, loser.session_id, end)
+
+    # ---------------------------------------------------------------------------------------------------------- the loops
+
+    async def run(self) -> None:
+        """Runs until the leadership ends."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._judge())
+                group.create_task(self._write_statuses())
+                group.create_task(self._write_nodes())
+                group.create_task(self._announce_watermark())
+                group.create_task(self._leases.run())
+        finally:
+            # If this manager leads again at once, its followers must reconnect now instead of waiting for a timeout.
+            for relay in self._relays.values():
+                relay.close()
+
+    async def _judge(self) -> None:
+        nodes = None
+        while True:
+            now = self._hub.clock.monotonic()
+            self._follow_period(now)
+            if nodes is not self._hub.snapshot.nodes:
+                nodes = self._hub.snapshot.nodes
+                self._forget_removed()
+            silent = [self._hub.snapshot.nodes.get(node_id) for node_id in self._liveness.late(now)]
+            slow = self._slow_nodes.among((node for node in silent if node is not None), now, self.period)
+            gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
+            for node_id in self._liveness.judge(now, slow, gone):
+                why = (
+                    "its host does not answer"
+                    if node_id in gone
+                    else f"no heartbeat for {self._liveness.allowance:g} s"
+                )
+                log.warning("node %s: %s; it is down", node_id, why)
+                self._down.add(node_id)
+                self._acknowledgements.drop(node_id)
+                self._expected.pop(node_id, None)
+                self._intents.put(node_id, Down(why))
+                self._intents_waiting.set()
+            for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
+                del self._expected[node_id]
+                self._acknowledgements.drop(node_id)
+            for relay in self._relays.values():
+                relay.alive(self.period, self._hub.clock.wall())
+            self._watermark_moves.set()
+            await asyncio.sleep(TICK)
+
+    def _follow_period(self, now: float) -> None:
+        period = self._hub.fitting_period()
+        if period != self._liveness.period:
+            self._liveness.change_period(period, now)
+        self._hub.leader_alive(period)
+
+    def _forget_removed(self) -> None:
+        nodes = self._hub.snapshot.nodes
+        # Most removed nodes were already down, and `Liveness` forgets nodes that are down.
+        known = {*self._liveness.known(), *self._leaving, *self._down, *self._registry.known()}
+        for node_id in known.difference(nodes.ids()):
+            self._liveness.forget(node_id)
+            self._leaving.discard(node_id)
+            self._down.discard(node_id)
+            self._acknowledgements.drop(node_id)
+            self._registry.forget(node_id)
+            self._expected.pop(node_id, None)
+
+    async def _announce_watermark(self) -> None:
+        announced = 0
+        while True:
+            await self._watermark_moves.wait()
+            self._watermark_moves.clear()
+            watermark = self._acknowledgements.watermark(self._hub.catch_up())
+            if watermark <= announced:
+                continue
+            announced = watermark
+            self._hub.announce_watermark(watermark)
+            for relay in self._relays.values():
+                relay.watermark(watermark)
+            # Only stopping tasks wait for the watermark. Without this pause, each status of a starting service would
+            # cause an announcement.
+            await asyncio.sleep(WATERMARK_PAUSE)
+
+    async def _write_statuses(self) -> None:
+        queue = self._hub.statuses
+        now = self._hub.clock.monotonic
+        rest_until = 0.0
+        while True:
+            await self._statuses_waiting.wait()
+            self._statuses_waiting.clear()
+            while queue:
+                await asyncio.sleep(max(0.0, rest_until - now()))
+                batch = queue.take()
+                rest_until = now() + GATHER
+                with self._returned_unless_done(batch) as done:
+                    if await self._commit(status_changes(self._hub.snapshot, batch)):
+                        done()
+                        self._acknowledge(batch)
+
+    @contextlib.contextmanager
+    def _returned_unless_done(self, batch: StatusBatch) -> Generator[Callable[[], None], None, None]:
+        """Returns the batch to the queue unless it was committed, even if the leadership ends meanwhile."""
+        committed = False
+
+        def done() -> None:
+            nonlocal committed
+            committed = True
+
+        try:
+            yield done
+        finally:
+            if not committed:
+                self._hub.statuses.give_back(batch)
+
+    async def _commit(self, changes: Sequence[Change]) -> bool:
+        """Whether all changes were written. Writing a status twice does no harm."""
+        try:
+            await self._transactions.commit_in_parts(changes)
+        except SwarmError as error:
+            log.warning("statuses of tasks were not written and are tried again: %s", error)
+            await asyncio.sleep(FAILED_COMMIT_PAUSE)
+            return False
+        return True
+
+    def _acknowledge(self, batch: StatusBatch) -> None:
+        self._hub.acknowledge(batch.sequences)
+        for relay in self._relays.values():
+            sequence = batch.sequences.get(relay_reporter(relay))
+            if sequence is not None:
+                relay.acknowledge(sequence)
+
+    async def _write_nodes(self) -> None:
+        now, rest_until = self._hub.clock.monotonic, 0.0
+        while True:
+            await self._intents_waiting.wait()
+            self._intents_waiting.clear()
+            await asyncio.sleep(max(GATHER_NODES, rest_until - now()))
+            intents = self._intents.take()
+            changes = intents.changes(self._hub.store_snapshot(), self._hub.clock.wall())
+            rest_until = now() + min(LONGEST_GATHER, GATHER_NODES * len(changes))
+            try:
+                await self._transactions.commit_in_parts(changes)
+            except SwarmError as error:
+                self._intents.give_back(intents)
+                self._intents_waiting.set()
+                if not isinstance(error, Conflict):  # on a conflict, decide again at once
+                    log.warning("the state of nodes was not written and is tried again: %s", error)
+                    await asyncio.sleep(FAILED_COMMIT_PAUSE)
+
+
+def relay_reporter(relay: RelayedManager) -> str:
+    """The reporter name under which the status queue acknowledges statuses that a follower relayed."""
+    return f"relay/{relay.manager_id}/{relay.number}"

@@ -1,0 +1,54 @@
+"""The state of one agent's session, shared by all parts of the dispatcher."""
+
+from __future__ import annotations
+
+import copy
+from dataclasses import dataclass, field
+from itertools import islice
+
+from swarm.sections import MAX_SECTIONS, MAX_WANTED
+from swarm.v1 import dispatcher_pb2 as dispatcher
+
+from orchestrator.dispatcher.assignments.samples import Reader
+from orchestrator.dispatcher.assignments.sections import Digests
+from orchestrator.dispatcher.sessions.outbox import Outbox
+
+NO_MANAGER = "this node is no manager any more; try another one"
+MAX_NAME = 200  # characters of a section's name or bytes of its digest; longer ones cannot match
+
+
+def wanted_of(interest: dispatcher.Interest) -> set[str]:
+    return {name[:MAX_NAME] for name in interest.services[:MAX_WANTED]}
+
+
+@dataclass
+class Session:
+    """One agent's stream, for as long as it is open."""
+
+    node_id: str
+    session_id: str
+    hello: dispatcher.SessionHello
+    outbox: Outbox
+    held: Digests | None = None  # the sections that the agent holds; None if it does not know sections
+    acknowledged: int = 0  # the last index that the agent acknowledged
+    to_program: int = 0  # the last sent index that changed its endpoint table
+    settings: dispatcher.SessionSettings = field(default_factory=dispatcher.SessionSettings)
+    leaving: bool = False  # the node leaves the swarm, but still reports how its tasks end
+
+    def __post_init__(self) -> None:
+        holdings = self.hello.holdings
+        self.reader = Reader(self.node_id, wanted_of(holdings.interest) if holdings.HasField("interest") else None)
+        if self.hello.HasField("holdings"):
+            sections = holdings.sections
+            self.held = {name[:MAX_NAME]: sections[name][:MAX_NAME] for name in islice(sections, MAX_SECTIONS)}
+            self.hello.ClearField("holdings")  # the leader gets the hello, and does not need them
+            self.hello = copy.deepcopy(self.hello)  # only a new message frees their memory
+
+    @property
+    def reporter(self) -> str:
+        """The name under which the status queue acknowledges this session's statuses."""
+        return f"session/{self.session_id}"
+
+    def programmed(self, index: int) -> int:
+        """The index up to which the agent has applied all changes. `index` is the current index of the mirrors."""
+        return index if self.acknowledged >= self.to_program else self.acknowledged

@@ -1,0 +1,85 @@
+"""An uplink takes the reports of a manager's sessions. The dispatcher replaces it if the leader changes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from typing import Any, Protocol
+
+from swarm.rpc.cancellation import cancelled
+
+from orchestrator.consensus import Leadership
+from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.dispatcher.sessions.session import Session
+
+log = logging.getLogger(__name__)
+
+RETRY = 0.5  # seconds to wait after an uplink failed
+
+
+class Uplink(Protocol):
+    """Receives what this manager's sessions report."""
+
+    async def run(self) -> None:
+        """Runs until cancelled."""
+        ...
+
+    def began(self, session: Session, *, resumed: bool) -> None:
+        """A session began. `resumed` is set if it began before this uplink existed."""
+        ...
+
+    def ended(self, session: Session) -> None: ...
+
+    def leaving(self, session: Session) -> None:
+        """The node announced in this session that it leaves the swarm."""
+        ...
+
+    def described(self, session: Session) -> None:
+        """The node's description changed during the session."""
+        ...
+
+    def alive(self, node_id: str) -> None: ...
+
+    def lease_asked(self, session: Session, request: int) -> None:
+        """The node asks for leases of its volumes."""
+        ...
+
+    def programmed(self, node_id: str, index: int) -> None:
+        """The node has applied every change up to `index`."""
+        ...
+
+    def moved(self, diff: MirrorDiff | None) -> None:
+        """The mirrors changed. `diff` is None if they were rebuilt."""
+        ...
+
+    def reported(self) -> None:
+        """The status queue is not empty."""
+        ...
+
+
+async def for_leadership(
+    known: Leadership, work: Coroutine[Any, Any, None] | None, current: Callable[[], Leadership], changed: asyncio.Event
+) -> None:
+    """Runs `work` until the leadership differs from `known`. Returns after a pause if the work fails."""
+    another = asyncio.create_task(_another_leadership(known, current, changed))
+    running = [asyncio.create_task(work)] if work is not None else []
+    try:
+        await asyncio.wait({another, *running}, return_when=asyncio.FIRST_COMPLETED)
+        if not another.done():
+            await asyncio.wait({another}, timeout=RETRY)
+    finally:
+        for result in await cancelled(another, *running):
+            if isinstance(result, Exception):
+                log.error("the dispatcher's link to the leadership failed and is made anew", exc_info=result)
+
+
+async def _another_leadership(known: Leadership, current: Callable[[], Leadership], changed: asyncio.Event) -> None:
+    while True:
+        now = current()
+        if (now.leader_id, now.is_leader and now.ready) != (known.leader_id, known.is_leader and known.ready):
+            return
+        if now.is_leader and now.term != known.term:
+            return
+        await changed.wait()
+        changed.clear()

@@ -1,0 +1,276 @@
+"""The settings of a single container, between our message and the body that clients send to create it."""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from swarm.errors import InvalidArgument
+from swarm.names import NO_NETWORK, PREDEFINED_NETWORKS
+from swarm.specs.fields import capability
+from swarm.specs.log_drivers import OPTIONS
+from swarm.specs.references import is_bare_id
+from swarm.specs.services import settings
+from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.docker import mount_syntax
+from orchestrator.docker.loose import Loose, parse, put, taken
+from orchestrator.docker.parts import Json, refuse_unknown, says_something, understood
+from orchestrator.docker.paths import assign, value_at
+from orchestrator.docker.table import CONTAINER_FIELDS
+
+BRIDGE = "bridge"
+NO_NEW_PRIVILEGES = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")
+UNCONFINED_PATHS = "systempaths=unconfined"
+RESTARTS = ("", "no", "on-failure", "always", "unless-stopped")
+# What has no meaning here, by its path in lower case. Clients send some of it always.
+_IGNORED = (
+    *("attachstdin", "attachstdout", "attachstderr", "argsescaped", "onbuild", "shell"),
+    *("name", "platform"),  # dockerode repeats the query in the body
+    *(f"hostconfig.{name}" for name in ("containeridfile", "consolesize", "annotations")),
+)
+_OF_ENDPOINTS = (  # clients return what they have read
+    *("networkid", "endpointid", "gateway", "ipaddress", "ipprefixlen", "ipv6gateway", "globalipv6address"),
+    *("globalipv6prefixlen", "dnsnames", "gwpriority"),
+)
+_USUAL = {  # values that say the same as nothing
+    "UsernsMode": ("host",),
+    "Runtime": ("runc", "io.containerd.runc.v2"),
+    "Isolation": ("default",),
+}
+# Limits that this engine does not set. Docker warns, too, if a kernel does not know a limit.
+_DISCARDED = (
+    *("BlkioWeight", "BlkioWeightDevice", "BlkioDeviceReadBps", "BlkioDeviceWriteBps", "BlkioDeviceReadIOps"),
+    *("BlkioDeviceWriteIOps", "CpuRealtimePeriod", "CpuRealtimeRuntime", "KernelMemory", "KernelMemoryTCP"),
+    *("CpuCount", "CpuPercent", "IOMaximumIOps", "IOMaximumBandwidth"),  # only for Windows
+)
+
+
+def read_container(document: Loose) -> containers.LocalContainerSpec:
+    """Raises InvalidArgument for what cannot be done."""
+    with understood("the container"):
+        text = json.dumps(document)
+        rest: Loose = parse(text.encode())
+        _normalize(rest)
+        spec = containers.LocalContainerSpec(document=text)
+        spec.task.container.image = taken(rest, "Image") or ""
+    if not spec.task.container.image:
+        raise InvalidArgument("no image is named")
+    for field in CONTAINER_FIELDS:
+        with understood(field.json):
+            value = taken(rest, field.json)
+            if says_something(value) and value != 0:
+                assign(spec, field.path, field.codec.read(value))
+            elif value == 0 and field.json == "StopTimeout":
+                spec.task.container.stop_grace_period.SetInParent()
+    host = Loose(rest.pop("HostConfig") or {})
+    with understood("the mounts"):
+        volumes = mount_syntax.mounts_of(host.pop("Binds") or (), host.pop("Tmpfs") or {}, rest.pop("Volumes") or {})
+        mounted = {mount.target.rstrip("/") for mount in spec.task.container.mounts}
+        spec.task.container.mounts.extend(one for one in volumes if one.source or one.target.rstrip("/") not in mounted)
+        driver = host.pop("VolumeDriver") or ""
+        for mount in spec.task.container.mounts:
+            if driver and mount.type == types.MOUNT_TYPE_VOLUME:
+                mount.volume.spec.driver = driver
+    with understood("HostConfig.MemorySwap"):
+        _read_swap(spec, host.pop("MemorySwap") or 0, host.pop("MemorySwappiness"))
+    with understood("HostConfig.SecurityOpt"):
+        _read_security(spec, host)
+    with understood("the networks"):
+        _read_networks(spec, host, rest)
+    _check(spec)
+    refuse_unknown({**rest, "HostConfig": host}, _IGNORED)
+    return spec
+
+
+def _normalize(body: Loose) -> None:
+    host = body.get("HostConfig") or Loose()
+    body[body.key("HostConfig")] = host
+    if body.get("Runtime"):  # docker-py writes it here, too
+        host["Runtime"] = body.pop("Runtime")
+    for key in ("Cmd", "Entrypoint"):
+        if isinstance(value := body.get(key), str):
+            body[body.key(key)] = [value]
+    entrypoint, command = body.get("Entrypoint"), body.get("Cmd")
+    if entrypoint in ([], [""]) and command:  # without the image's own
+        body["Entrypoint"], body["Cmd"] = command, None
+    elif entrypoint == [""]:
+        raise InvalidArgument("no command specified")
+    for key, usual in _USUAL.items():
+        if host.get(key) in usual:
+            host.pop(key)
+    for key in _DISCARDED:
+        host.pop(key)
+
+
+def discarded(document: Loose) -> list[str]:
+    """A sentence for each limit that somebody asked for and that is not set."""
+    host = document.get("HostConfig") or Loose()
+    return [f"{key} is not supported and was ignored" for key in _DISCARDED if host.get(key)]
+
+
+def _read_swap(spec: containers.LocalContainerSpec, total: int, swappiness: int | None) -> None:
+    """Docker counts the memory with the swap."""
+    limits = spec.task.limits
+    if total < 0:
+        limits.swap_bytes = -1
+    elif total and not limits.memory_bytes:
+        raise InvalidArgument("You should always set the Memory limit when using Memoryswap limit, see usage")
+    elif total and total < limits.memory_bytes:
+        raise InvalidArgument("Minimum memoryswap limit should be larger than memory limit, see usage")
+    elif total:
+        limits.swap_bytes = total - limits.memory_bytes
+    if swappiness is not None and swappiness >= 0:
+        limits.memory_swappiness = swappiness
+
+
+def _read_security(spec: containers.LocalContainerSpec, host: Loose) -> None:
+    for option in host.pop("SecurityOpt") or ():
+        if option in NO_NEW_PRIVILEGES:
+            spec.task.container.no_new_privileges = True
+        elif option not in ("no-new-privileges:false", "no-new-privileges=false"):
+            spec.host.security_options.append(option)
+    hidden = [host.pop(key) for key in ("MaskedPaths", "ReadonlyPaths")]
+    if [] in hidden and UNCONFINED_PATHS not in spec.host.security_options:  # so the CLI writes it
+        spec.host.security_options.append(UNCONFINED_PATHS)
+
+
+def _read_networks(spec: containers.LocalContainerSpec, host: Loose, rest: Loose) -> None:
+    mode, address = host.pop("NetworkMode") or "default", rest.pop("MacAddress") or ""
+    if rest.pop("NetworkDisabled"):
+        mode = NO_NETWORK
+    wanted = {
+        BRIDGE if name == "default" else name: settings or Loose()
+        for name, settings in (taken(rest, "NetworkingConfig.EndpointsConfig") or {}).items()
+    }
+    rest.pop("NetworkingConfig")
+    if mode == "default":
+        mode = next((name for name in wanted if name != BRIDGE), BRIDGE) if BRIDGE not in wanted else BRIDGE
+    spec.network_mode = mode
+    if mode in PREDEFINED_NETWORKS or mode.startswith("container:"):
+        if host.pop("Links"):
+            raise InvalidArgument("conflicting options: links need a network of the container's own")
+        if spec.ports and mode not in PREDEFINED_NETWORKS:
+            raise InvalidArgument("conflicting options: port publishing and the container type network mode")
+        return
+    for name, wishes in wanted.items():
+        made = read_endpoint(name, wishes)
+        if name != mode or made.ByteSize() > containers.LocalEndpointSpec(network=name).ByteSize():
+            spec.endpoints.append(made)
+    if links := host.pop("Links") or ():
+        own = next((one for one in spec.endpoints if one.network == mode), None) or spec.endpoints.add(network=mode)
+        own.links[:] = dict.fromkeys([*own.links, *links])
+    if address and not any(one.mac for one in spec.endpoints):
+        own = next((one for one in spec.endpoints if one.network == mode), None) or spec.endpoints.add(network=mode)
+        own.mac = address
+
+
+def read_endpoint(network: str, settings: Loose) -> containers.LocalEndpointSpec:
+    """How a container takes part in a network. Raises InvalidArgument."""
+    with understood(f"the network {network}"):
+        rest = copy.deepcopy(settings)
+        made = containers.LocalEndpointSpec(
+            network=network,
+            aliases=rest.pop("Aliases") or (),
+            links=rest.pop("Links") or (),
+            address=taken(rest, "IPAMConfig.IPv4Address") or "",
+            address6=taken(rest, "IPAMConfig.IPv6Address") or "",
+            link_local=taken(rest, "IPAMConfig.LinkLocalIPs") or (),
+            mac=rest.pop("MacAddress") or "",
+        )
+        rest.pop("DriverOpts")  # there are no options that the driver would know
+        refuse_unknown(rest, _OF_ENDPOINTS)
+    return made
+
+
+def _check(spec: containers.LocalContainerSpec) -> None:
+    """What services and single containers have in common obeys the same rules."""
+    container = spec.task.container
+    container.env[:] = [text for text in container.env if "=" in text]  # the others have no value on the client's host
+    if spec.task.log.name and spec.task.log.name not in OPTIONS:
+        raise InvalidArgument(f"logger: no log driver named '{spec.task.log.name}' is registered")
+    for names in (container.capabilities_add, container.capabilities_drop):
+        names[:] = [capability(name, "capability") for name in names]
+    checked = types.ServiceSpec(name="container", task=spec.task)
+    checked.mode.replicated.replicas = 1
+    if is_bare_id(container.image):  # a service needs a name
+        checked.task.container.image = f"sha256:{container.image}"
+    try:
+        for setting in settings():
+            setting.check(checked)
+    except InvalidArgument as error:
+        raise InvalidArgument(_with_dockers_name(str(error))) from None
+    rule = spec.restart
+    if rule.name not in RESTARTS:
+        raise InvalidArgument(
+            f"invalid restart policy: unknown policy '{rule.name}'; use one of {', '.join(RESTARTS[1:])}"
+        )
+    if rule.maximum and rule.name != "on-failure":
+        raise InvalidArgument("invalid restart policy: maximum retry count can only be used with 'on-failure'")
+    if spec.auto_remove and rule.name not in ("", "no"):
+        raise InvalidArgument("can't create 'AutoRemove' container with restart policy")
+
+
+def _with_dockers_name(complaint: str) -> str:
+    """`task.limits.memory_bytes: …` becomes `HostConfig.Memory: …`."""
+    for field in CONTAINER_FIELDS:
+        if complaint.startswith(tuple(field.path + end for end in ":[.")):
+            return field.json + complaint.removeprefix(field.path)
+    return complaint
+
+
+# ------------------------------------------------------------------------------------------------------------ and back
+
+
+def sent_document(spec: containers.LocalContainerSpec) -> Loose:
+    """The body that makes such a container: as a client sent it, else in the shortest way."""
+    made: Loose = parse((spec.document or json.dumps(shown_container(spec))).encode())
+    return made
+
+
+def shown_container(spec: containers.LocalContainerSpec) -> Json:
+    found: Json = {"Image": spec.task.container.image, "HostConfig": {"NetworkMode": spec.network_mode or BRIDGE}}
+    for field in CONTAINER_FIELDS:
+        value = value_at(spec, field.path)
+        if value is not None:
+            put(found, field.json, field.codec.show(value))
+    host, limits = found["HostConfig"], spec.task.limits
+    if limits.HasField("swap_bytes"):
+        host["MemorySwap"] = -1 if limits.swap_bytes < 0 else limits.memory_bytes + limits.swap_bytes
+    if limits.HasField("memory_swappiness"):
+        host["MemorySwappiness"] = limits.memory_swappiness
+    security = [*(NO_NEW_PRIVILEGES[:1] if spec.task.container.no_new_privileges else ()), *spec.host.security_options]
+    if security:
+        host["SecurityOpt"] = security
+    if spec.endpoints:
+        found["NetworkingConfig"] = {"EndpointsConfig": dict(_endpoints(spec))}
+    return found
+
+
+def _endpoints(spec: containers.LocalContainerSpec) -> Iterator[tuple[str, Json]]:
+    for one in spec.endpoints:
+        settings: dict[str, Any] = {"Aliases": list(one.aliases), "Links": list(one.links), "MacAddress": one.mac}
+        if addresses := asked_addresses(one):
+            settings["IPAMConfig"] = addresses
+        yield one.network, settings
+
+
+def asked_addresses(one: containers.LocalEndpointSpec) -> Json:
+    """Docker's `IPAMConfig`."""
+    found = {"IPv4Address": one.address, "IPv6Address": one.address6, "LinkLocalIPs": list(one.link_local)}
+    return {key: value for key, value in found.items() if value}
+
+
+def changed_container(spec: containers.LocalContainerSpec, changes: Loose) -> containers.LocalContainerSpec:
+    """After `docker update`, whose body has limits and the restart policy, as `HostConfig` has them."""
+    document = sent_document(spec)
+    host = document.get("HostConfig") or Loose()
+    spelled = {key.lower(): key for key in host}
+    for key, value in changes.items():
+        if says_something(value) and value != 0 and not (key.lower() == "restartpolicy" and not value.get("Name")):
+            host[key if key in host else spelled.get(key.lower(), key)] = value
+    document[document.key("HostConfig")] = host
+    return read_container(document)

@@ -1,0 +1,62 @@
+"""Events of a node as Docker's JSON has them. Pure."""
+
+from __future__ import annotations
+
+from swarm.filters import Filters, matches
+from swarm.v1 import containers_pb2 as containers
+
+from orchestrator.docker.parts import Json
+
+FILTERS = (
+    *(
+        "container",
+        "daemon",
+        "event",
+        "image",
+        "label",
+        "network",
+        "node",
+        "plugin",
+        "scope",
+        "service",
+        "type",
+        "volume",
+    ),
+    *("config", "secret"),
+)
+_TYPES = ("container", "image", "network", "volume")
+
+
+def shown_event(event: containers.LocalEvent) -> Json:
+    """`status`, `id` and `from` are of older versions; some clients still read them."""
+    old = {"status": event.action, "id": event.id} if event.type in ("container", "image") else {}
+    if event.type == "container":
+        old["from"] = event.attributes.get("image", "")
+    return {
+        **old,
+        "Type": event.type,
+        "Action": event.action,
+        "Actor": {"ID": event.id, "Attributes": dict(event.attributes)},
+        "scope": "local",
+        "time": event.at.seconds,
+        "timeNano": event.at.ToNanoseconds(),
+    }
+
+
+def is_wanted(event: containers.LocalEvent, filters: Filters) -> bool:
+    """`event=health_status` fits `health_status: healthy`."""
+    name = event.attributes.get("name", "")
+
+    def names(kind: str, word: str) -> bool:
+        if event.type == kind:
+            return word == name or event.id.startswith(word)
+        return kind in event.attributes and word in (event.attributes[kind], event.attributes[kind].partition(":")[0])
+
+    fits = {
+        "type": lambda word: word == event.type,
+        "event": lambda word: word in (event.action, event.action.partition(":")[0]),
+        "scope": lambda word: word == "local",
+        **{kind: lambda word, kind=kind: names(kind, word) for kind in _TYPES},
+        **dict.fromkeys(("service", "node", "secret", "config", "plugin"), lambda word: False),
+    }
+    return matches(filters, fits, event.attributes)

@@ -1,0 +1,218 @@
+"""Images as Docker's JSON has them, and the progress of pulls, pushes and builds. Pure.
+
+The node knows images by their full names. Docker's clients use short ones: `alpine` for `docker.io/library/alpine`, or for what
+the swarm's default registry has under this name.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+
+from swarm.clock import seconds_of
+from swarm.filters import Filters, has_reference, is_true, matches
+from swarm.v1 import node_pb2 as node
+
+from orchestrator.docker.loose import Loose
+from orchestrator.docker.parts import Json, understood
+from orchestrator.docker.times import NEVER, moment, when
+
+PUBLIC = "docker.io/"
+FILTERS = ("dangling", "label", "label!", "reference", "before", "since", "until")
+NO_NAME = "<none>:<none>"
+
+
+def short_name(name: str, default_registry: str) -> str:
+    """`alpine:latest`, as somebody typed it."""
+    if default_registry:
+        return name.removeprefix(f"{default_registry}/")
+    return name.removeprefix(PUBLIC).removeprefix("library/") if name.startswith(PUBLIC) else name
+
+
+def as_typed(name: str) -> str:
+    """Clients write out the name of Docker Hub, whatever registry is the default one."""
+    return short_name(name.removeprefix("index."), "")
+
+
+def tagged(name: str, tag: str) -> str:
+    """From the two parts that clients send. A tag may be a digest."""
+    if not tag or "@" in name:
+        return as_typed(name)
+    return f"{as_typed(name)}{'@' if ':' in tag else ':'}{tag}"
+
+
+def names_of(image: node.ImageInfo, default_registry: str) -> tuple[list[str], list[str]]:
+    """Its tags and its names with digests."""
+    names = [short_name(name, default_registry) for name in image.names]
+    tags = [name for name in names if "@" not in name]
+    digests = {name for name in names if "@" in name}
+    if image.digest:
+        digests |= {f"{tag.rpartition(':')[0]}@{image.digest}" for tag in tags}
+    return tags, sorted(digests)
+
+
+def listed(image: node.ImageInfo, default_registry: str, version: tuple[int, int]) -> Json:
+    tags, digests = names_of(image, default_registry)
+    if not tags and version < (1, 43):
+        tags, digests = [NO_NAME], digests or ["<none>@<none>"]
+    return {
+        "Id": image.id,
+        "ParentId": "",
+        "RepoTags": tags,
+        "RepoDigests": digests,
+        "Created": image.created_at.seconds,
+        "Size": image.size_bytes,
+        "SharedSize": -1,
+        **({"VirtualSize": image.size_bytes} if version < (1, 44) else {}),
+        "Labels": dict(image.labels),
+        "Containers": image.containers or -1,
+    }
+
+
+def inspected(found: node.InspectImageResponse, default_registry: str, version: tuple[int, int]) -> Json:
+    image, document = found.image, json.loads(found.document or "{}")
+    tags, digests = names_of(image, default_registry)
+    config = {"Cmd": None, "Entrypoint": None, "Env": None, "Labels": None, **json.loads(found.config or "{}")}
+    return {
+        "Id": image.id,
+        "RepoTags": tags,
+        "RepoDigests": digests,
+        "Parent": document.get("parent") or "",
+        "Comment": document.get("comment") or "",
+        "Created": document.get("created") or when(image.created_at),
+        "DockerVersion": document.get("docker_version") or "",
+        "Author": document.get("author") or "",
+        "Config": config,
+        "ContainerConfig": config,  # in every version: Compose 1.29 asks for the newest, and crashes without it
+        **({"Container": document.get("container") or ""} if version < (1, 45) else {}),
+        "Architecture": found.architecture,
+        **({"Variant": document["variant"]} if document.get("variant") else {}),
+        "Os": found.os or "linux",
+        "Size": image.size_bytes,
+        **({"VirtualSize": image.size_bytes} if version < (1, 44) else {}),
+        "GraphDriver": {"Data": None, "Name": "overlay"},
+        "RootFS": {"Type": "layers", "Layers": list(found.layers)},
+        "Metadata": {"LastTagTime": NEVER},
+    }
+
+
+def history(found: node.InspectImageResponse, default_registry: str) -> list[Json]:
+    """The newest step first. Only it has the id and the names of the image."""
+    sizes = iter(found.layer_sizes)
+    steps: list[Json] = [
+        {
+            "Id": "<missing>",
+            "Created": _seconds(step.get("created")),
+            "CreatedBy": step.get("created_by") or "",
+            "Tags": None,
+            "Size": 0 if step.get("empty_layer") else next(sizes, 0),
+            "Comment": step.get("comment") or "",
+        }
+        for step in json.loads(found.document or "{}").get("history") or [Loose()]
+    ]
+    steps[-1] |= {"Id": found.image.id, "Tags": names_of(found.image, default_registry)[0] or None}
+    return steps[::-1]
+
+
+def _seconds(text: str | None) -> int:
+    try:
+        return int(datetime.fromisoformat(text or "").timestamp())
+    except ValueError:
+        return 0
+
+
+def chosen(
+    found: Iterable[node.ImageInfo], filters: Filters, default_registry: str, now: float
+) -> list[node.ImageInfo]:
+    """Raises InvalidArgument."""
+    newest = sorted(found, key=lambda image: image.created_at.ToNanoseconds(), reverse=True)
+    patterns = {"reference": [as_typed(pattern) for pattern in filters.get("reference", ())]}
+
+    def created(reference: str) -> float:
+        wanted = as_typed(reference)
+        for image in newest:
+            if wanted in _references(image, default_registry) or image.id.removeprefix("sha256:").startswith(wanted):
+                return seconds_of(image.created_at)
+        return 0.0
+
+    def is_wanted(image: node.ImageInfo) -> bool:
+        at, references = seconds_of(image.created_at), _references(image, default_registry)
+        fits = {
+            "dangling": lambda word: is_true(word) == (not names_of(image, default_registry)[0]),
+            "before": lambda reference: at < created(reference),
+            "since": lambda reference: at > created(reference),
+            "until": lambda text: at < moment(text, now),
+        }
+        return has_reference(patterns, references) and matches(filters, fits, image.labels)
+
+    with understood("filters"):
+        return [image for image in newest if is_wanted(image)]
+
+
+def _references(image: node.ImageInfo, default_registry: str) -> set[str]:
+    tags, digests = names_of(image, default_registry)
+    return {*tags, *digests, *(tag.rpartition(":")[0] for tag in tags)}
+
+
+# ----------------------------------------------------------------------------------------------------------- progress
+
+_BLOB = re.compile(r"Copying blob (?:sha256:)?([0-9a-f]{12})[0-9a-f]*(.*)")
+_WITHOUT_NEWS = (
+    *("Trying to pull", "Getting image source", "Copying config", "Writing manifest", "Storing signatures"),
+    "sha256:",  # the id of the image
+)
+_CACHED = "--> Using cache "
+_FAILED_STEP = re.compile(
+    r"the step `RUN (.*?)` failed: (?:exit status|process exited with status) ([0-9]+)", re.DOTALL
+)
+_STEP = re.compile(r"STEP ([0-9]+)(?:/([0-9]+))?: (.*)")
+
+
+def line_of(document: Json) -> bytes:
+    """As it is in a stream."""
+    return json.dumps(document).encode() + b"\r\n"
+
+
+def failure(sentence: str, code: int = 0) -> bytes:
+    detail = {"message": sentence, **({"code": code} if code else {})}
+    return line_of({"errorDetail": detail, "error": sentence})
+
+
+def transferred(lines: Iterable[str], *, push: bool = False) -> Iterator[Json]:
+    """Translates what the node says of the layers of an image."""
+    begun, done = ("Preparing", "Pushed") if push else ("Pulling fs layer", "Pull complete")
+    for line in lines:
+        blob = _BLOB.fullmatch(line)
+        if blob is not None:
+            skipped = "skipped" in blob[2]
+            status = ("Layer already exists" if push else "Already exists") if skipped else begun
+            yield {"status": status, "progressDetail": {}, "id": blob[1]}
+            if not skipped:
+                yield {"status": done, "progressDetail": {}, "id": blob[1]}
+        elif not line.startswith(_WITHOUT_NEWS):
+            yield {"status": line}
+
+
+def build_step(line: str, *, stderr: bool = False) -> str:
+    """What a client reads instead of a line of the node: `STEP 1/3: FROM alpine` → `Step 1/3 : FROM alpine`. Empty if it
+    reads nothing. Error output is red."""
+    found = _STEP.fullmatch(line)
+    if found is not None:
+        return f"Step {found[1]}/{found[2] or found[1]} : {found[3]}\n"
+    if not line or line.startswith(("COMMIT", "Successfully tagged ")):
+        return ""
+    if line.startswith(_CACHED):
+        return f" ---> Using cache\n ---> {line.removeprefix(_CACHED)[:12]}\n"
+    if line.startswith("--> "):
+        return f" -{line}\n"
+    return f"\x1b[91m{line}\n\x1b[0m" if stderr else f"{line}\n"
+
+
+def build_failure(sentence: str) -> bytes:
+    """Clients look for these words if a command failed."""
+    found = _FAILED_STEP.search(sentence)
+    if found is None:
+        return failure(sentence)
+    return failure(f"The command '/bin/sh -c {found[1]}' returned a non-zero code: {found[2]}", int(found[2]))

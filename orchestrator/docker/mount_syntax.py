@@ -1,0 +1,78 @@
+"""How `docker run` writes mounts: `-v SOURCE:TARGET:OPTIONS` and `--tmpfs TARGET:OPTIONS`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+
+from swarm.errors import InvalidArgument
+from swarm.specs.quantities import byte_count
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.docker.parts import Json, propagation
+
+_PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
+_WITHOUT_EFFECT = ("rw", "z", "Z", "cached", "delegated", "consistent", "default")  # no labels of SELinux here
+_OF_TMPFS = ("rw", "noexec", "nosuid", "nodev", "async", "relatime", "noatime", "nodiratime", "strictatime")
+
+
+def bind(text: str) -> types.Mount:
+    """A path of the host, or the name of a volume. Without a source it is an anonymous volume. Raises InvalidArgument."""
+    parts = text.split(":")
+    if len(parts) > 3 or not all(parts):
+        raise InvalidArgument(f"invalid volume specification: {text[:200]!r}")
+    source, target = (parts[0], parts[1]) if len(parts) > 1 else ("", parts[0])
+    if not target.startswith("/"):
+        raise InvalidArgument(
+            f"invalid volume specification: {text[:200]!r}: invalid mount path: {target!r} mount path must be absolute"
+        )
+    made = types.Mount(type=types.MOUNT_TYPE_VOLUME, source=source, target=target)
+    if source.startswith("/"):
+        made.type, made.create_source = types.MOUNT_TYPE_BIND, True
+    for word in parts[2].split(",") if len(parts) > 2 else ():
+        if word == "ro":
+            made.read_only = True
+        elif word in _PROPAGATIONS and made.create_source:
+            made.propagation = propagation(word)
+        elif word == "nocopy" and not made.create_source:
+            made.volume.no_copy = True
+            made.volume.spec.SetInParent()  # as mounts of services have it
+        elif word not in _WITHOUT_EFFECT:
+            raise InvalidArgument(f"invalid volume specification: {text[:200]!r}: invalid mode: {word}")
+    return made
+
+
+def tmpfs(target: str, options: str) -> types.Mount:
+    """Raises InvalidArgument."""
+    made = types.Mount(type=types.MOUNT_TYPE_TMPFS, target=target)
+    for option in filter(None, options.split(",")):
+        name, _, value = option.partition("=")
+        if name == "size" and not value.endswith("%"):
+            made.tmpfs_size_bytes = byte_count(value, f"size of the tmpfs {target}")
+        elif name == "mode" and re.fullmatch("[0-7]{1,5}", value):
+            made.tmpfs_mode = int(value, 8)
+        elif name in ("uid", "gid") and re.fullmatch("[0-9]{1,9}", value):
+            setattr(made, f"tmpfs_{name}", int(value))
+        elif option == "exec":
+            made.tmpfs_exec = True
+        elif option == "ro":
+            made.read_only = True
+        elif option not in _OF_TMPFS:
+            raise InvalidArgument(f"the tmpfs {target[:200]}: the option {option[:80]!r} is not known")
+    return made
+
+
+def mounts_of(binds: Iterable[str], temporary: Json, anonymous: Json) -> Iterator[types.Mount]:
+    """`anonymous`: the paths that are volumes if nothing else is mounted there."""
+    taken = set()
+    for made in (*map(bind, binds), *(tmpfs(target, options or "") for target, options in temporary.items())):
+        taken.add(made.target.rstrip("/"))
+        yield made
+    for target in anonymous:
+        if target.rstrip("/") not in taken:
+            yield bind(target)
+
+
+def modes(binds: Iterable[str]) -> dict[str, str]:
+    """The options as somebody wrote them, by target."""
+    return {parts[1]: parts[2] for parts in (text.split(":") for text in binds) if len(parts) == 3}

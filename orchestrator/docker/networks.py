@@ -1,0 +1,119 @@
+"""Networks of one node, between our messages and Docker's JSON. Pure."""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Mapping
+
+from swarm.errors import InvalidArgument
+from swarm.filters import Filters, has_name, is_true, matches
+from swarm.names import INGRESS_NETWORK
+from swarm.specs.networks import BUILTIN
+from swarm.v1 import containers_pb2 as containers
+
+from orchestrator.docker.loose import Loose, taken
+from orchestrator.docker.parts import Json, refuse_unknown, understood
+from orchestrator.docker.times import moment, when
+
+FILTERS = ("name", "id", "label", "driver", "scope", "type", "dangling")
+MTU = "com.docker.network.driver.mtu"
+_POOL = {"Subnet": "subnet", "Gateway": "gateway", "IPRange": "ip_range", "AuxiliaryAddresses": "reserved"}
+_IGNORED = ("checkduplicate", "scope", "ingress", "configonly", "ipam.driver", "enableipv4")
+
+
+def read_network(document: Loose) -> containers.LocalNetworkSpec:
+    """Raises InvalidArgument."""
+    with understood("the network"):
+        rest = copy.deepcopy(document)
+        ranges = taken(rest, "IPAM.Config") or ()
+        ipv6 = [one for one in ranges if ":" in (one.get("Subnet") or "")]
+        ipv4 = [one for one in ranges if one not in ipv6]
+        options = rest.pop("Options") or {}
+        spec = containers.LocalNetworkSpec(
+            name=rest.pop("Name") or "",
+            driver=rest.pop("Driver") or "bridge",
+            **_read_pool(ipv4),
+            internal=bool(rest.pop("Internal")),
+            attachable=bool(rest.pop("Attachable")),
+            labels=rest.pop("Labels") or {},
+            options=options,
+            mtu=int(options.get(MTU) or 0),
+            document=json.dumps(document),
+        )
+        if rest.pop("EnableIPv6"):  # without it, Docker ignores an IPv6 subnet
+            spec.ipv6.CopyFrom(containers.AddressPool(**_read_pool(ipv6)))
+        if taken(rest, "IPAM.Driver") not in (None, "", "default"):
+            raise InvalidArgument("addresses are managed by the driver default")
+        taken(rest, "IPAM.Options")  # the default driver has none, and ignores them in Docker too
+        refuse_unknown(rest, _IGNORED)
+    if not spec.name:
+        raise InvalidArgument("a network needs a name")
+    return spec
+
+
+def _read_pool(ranges: list[Loose]) -> Json:
+    """The fields for the addresses of one IP version."""
+    if len(ranges) > 1:
+        raise InvalidArgument("it has one subnet of each IP version")
+    rest = ranges[0] if ranges else Loose()
+    fields = {name: rest.pop(key) or None for key, name in _POOL.items()}
+    refuse_unknown({"IPAM.Config": rest})
+    return fields
+
+
+def _shown_pool(pool: containers.LocalNetworkSpec | containers.AddressPool) -> Json:
+    values = {key: getattr(pool, name) for key, name in _POOL.items()}
+    return {key: value if isinstance(value, str) else dict(value) for key, value in values.items() if value}
+
+
+def shown_network(each: containers.LocalNetwork, users: Mapping[str, containers.LocalContainer] | None = None) -> Json:
+    """`users`: the containers of the node, by id; lists go without them."""
+    spec = each.spec
+    return {
+        "Name": spec.name,
+        "Id": each.id,
+        "Created": when(each.created_at),
+        "Scope": "swarm" if spec.driver == "overlay" else "local",
+        "Driver": "null" if spec.driver == "none" else spec.driver or "bridge",
+        "EnableIPv4": True,
+        "EnableIPv6": spec.HasField("ipv6"),
+        "IPAM": {
+            "Driver": "default",
+            "Options": None,
+            "Config": [pool for pool in (_shown_pool(spec), _shown_pool(spec.ipv6)) if pool],
+        },
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "Ingress": spec.driver == "overlay" and spec.name == INGRESS_NETWORK,
+        "ConfigFrom": {"Network": ""},
+        "ConfigOnly": False,
+        "Containers": {id_: _endpoint(each, users[id_]) for id_ in each.containers if users and id_ in users},
+        "Options": dict(spec.options),
+        "Labels": dict(spec.labels),
+    }
+
+
+def _endpoint(network: containers.LocalNetwork, container: containers.LocalContainer) -> Json:
+    found = next((one for one in container.endpoints if one.network_id == network.id), containers.LocalEndpoint())
+    return {
+        "Name": container.name,
+        "EndpointID": found.endpoint_id,
+        "MacAddress": found.mac,
+        "IPv4Address": f"{found.address}/{found.prefix_length}" if found.address else "",
+        "IPv6Address": found.cidr6,
+    }
+
+
+def is_wanted(each: containers.LocalNetwork, filters: Filters, now: float = 0.0) -> bool:
+    """Raises InvalidArgument."""
+    builtin = each.spec.name in BUILTIN
+    fits = {
+        "id": each.id.startswith,
+        "driver": lambda driver: driver == shown_network(each)["Driver"],
+        "scope": lambda scope: scope == shown_network(each)["Scope"],
+        "type": lambda kind: kind == ("builtin" if builtin else "custom"),
+        "until": lambda text: each.created_at.ToNanoseconds() < moment(text, now) * 1e9,
+        "dangling": lambda word: is_true(word) == (not each.containers and not builtin),
+    }
+    return has_name(filters, each.spec.name) and matches(filters, fits, each.spec.labels)

@@ -1,0 +1,280 @@
+"""The parts of service specs, and how each is written in the swarm's messages and in Docker's JSON."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from google.protobuf.duration_pb2 import Duration
+from google.protobuf.message import Message
+from swarm.errors import InvalidArgument
+from swarm.names import some_of
+from swarm.specs.networks import attachment_to, target_of
+from swarm.specs.values import Choice
+from swarm.v1 import types_pb2 as types
+
+Json = dict[str, Any]
+BOX = "TaskTemplate.ContainerSpec"
+# Settings of services that change nothing here if they have these values. Clients read them back.
+WITHOUT_EFFECT = {
+    f"{BOX}.Isolation": "default",
+    f"{BOX}.OpenStdin": True,  # services have no standard input
+    f"{BOX}.Privileges.SELinuxContext.Disable": True,  # containers have no labels of SELinux
+}
+# Fields that clients send without a meaning, or that the swarm finds out by itself.
+MEANINGLESS: dict[str, tuple[Any, ...]] = {
+    "TaskTemplate.Runtime": ("container",),
+    "BindOptions.Propagation": ("rprivate", "private"),  # of a mount
+    "BindOptions.ReadOnlyForceRecursive": (True,),  # read-only mounts always are
+    "Consistency": ("default", "consistent", "cached", "delegated"),  # of a mount; they are the same on Linux
+}
+
+
+class Codec(NamedTuple):
+    """Converts the value of a field. `read` gets what the JSON says."""
+
+    show: Callable[[Any], Any]
+    read: Callable[[Any], Any]
+
+
+def messages(show: Callable[[Any], Json], read: Callable[[Json], Message]) -> Codec:
+    """A list of messages. `show` writes back what `read` has understood. If something is missing there, the request
+    is refused."""
+
+    def read_all(values: Iterable[Json]) -> Iterator[Message]:
+        for value in values:
+            made = read(value)
+            refuse_unknown(value, {path.lower() for path, _ in _leaves(show(made))})
+            yield made
+
+    return Codec(lambda values: [show(value) for value in values], lambda values: list(read_all(values)))
+
+
+@contextmanager
+def understood(what: str) -> Iterator[None]:
+    """Turns errors about the types of a client's values into InvalidArgument with the name of the part."""
+    try:
+        yield
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{what}: {error}") from error
+    except (TypeError, ValueError, LookupError, AttributeError, ArithmeticError, RecursionError) as error:
+        raise InvalidArgument(f"{what}: a value has the wrong type or is too large") from error
+
+
+def _list(values: Any) -> list[Any]:
+    if not isinstance(values, list):
+        raise TypeError("not a list")
+    return values
+
+
+def choice_of(enum: Any) -> Codec:
+    choice = Choice(enum)
+    return Codec(choice.show, lambda word: choice.parse(word, "the value"))
+
+
+def nanoseconds(count: int) -> Duration:
+    made = Duration()
+    made.FromNanoseconds(count)
+    return made
+
+
+SAME = Codec(lambda value: value, lambda value: value)
+LIST = Codec(list, _list)
+PAIRS = Codec(dict, dict)
+SPAN = Codec(lambda value: value.ToNanoseconds(), nanoseconds)
+RATIO = Codec(lambda value: float(f"{value:.6g}"), float)
+
+
+# ----------------------------------------------------------------------------------------------------- lists of messages
+
+
+def _port(port: types.PortConfig) -> Json:
+    shown = {
+        "Name": port.name,
+        "Protocol": _PROTOCOL.show(port.protocol) or "tcp",
+        "TargetPort": port.target_port,
+        "PublishedPort": port.published_port,
+        "PublishMode": _PUBLISH.show(port.mode) or "ingress",
+    }
+    return {key: value for key, value in shown.items() if value}
+
+
+def _read_port(port: Json) -> types.PortConfig:
+    return types.PortConfig(
+        name=port.get("Name", ""),
+        protocol=_PROTOCOL.read(port.get("Protocol") or "tcp"),
+        target_port=port.get("TargetPort", 0),
+        published_port=port.get("PublishedPort", 0),
+        mode=_PUBLISH.read(port.get("PublishMode") or "ingress"),
+    )
+
+
+def file_reference(kind: str, home: str) -> Codec:
+    """A secret or config as a file. `home` is where files are without a path."""
+
+    def show(used: types.FileReference) -> Json:
+        file = {
+            "Name": used.target or used.name,
+            "UID": str(used.uid),
+            "GID": str(used.gid),
+            "Mode": used.mode or 0o444,
+        }
+        return {"File": file, f"{kind}ID": used.id, f"{kind}Name": used.name}
+
+    def read(used: Json) -> types.FileReference:
+        file, name = used.get("File") or {}, used.get(f"{kind}Name", "")
+        target = file.get("Name") or name
+        return types.FileReference(
+            id=used.get(f"{kind}ID", ""),
+            name=name,
+            target=target if target.startswith("/") or target == name else f"{home}{target}",
+            uid=int(file.get("UID") or 0),
+            gid=int(file.get("GID") or 0),
+            mode=file.get("Mode", 0),
+        )
+
+    return messages(show, read)
+
+
+def _mount(mount: types.Mount) -> Json:
+    shown: Json = {"Type": _MOUNT.show(mount.type) or "bind", "Source": mount.source, "Target": mount.target}
+    if mount.read_only:
+        shown["ReadOnly"] = True
+    options = {"Propagation": mount.propagation, "CreateMountpoint": mount.create_source}
+    if any(options.values()):
+        shown["BindOptions"] = {key: value for key, value in options.items() if value}
+    if mount.type == types.MOUNT_TYPE_TMPFS:
+        owner = [[name, str(id_)] for name, id_ in (("uid", mount.tmpfs_uid), ("gid", mount.tmpfs_gid)) if id_]
+        flags = [*owner, *([["exec"]] if mount.tmpfs_exec else [])]
+        if flags or mount.tmpfs_size_bytes or mount.tmpfs_mode:
+            shown["TmpfsOptions"] = {"SizeBytes": mount.tmpfs_size_bytes, "Mode": mount.tmpfs_mode}
+        if flags:
+            shown["TmpfsOptions"]["Options"] = flags
+    if mount.type == types.MOUNT_TYPE_VOLUME and mount.HasField("volume"):
+        spec = mount.volume.spec
+        shown["VolumeOptions"] = {
+            "NoCopy": mount.volume.no_copy,
+            "Subpath": mount.volume.subpath,
+            "Labels": dict(spec.labels),
+            "DriverConfig": {"Name": spec.driver, "Options": dict(spec.options)},
+        }
+    return shown
+
+
+def _read_mount(mount: Json) -> types.Mount:
+    made = types.Mount(
+        type=_MOUNT.read(mount.get("Type", "bind")),
+        source=mount.get("Source", ""),
+        target=mount.get("Target", ""),
+        read_only=mount.get("ReadOnly", False),
+    )
+    bind, tmpfs, volume = (mount.get(f"{kind}Options") or {} for kind in ("Bind", "Tmpfs", "Volume"))
+    made.create_source, made.propagation = bind.get("CreateMountpoint", False), propagation(bind.get("Propagation"))
+    made.tmpfs_size_bytes, made.tmpfs_mode = tmpfs.get("SizeBytes", 0), tmpfs.get("Mode", 0)
+    for name, *value in tmpfs.get("Options") or ():
+        if name in ("uid", "gid") and len(value) == 1:
+            setattr(made, f"tmpfs_{name}", int(value[0]))
+        elif name == "exec":
+            made.tmpfs_exec = True
+        elif name != "noexec":
+            raise InvalidArgument(f"the swarm does not know the option {name!r} of a tmpfs")
+    if volume:
+        driver = volume.get("DriverConfig") or {}
+        made.volume.no_copy, made.volume.subpath = volume.get("NoCopy", False), volume.get("Subpath", "")
+        made.volume.spec.driver = driver.get("Name", "")
+        made.volume.spec.options.update(driver.get("Options") or {})
+        made.volume.spec.labels.update(volume.get("Labels") or {})
+    return made
+
+
+def propagation(word: str | None) -> str:
+    """Of a bind mount. Empty if it is as usual: nothing that is mounted later is passed on."""
+    return "" if word in (None, "", "private", "rprivate") else str(word)
+
+
+def _network(used: types.NetworkAttachmentConfig) -> Json:
+    optional = {"Aliases": list(used.aliases), "DriverOpts": dict(used.driver_options)}
+    return {"Target": target_of(used), **{key: value for key, value in optional.items() if value}}
+
+
+def _read_network(used: Json) -> types.NetworkAttachmentConfig:
+    made = attachment_to(used["Target"], used.get("Aliases") or ())
+    for key, value in (used.get("DriverOpts") or {}).items():
+        if not key.startswith("com.docker."):  # Docker acts on its own options, so `messages` must refuse them
+            made.driver_options[key] = value
+    return made
+
+
+def generic_resource(resource: types.GenericResource) -> Json:
+    if resource.wanted_id:
+        return {"NamedResourceSpec": {"Kind": resource.kind, "Value": resource.wanted_id}}
+    return {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.count}}
+
+
+def _read_generic(resource: Json) -> types.GenericResource:
+    if named := resource.get("NamedResourceSpec"):
+        return types.GenericResource(kind=named["Kind"], count=1, wanted_id=named["Value"])
+    wanted = resource["DiscreteResourceSpec"]
+    return types.GenericResource(kind=wanted["Kind"], count=wanted["Value"])
+
+
+def _ulimit(limit: types.Ulimit) -> Json:
+    return {"Name": limit.name, "Soft": limit.soft, "Hard": limit.hard}
+
+
+def _read_ulimit(limit: Json) -> types.Ulimit:
+    return types.Ulimit(name=limit["Name"], soft=limit.get("Soft", 0), hard=limit.get("Hard", 0))
+
+
+def _platform(platform: types.Platform) -> Json:
+    shown = {"Architecture": platform.architecture, "OS": platform.os}
+    return {key: value for key, value in shown.items() if value}
+
+
+def _read_platform(platform: Json) -> types.Platform:
+    return types.Platform(architecture=platform.get("Architecture", ""), os=platform.get("OS", ""))
+
+
+_PROTOCOL, _PUBLISH, _MOUNT = choice_of(types.PortProtocol), choice_of(types.PublishMode), choice_of(types.MountType)
+PORTS = messages(_port, _read_port)
+NETWORKS = messages(_network, _read_network)
+GENERIC = messages(generic_resource, _read_generic)
+ULIMITS = messages(_ulimit, _read_ulimit)
+PLATFORMS = messages(_platform, _read_platform)
+MOUNTS = messages(_mount, _read_mount)
+SECRETS, CONFIGS = file_reference("Secret", "/run/secrets/"), file_reference("Config", "/")
+SPREAD = Codec(
+    lambda keys: [{"Spread": {"SpreadDescriptor": key}} for key in keys],
+    lambda preferences: [one["Spread"]["SpreadDescriptor"] for one in preferences],
+)
+
+
+# ---------------------------------------------------------------------------------------------- what nobody understands
+
+
+def says_something(value: Any) -> bool:
+    """0 does, as the parallelism of updates."""
+    return value is not False and value not in (None, "", [], {})
+
+
+def _leaves(document: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any]]:
+    for key, value in document.items():
+        here = f"{path[:200]}.{key}" if path else key  # each value below a huge key would get a copy of it
+        if isinstance(value, dict):
+            yield from _leaves(value, here)
+        elif says_something(value) and value != 0:
+            yield here, value
+
+
+def refuse_unknown(document: Json, known: Collection[str] = ()) -> None:
+    """`known`: paths in lower case."""
+    unknown = [
+        path for path, value in _leaves(document) if path.lower() not in known and not _is_meaningless(path, value)
+    ]
+    if unknown:
+        raise InvalidArgument(f"the swarm does not know {some_of(sorted(unknown))[:1000]}; leave it out")
+
+
+def _is_meaningless(path: str, value: Any) -> bool:
+    return value in MEANINGLESS.get(path, ())

@@ -1,0 +1,142 @@
+"""Service specs between the swarm's messages and Docker's JSON.
+
+Clients read a spec, change a part, and send all of it back. So one table serves both directions. If a request wants
+something that the swarm cannot do, it is refused. Ignoring it would surprise people.
+"""
+
+from __future__ import annotations
+
+import copy
+import json
+
+from google.protobuf.message import Message
+from swarm.errors import InvalidArgument
+from swarm.specs.modes import mode_name
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.docker.loose import Loose, parse, put, taken
+from orchestrator.docker.parts import BOX, NETWORKS, WITHOUT_EFFECT, Json, refuse_unknown, says_something, understood
+from orchestrator.docker.paths import assign, value_at
+from orchestrator.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS
+
+_TRANSLATED = tuple(field for field in FIELDS if field.path)
+
+
+def shown_spec(spec: types.ServiceSpec) -> Json:
+    found: Json = {"Labels": {}, "TaskTemplate": {"ContainerSpec": {}, "Runtime": "container"}}
+    for field in _TRANSLATED:
+        value = value_at(spec, field.path)
+        if value is not None and not (spec.hides_platforms and field.path == "task.placement.platforms"):
+            put(found, field.json, field.codec.show(value))
+    for path in WITHOUT_EFFECT.keys() & spec.without_effect:
+        put(found, path, WITHOUT_EFFECT[path])
+    container = spec.task.container
+    image = container.image
+    if container.image_digest and "@" not in image:
+        tag = "" if ":" in image.rpartition("/")[2] else ":latest"
+        image = f"{image}{tag}@{container.image_digest}"
+    found["TaskTemplate"]["ContainerSpec"]["Image"] = image
+    found["TaskTemplate"].setdefault("ForceUpdate", 0)
+    found["Mode"] = _mode(spec)
+    found.setdefault("EndpointSpec", {}).setdefault("Mode", "vip")
+    for key, config in (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback)):
+        if config.ByteSize():
+            found.setdefault(key, {})["Parallelism"] = 0 if config.all_at_once else config.parallelism or 1
+    return found
+
+
+def read_spec(document: Loose) -> types.ServiceSpec:
+    """Raises InvalidArgument for what the swarm cannot do."""
+    with understood("the service"):
+        rest, spec = copy.deepcopy(document), types.ServiceSpec()
+    for field in _TRANSLATED:
+        with understood(field.json):
+            value = taken(rest, field.json)
+            if says_something(value):
+                assign(spec, field.path, field.codec.read(value))
+    for path, harmless in WITHOUT_EFFECT.items():
+        with understood(path):
+            value = taken(rest, path)
+        if value == harmless:
+            spec.without_effect.append(path)
+        else:
+            refuse_unknown({path: value})
+    with understood(f"{BOX}.Image"):
+        image, _, digest = (taken(rest, f"{BOX}.Image") or "").partition("@")
+        spec.task.container.image = image if not digest or ":" in image.rpartition("/")[2] else f"{image}@{digest}"
+        spec.task.container.image_digest = digest
+    with understood("Mode"):
+        _read_mode(spec, taken(rest, "Mode") or Loose(Replicated=Loose()))
+    with understood("Networks"):  # an older place
+        spec.task.networks.extend(NETWORKS.read(taken(rest, "Networks") or ()))
+    for key, config in (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback)):
+        with understood(f"{key}.Parallelism"):
+            parallelism = taken(rest, f"{key}.Parallelism")
+            if parallelism is not None:
+                config.parallelism, config.all_at_once = parallelism, parallelism == 0
+    for key in ("version", "registryAuthFrom", "rollback", "authconfig"):  # dockerode repeats its options in the body
+        rest.pop(key)
+    refuse_unknown(rest)
+    return spec
+
+
+def as_sent_back(spec: types.ServiceSpec) -> types.ServiceSpec:
+    """What a client's request says if the client reads the spec and changes nothing."""
+    return read_spec(parse(json.dumps(shown_spec(spec)).encode()))
+
+
+def keep_unchanged(new: Message, unchanged: Message, before: Message) -> None:
+    """Takes each field from `before` that is the same in `new` and `unchanged`. So settings that Docker does not
+    know, or writes in another way, stay as they are."""
+    sent, read, kept = ({field.name: value for field, value in one.ListFields()} for one in (new, unchanged, before))
+    for name in {*sent, *read, *kept}:
+        if sent.get(name) == read.get(name):
+            new.ClearField(name)
+            if name in kept:
+                new.MergeFrom(type(new)(**{name: kept[name]}))
+        elif isinstance(sent.get(name), Message):
+            keep_unchanged(getattr(new, name), getattr(unchanged, name), getattr(before, name))
+
+
+def with_defaults(spec: Json) -> Json:
+    """Adds Docker's defaults for settings that are not set."""
+    found = copy.deepcopy(spec)
+    task = found["TaskTemplate"]
+    task["ContainerSpec"].setdefault("StopGracePeriod", 10 * SECOND)
+    task.setdefault("RestartPolicy", {"Condition": "any", "Delay": 5 * SECOND, "MaxAttempts": 0})
+    for key in ("UpdateConfig", "RollbackConfig"):
+        found[key] = {**UPDATE_DEFAULTS, **found.get(key, {})}
+    return found
+
+
+def _mode(spec: types.ServiceSpec) -> Json:
+    name = mode_name(spec)
+    kind = next(kind for kind, own in MODES.items() if own == name)
+    if name == "replicated":
+        return {kind: {"Replicas": spec.mode.replicated.replicas}}
+    if name == "replicated-job":
+        job = spec.mode.replicated_job
+        return {
+            kind: {
+                "MaxConcurrent": job.max_concurrent or job.total_completions,
+                "TotalCompletions": job.total_completions,
+            }
+        }
+    return {kind: {}}
+
+
+def _read_mode(spec: types.ServiceSpec, mode: Loose) -> None:
+    given = [(kind, fields) for kind, fields in mode.items() if fields is not None]
+    kinds = [kind for kind in MODES if [kind.lower()] == [name.lower() for name, _ in given]]
+    if not kinds:
+        raise InvalidArgument(f"write one of {', '.join(MODES)}")
+    fields = given[0][1] or Loose()
+    getattr(spec.mode, MODES[kinds[0]].replace("-", "_")).SetInParent()
+    if kinds == ["Replicated"]:
+        replicas = fields.pop("Replicas")
+        spec.mode.replicated.replicas = 1 if replicas is None else replicas
+    if kinds == ["ReplicatedJob"]:
+        concurrent = fields.pop("MaxConcurrent") or 1
+        spec.mode.replicated_job.max_concurrent = concurrent
+        spec.mode.replicated_job.total_completions = fields.pop("TotalCompletions") or concurrent
+    refuse_unknown(fields)

@@ -1,0 +1,327 @@
+"""The swarm's objects as Docker's JSON has them. Pure."""
+
+from __future__ import annotations
+
+import base64
+import ipaddress
+from collections.abc import Iterable, Mapping
+
+from swarm.names import ENROLMENT_PORT, PREDEFINED_NETWORKS, VXLAN_PORT
+from swarm.specs.modes import is_job
+from swarm.specs.wording import enum_word
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.docker.parts import PORTS, Json, generic_resource
+from orchestrator.docker.service_spec import shown_spec
+from orchestrator.docker.times import when
+
+DAY = 86_400_000_000_000  # nanoseconds
+MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # `info` and nodes use the kernel's words
+RAFT = {  # Docker's names for the fields of RaftSettings
+    "SnapshotInterval": "snapshot_interval",
+    "LogEntriesForSlowFollowers": "kept_entries",
+    "KeepOldSnapshots": "kept_snapshots",
+    "ElectionTick": "election_tick",
+    "HeartbeatTick": "heartbeat_tick",
+}
+_UPDATES = {
+    types.UPDATE_STATE_ROLLBACK_STARTED: "rollback_started",
+    types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback_paused",
+    types.UPDATE_STATE_ROLLBACK_COMPLETED: "rollback_completed",
+}
+Networks = Mapping[str, types.Network]  # by id
+
+
+def _head(id_: str, meta: types.Meta) -> Json:
+    return {
+        "ID": id_,
+        "Version": {"Index": meta.version},
+        "CreatedAt": when(meta.created_at),
+        "UpdatedAt": when(meta.updated_at),
+    }
+
+
+# ---------------------------------------------------------------------------------------------------------------- nodes
+
+
+def node(each: types.Node, members: Iterable[control.RaftMemberInfo] = ()) -> Json:
+    """`members`: the managers as the leader sees them."""
+    described, member = each.description, next((one for one in members if one.node_id == each.id), None)
+    found = {
+        **_head(each.id, each.meta),
+        "Spec": node_spec(each),
+        "Description": {
+            "Hostname": described.hostname,
+            "Platform": {"Architecture": machine(described.architecture), "OS": described.os or "linux"},
+            "Resources": {
+                "NanoCPUs": described.resources.nano_cpus,
+                "MemoryBytes": described.resources.memory_bytes,
+                "GenericResources": list(map(generic_resource, described.resources.generic)),
+            },
+            "Engine": {
+                "EngineVersion": described.engine_version,
+                "Labels": dict(described.engine_labels),
+                "Plugins": [],
+            },
+        },
+        "Status": {
+            "State": enum_word(types.NodeState.DESCRIPTOR, each.status.state) or "unknown",
+            "Message": each.status.message,
+            "Addr": described.address,
+        },
+    }
+    if each.role == types.NODE_ROLE_MANAGER:
+        found["ManagerStatus"] = {
+            "Leader": member is not None and member.leader,
+            "Reachability": "reachable" if member is not None and member.reachable else "unreachable",
+            "Addr": joined_at(each.manager.address),
+        }
+    return found
+
+
+def joined_at(address: str) -> str:
+    """Where hosts join at a manager. `docker swarm init` prints it."""
+    return f"{address.rpartition(':')[0]}:{ENROLMENT_PORT}"
+
+
+def node_spec(each: types.Node) -> Json:
+    return {
+        "Name": each.spec.name,
+        "Labels": dict(each.spec.labels),
+        "Role": enum_word(types.NodeRole.DESCRIPTOR, each.spec.desired_role or each.role) or "worker",
+        "Availability": enum_word(types.Availability.DESCRIPTOR, each.spec.availability) or "active",
+    }
+
+
+def machine(architecture: str) -> str:
+    return MACHINES.get(architecture, architecture)
+
+
+# -------------------------------------------------------------------------------------------------------------- services
+
+
+def service(summary: control.ServiceSummary, networks: Networks) -> Json:
+    each = summary.service
+    spec = shown_spec(each.spec)
+    found = {
+        **_head(each.id, each.meta),
+        "Spec": spec,
+        "Endpoint": {
+            "Spec": spec["EndpointSpec"],
+            "Ports": PORTS.show(each.published_ports),
+            "VirtualIPs": [
+                {"NetworkID": ip.network_id, "Addr": with_prefix(ip.address, networks.get(ip.network_id))}
+                for ip in each.virtual_ips
+            ],
+        },
+        "ServiceStatus": {
+            "RunningTasks": summary.running,
+            "DesiredTasks": summary.desired,
+            "CompletedTasks": summary.completed,
+        },
+    }
+    if each.update_status.state:
+        found["UpdateStatus"] = {
+            "State": _UPDATES.get(each.update_status.state)
+            or enum_word(types.UpdateState.DESCRIPTOR, each.update_status.state),
+            "StartedAt": when(each.update_status.started_at),
+            "CompletedAt": when(each.update_status.completed_at),
+            "Message": each.update_status.message,
+        }
+    if is_job(each.spec) and each.runs:
+        found["JobStatus"] = {
+            "JobIteration": {"Index": each.runs[-1].number},
+            "LastExecution": when(each.runs[-1].started_at),
+        }
+    return found
+
+
+def with_prefix(address: str, of: types.Network | None) -> str:
+    """Clients refuse addresses without the length of their network's prefix."""
+    return f"{address}/{ipaddress.ip_network(of.subnet).prefixlen if of is not None and of.subnet else 32}"
+
+
+def task(each: types.Task, spec: types.ServiceSpec, networks: Networks) -> Json:
+    """`spec`: that of the task's revision."""
+    status = each.status
+    found = {
+        **_head(each.id, each.meta),
+        "Labels": {},
+        "Spec": shown_spec(spec)["TaskTemplate"],
+        "ServiceID": each.service_id,
+        "NodeID": each.node_id,
+        "Status": {
+            "Timestamp": when(status.at),
+            "State": _task_state(status.state),
+            "Message": status.message or _task_state(status.state),
+            "ContainerStatus": {
+                "ContainerID": status.container.container_id,
+                "PID": status.container.pid,
+                "ExitCode": status.container.exit_code,
+            },
+            "PortStatus": {"Ports": PORTS.show(each.host_ports)} if each.host_ports else {},
+        },
+        "DesiredState": _task_state(each.desired_state),
+        "NetworksAttachments": [
+            {"Network": attached_network(networks[one.network_id]), "Addresses": [one.address]}
+            for one in each.attachments
+            if one.network_id in networks
+        ],
+        "GenericResources": list(map(generic_resource, each.resources)),
+    }
+    if each.slot:
+        found["Slot"] = each.slot
+    if status.error:
+        found["Status"]["Err"] = status.error
+    if each.run:
+        found["JobIteration"] = {"Index": each.run}
+    return found
+
+
+def _task_state(state: types.TaskState.ValueType) -> str:
+    return enum_word(types.TaskState.DESCRIPTOR, state) or "new"
+
+
+# -------------------------------------------------------------------------------------------------------------- networks
+
+
+def network(each: types.Network) -> Json:
+    addresses = {"Subnet": each.subnet, "Gateway": each.gateway}
+    return {
+        "Name": each.spec.name,
+        "Id": each.id,
+        "Created": when(each.meta.created_at),
+        "Scope": "swarm",
+        "Driver": each.spec.driver or "overlay",
+        "EnableIPv6": False,
+        "IPAM": {"Driver": "default", "Options": None, "Config": [addresses] if each.subnet else []},
+        "Internal": each.spec.internal,
+        "Attachable": each.spec.attachable,
+        "Ingress": each.spec.ingress,
+        "ConfigFrom": {"Network": ""},
+        "ConfigOnly": False,
+        "Containers": {},
+        "Options": dict(each.spec.options),
+        "Labels": dict(each.spec.labels),
+    }
+
+
+def predefined_networks() -> list[types.Network]:
+    """`host` and `none`: services may name them, but the managers have no objects for them."""
+    return [
+        types.Network(id=name, spec=types.NetworkSpec(name=name, driver={"none": "null"}.get(name, name)))
+        for name in PREDEFINED_NETWORKS
+    ]
+
+
+def attached_network(each: types.Network) -> Json:
+    """As it is in tasks."""
+    return {
+        **_head(each.id, each.meta),
+        "Spec": {
+            "Name": each.spec.name,
+            "Labels": dict(each.spec.labels),
+            "DriverConfiguration": {"Name": "overlay"},
+            "Ingress": each.spec.ingress,
+            "Attachable": each.spec.attachable,
+            "Internal": each.spec.internal,
+            "Scope": "swarm",
+        },
+        "DriverState": {"Name": "overlay", "Options": dict(each.spec.options)},
+        "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": [{"Subnet": each.subnet, "Gateway": each.gateway}]},
+    }
+
+
+# --------------------------------------------------------------------------------------------------- secrets and configs
+
+
+def file(each: types.Secret | types.Config) -> Json:
+    """A secret or a config. The managers leave out the content of secrets."""
+    spec: Json = {"Name": each.spec.name, "Labels": dict(each.spec.labels)}
+    if each.spec.data:
+        spec["Data"] = base64.b64encode(each.spec.data).decode()
+    if each.spec.template_driver:
+        spec["Templating"] = {"Name": each.spec.template_driver}
+    return {**_head(each.id, each.meta), "Spec": spec}
+
+
+def event(each: types.Event) -> Json:
+    attributes = dict(each.attributes)
+    for key in ("updatestate.old", "updatestate.new"):
+        if key in attributes:
+            attributes[key] = attributes[key].replace(" ", "_")
+    return {
+        "Type": each.type,
+        "Action": each.action,
+        "Actor": {"ID": each.id, "Attributes": attributes},
+        "scope": "swarm",
+        "time": each.at.seconds,
+        "timeNano": each.at.ToNanoseconds(),
+    }
+
+
+def described(info: control.GetInfoResponse, cluster: types.Cluster, nodes: Iterable[types.Node]) -> Json:
+    """For `docker info`. The host is that of the manager that answered."""
+    known = {each.id: each for each in nodes}
+    here = known.get(info.node_id, types.Node()).description
+    managers = [each for each in known.values() if each.role == types.NODE_ROLE_MANAGER]
+    return {
+        "ID": info.node_id,
+        "Name": here.hostname,
+        "ServerVersion": info.version,
+        "OperatingSystem": "Linux",
+        "OSType": "linux",
+        "OSVersion": "",
+        "Architecture": machine(here.architecture),
+        "KernelVersion": here.kernel,
+        "NCPU": here.resources.nano_cpus // 1_000_000_000,
+        "MemTotal": here.resources.memory_bytes,
+        "Driver": "overlay",
+        "DriverStatus": [],
+        "LoggingDriver": "json-file",
+        "Labels": [f"{key}={value}" for key, value in here.engine_labels.items()],
+        "Plugins": {
+            "Volume": ["local"],
+            "Network": ["overlay", *PREDEFINED_NETWORKS],
+            "Authorization": None,
+            "Log": [],
+        },
+        "RegistryConfig": {"IndexConfigs": {}, "InsecureRegistryCIDRs": [], "Mirrors": []},
+        "Warnings": [],
+        "Swarm": {
+            "NodeID": info.node_id,
+            "NodeAddr": here.address,
+            "LocalNodeState": "active",
+            "ControlAvailable": True,
+            "Error": "" if info.leader_id else "the managers have no leader",
+            "RemoteManagers": [{"NodeID": each.id, "Addr": joined_at(each.manager.address)} for each in managers],
+            "Nodes": info.nodes,
+            "Managers": info.managers,
+            "Cluster": swarm(cluster),
+        },
+    }
+
+
+def swarm(cluster: types.Cluster) -> Json:
+    return {
+        **_head(cluster.id, cluster.meta),
+        "Spec": {
+            "Name": cluster.spec.name,
+            "Labels": dict(cluster.spec.labels),
+            "Orchestration": {"TaskHistoryRetentionLimit": cluster.spec.task_history_limit or 5},
+            "Raft": {key: value for key, name in RAFT.items() if (value := getattr(cluster.spec.raft, name))},
+            "Dispatcher": {"HeartbeatPeriod": cluster.spec.heartbeat_period.ToNanoseconds() or 1_000_000_000},
+            "CAConfig": {
+                "NodeCertExpiry": cluster.spec.node_certificate_validity.ToNanoseconds() or 90 * DAY,
+                "ForceRotate": cluster.spec.force_rotate,
+            },
+            "TaskDefaults": {},
+            "EncryptionConfig": {"AutoLockManagers": cluster.spec.autolock},
+        },
+        "TLSInfo": {"TrustRoot": cluster.ca.certificate_pem.decode()},
+        "RootRotationInProgress": bool(cluster.ca.cross_signed_pem),
+        "DefaultAddrPool": list(cluster.spec.address_pools) or ["10.0.0.0/8"],
+        "DataPathPort": cluster.spec.data_path_port or VXLAN_PORT,
+        "SubnetSize": cluster.spec.subnet_prefix_length or 20,
+    }

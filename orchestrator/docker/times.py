@@ -1,0 +1,48 @@
+"""Times and durations as Docker writes them."""
+
+from __future__ import annotations
+
+import math
+import re
+from datetime import UTC, datetime
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.clock import rfc3339, seconds_of
+from swarm.specs.quantities import duration
+
+NEVER = "0001-01-01T00:00:00Z"
+_MINUTE, _HOUR, _DAY = 60, 3600, 86400
+_DURATIONS = (  # below so many seconds: the words, and the length of their unit
+    (1, "Less than a second", 1),
+    (2, "1 second", 1),
+    (_MINUTE, "{} seconds", 1),
+    (2 * _MINUTE, "About a minute", 1),
+    (_HOUR, "{} minutes", _MINUTE),
+    (2 * _HOUR, "About an hour", 1),
+    (2 * _DAY, "{} hours", _HOUR),
+    (14 * _DAY, "{} days", _DAY),
+    (60 * _DAY, "{} weeks", 7 * _DAY),
+    (730 * _DAY, "{} months", 30 * _DAY),
+    (math.inf, "{} years", 365 * _DAY),
+)
+
+
+def when(moment: Timestamp) -> str:
+    return rfc3339(moment.seconds, moment.nanos) if moment.ByteSize() else NEVER
+
+
+def human_duration(seconds: float) -> str:
+    """`About a minute`, `3 hours`."""
+    words, unit = next((words, unit) for limit, words, unit in _DURATIONS if seconds < limit)
+    return words.format(int(seconds // unit))
+
+
+def moment(text: str, now: float) -> float:
+    """Seconds since 1970 from `SECONDS.NANOS`, a date, or a duration before `now`. Raises InvalidArgument."""
+    if re.fullmatch(r"-?[0-9]{1,12}(\.[0-9]*)?", text):
+        return float(text)
+    try:
+        found = datetime.fromisoformat(text)
+        return (found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()
+    except (ValueError, OverflowError):
+        return now - seconds_of(duration(text, "time"))

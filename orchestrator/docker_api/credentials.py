@@ -1,0 +1,45 @@
+"""Reads logins for registries, as Docker's clients send them."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any
+
+from swarm.host.docker_logins import decoded
+from swarm.specs.registries import registry_name, registry_of
+from swarm.v1.types_pb2 import LoginSpec
+
+from orchestrator.docker.loose import parse
+
+
+def login_in_header(header: str, image: str) -> LoginSpec | None:
+    """The login in `X-Registry-Auth`, which clients send for an image. None if there is none.
+
+    Like Docker, this ignores a header that it cannot read. Clients send one for public images as well."""
+    return login_in(_unpacked(header), registry_of(image))
+
+
+def logins_in(header: str) -> list[LoginSpec]:
+    """The logins in `X-Registry-Config`, which clients send for a build: one for each registry."""
+    found = _unpacked(header)
+    logins = (
+        [login_in(fields, registry_name(name)) for name, fields in found.items()] if isinstance(found, dict) else []
+    )
+    return [login for login in logins if login is not None]
+
+
+def _unpacked(header: str) -> Any:
+    """None if it cannot be read."""
+    try:
+        padded = header + "=" * (-len(header) % 4)
+        return parse(base64.b64decode(padded.replace("-", "+").replace("_", "/")))
+    except (ValueError, RecursionError):
+        return None
+
+
+def login_in(fields: Any, registry: str) -> LoginSpec | None:
+    """The login in Docker's `AuthConfig`. If that names no registry, the login is for `registry`."""
+    if not isinstance(fields, dict):
+        return None
+    server = fields.get("serveraddress")
+    return decoded(registry_name(server) if isinstance(server, str) and server else registry, fields)

@@ -1,0 +1,145 @@
+"""`docker cp`, `export` and `commit`: the files of containers."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import stat
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from typing import Any
+
+from swarm.errors import InvalidArgument, NotFound
+from swarm.http.messages import Document
+from swarm.rpc.cancellation import cancelled
+from swarm.v1 import containers_pb2 as containers
+
+from orchestrator.docker.images import tagged
+from orchestrator.docker.parts import Json
+from orchestrator.docker.times import when
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.node.images import TAR
+from orchestrator.docker_api.node.pipes import Pipe
+from orchestrator.docker_api.router import Routes, streamed
+
+routes = Routes()
+COMMITTING = 1800.0  # seconds
+# Modes of files as Go has them.
+_KINDS = {
+    stat.S_IFDIR: 1 << 31,
+    stat.S_IFLNK: 1 << 27,
+    stat.S_IFBLK: 1 << 26,
+    stat.S_IFIFO: 1 << 25,
+    stat.S_IFSOCK: 1 << 24,
+    stat.S_IFCHR: 1 << 26 | 1 << 21,
+}
+_BITS = {stat.S_ISUID: 1 << 23, stat.S_ISGID: 1 << 22, stat.S_ISVTX: 1 << 20}
+
+
+def go_mode(mode: int) -> int:
+    bits = sum(theirs for ours, theirs in _BITS.items() if mode & ours)
+    return mode & 0o777 | bits | _KINDS.get(stat.S_IFMT(mode), 0)
+
+
+def _status(found: containers.FileStatus) -> dict[str, str]:
+    shown = {
+        "name": found.name,
+        "size": found.size,
+        "mode": go_mode(found.mode),
+        "mtime": when(found.modified_at),
+        "linkTarget": found.link_target,
+    }
+    return {"X-Docker-Container-Path-Stat": base64.b64encode(json.dumps(shown).encode()).decode()}
+
+
+def _path(call: Call) -> str:
+    if not call.query.get("path"):
+        raise InvalidArgument("the path is missing: ?path=PATH")
+    return call.query["path"]
+
+
+async def _id(call: Call) -> str:
+    """The node knows a task only by its id."""
+    return (await call.node.containers.Get(containers.ContainerRequest(reference=call.name))).id
+
+
+@routes.add("HEAD", "/containers/{name}/archive")
+@routes.add("GET", "/containers/{name}/archive")
+async def read(call: Call) -> Document:
+    """The status of what is at the path as a header, and its archive."""
+    request = containers.FilesRequest(
+        path=_path(call), reference=await _id(call), only_status=call.request.method == "HEAD"
+    )
+    headers: dict[str, str] = {}
+
+    async def parts() -> AsyncGenerator[bytes, None]:
+        with Pipe() as pipe:
+            request.pipe = pipe.path
+            answers: Any = call.node.containers.ReadFiles(request)
+            async with aclosing(answers):
+                headers.update(_status((await anext(answers)).status))
+                yield b""
+                while part := await pipe.read():
+                    yield part
+                await anext(answers, None)  # raises if the archive is not complete
+
+    archive = parts()
+    try:
+        await anext(archive)
+    except NotFound as error:
+        raise NotFound(f"Could not find the file {request.path} in container {call.name}") from error
+    if request.only_status:
+        await archive.aclose()
+    return Document(b"" if request.only_status else archive, TAR, headers=headers)
+
+
+@routes.add("PUT", "/containers/{name}/archive")
+async def write(call: Call) -> None:
+    options = containers.WriteFilesRequest.Options(
+        path=_path(call),
+        reference=await _id(call),
+        keep_kinds=call.says("noOverwriteDirNonDir"),
+        keep_owner=call.says("copyUIDGID"),
+    )
+
+    async def requests() -> AsyncIterator[containers.WriteFilesRequest]:
+        yield containers.WriteFilesRequest(options=options)
+
+    with Pipe() as pipe:
+        options.pipe = pipe.path
+        sending = asyncio.create_task(pipe.write_all(call.request.body))
+        writing = asyncio.ensure_future(call.node.containers.WriteFiles(requests(), timeout=COMMITTING))
+        try:
+            await asyncio.wait([sending, writing], return_when=asyncio.FIRST_COMPLETED)
+            if sending.done():
+                sending.result()  # the client may have broken off
+            await writing
+        finally:
+            await cancelled(sending, writing)
+
+
+@routes.add("GET", "/containers/{name}/export")
+async def export(call: Call) -> Document:
+    async def parts() -> AsyncGenerator[bytes, None]:
+        async for chunk in call.node.containers.Export(containers.ContainerRequest(reference=call.name)):
+            yield chunk.data
+
+    return await streamed(parts(), TAR)
+
+
+@routes.add("POST", "/commit", status=201)
+async def commit(call: Call) -> Json:
+    repository = call.query.get("repo", "")
+    body = await call.request.content()
+    request = containers.CommitRequest(
+        reference=call.query.get("container", ""),
+        image=tagged(repository, call.query.get("tag", "")) if repository else "",
+        changes=[line for text in call.query.every("changes") for line in text.splitlines() if line.strip()],
+        message=call.query.get("comment", ""),
+        author=call.query.get("author", ""),
+        pause=call.says("pause", default=True),
+        config=body.decode(errors="replace") if body.strip() not in (b"", b"null", b"{}") else "",
+    )
+    made = await call.node.containers.Commit(request, timeout=COMMITTING)
+    return {"Id": made.image_id}

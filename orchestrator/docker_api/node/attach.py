@@ -1,0 +1,154 @@
+"""`docker attach`: the standard streams of a container's own command.
+
+The bytes go straight between the client and the container's monitor. The node only says where the monitor listens, which may be
+long after the client came: `docker run` attaches before it starts the container.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Protocol
+
+from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from swarm.host import attaching
+from swarm.host.attaching import Attachment
+from swarm.http.messages import Document, Pairs
+from swarm.rpc.cancellation import cancelled
+from swarm.v1 import containers_pb2 as containers
+
+from orchestrator.docker import detach_keys
+from orchestrator.docker.containers import is_up
+from orchestrator.docker.detach_keys import DetachKeys
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.node.logs import lines_before
+from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream
+
+routes = Routes()
+KEYS = "ctrl-p,ctrl-q"
+PATIENCE = 10.0  # seconds
+
+
+class Stream(Protocol):
+    async def read(self) -> bytes: ...
+
+    async def write(self, data: bytes) -> None: ...
+
+
+@routes.add("POST", "/containers/{name}/attach")
+async def attach(call: Call) -> Document:
+    carry, terminal = await _prepare(call, framed=True)
+    return raw_stream(call, carry, terminal=terminal)
+
+
+@routes.add("GET", "/containers/{name}/attach/ws")
+async def attach_browser(call: Call) -> Document:
+    from orchestrator.docker_api.node import websocket  # few clients need it
+
+    headers = websocket.acceptance(call.request)
+    if call.api < (1, 42):  # these versions always attach all streams
+        every = dict.fromkeys(("stdin", "stdout", "stderr"), "1")
+        call = replace(call, request=replace(call.request, query=Pairs({**call.query, **every}.items())))
+    carry, _ = await _prepare(call, framed=False)
+    return websocket.carried(headers, carry)
+
+
+async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awaitable[None]], bool]:
+    """Returns what carries the streams, and whether the container has a terminal."""
+    keys = detach_keys.keys(call.query.get("detachKeys") or KEYS)
+    wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.says(name)}
+    if not wanted and not call.says("stdin"):
+        raise InvalidArgument("choose at least one of stdin, stdout and stderr")
+    connected = asyncio.Event()
+
+    async def requests() -> AsyncIterator[containers.AttachRequest]:
+        yield containers.AttachRequest(reference=call.name)
+        await connected.wait()
+        yield containers.AttachRequest(connected=True)
+
+    answers: Any = call.node.containers.Attach(requests())
+    first = await anext(answers)
+    terminal = first.terminal
+
+    async def carry(stream: Stream) -> None:
+        async def write(number: int, data: bytes | bytearray) -> None:
+            if number in wanted:
+                await stream.write(
+                    bytes(data) if terminal or not framed else frame(STDOUT if number == 1 else STDERR, bytes(data))
+                )
+
+        async with aclosing(answers):
+            if call.says("logs"):
+                async for number, line in lines_before(call, first.id):
+                    await write(number, line)
+            if not call.says("stream"):
+                return
+            second = await anext(answers, None)
+            if second is None:
+                return  # the container was removed
+            with await attaching.connect(second.socket, second.control) as monitor:
+                connected.set()
+                typing = DetachKeys(keys if terminal else b"") if call.says("stdin") and first.stdin else None
+                await _connected(stream, monitor, write, typing)
+
+    return carry, terminal
+
+
+async def _connected(
+    stream: Stream,
+    monitor: Attachment,
+    write: Callable[[int, bytes | bytearray], Awaitable[None]],
+    typing: DetachKeys | None,
+) -> None:
+    """Carries bytes until the container ends or the client types the detach keys. `typing`: None without input."""
+
+    async def show() -> None:
+        try:
+            while (piece := await monitor.read()) is not None:
+                await write(*piece)
+        except DeadlineExceeded as error:  # the client would take the end of the stream for the end of the output
+            await write(2, f"Error: {error}\n".encode())
+
+    async def listen() -> None:
+        """Returns when the client detaches."""
+        assert typing is not None
+        with suppress(FailedPrecondition):  # the container has ended, which `show` notices
+            while data := await stream.read():
+                passed, detached = typing.typed(data)
+                await monitor.write(passed)
+                if detached:
+                    return
+            monitor.end_input()
+        await showing
+
+    showing = asyncio.create_task(show())
+    listening = asyncio.create_task(listen()) if typing is not None else showing
+    try:
+        await asyncio.wait([showing, listening], return_when=asyncio.FIRST_COMPLETED)
+        if showing.done():
+            showing.result()
+    finally:
+        await cancelled(showing, listening)
+
+
+@routes.add("POST", "/containers/{name}/resize")
+async def resize(call: Call) -> None:
+    rows, columns = call.number("h"), call.number("w")
+    if not 0 < rows < 1 << 16 or not 0 < columns < 1 << 16:
+        raise InvalidArgument("the size of a terminal is h rows and w columns")
+    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
+    if not is_up(found):
+        raise FailedPrecondition(f"container {found.id} is not running")
+
+    async def requests() -> AsyncIterator[containers.AttachRequest]:
+        yield containers.AttachRequest(reference=found.id)
+
+    answers: Any = call.node.containers.Attach(requests())
+    async with asyncio.timeout(PATIENCE), aclosing(answers):
+        async for answer in answers:
+            if answer.control:
+                attaching.resize(Path(answer.control), rows, columns)
+                return

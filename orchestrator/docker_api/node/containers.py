@@ -1,0 +1,202 @@
+"""The endpoints of single containers: their life, and what they are."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncGenerator, AsyncIterable
+
+from google.protobuf.duration_pb2 import Duration
+from swarm.clock import seconds_of
+from swarm.errors import FailedPrecondition, InvalidArgument, NoSuchContainer, NotFound
+from swarm.http.messages import Document
+from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import inside_pb2 as inside
+
+from orchestrator.docker.container_spec import changed_container, discarded, read_container
+from orchestrator.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
+from orchestrator.docker.images import as_typed, line_of
+from orchestrator.docker.loose import Loose
+from orchestrator.docker.parts import Json, understood
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.exec import exec_routes
+from orchestrator.docker_api.remote import resumed
+from orchestrator.docker_api.router import Routes, refusal, streamed
+
+routes = Routes()
+CREATING = 300.0  # seconds; the root file system may be a copy of a large image
+STOPPING = 3600.0  # at most, whatever a client allows a container
+RESTART_PATIENCE = 60.0  # seconds that `wait` gives swarmd to come back
+_CONDITIONS = {
+    "": containers.WAIT_CONDITION_NOT_RUNNING,
+    "not-running": containers.WAIT_CONDITION_NOT_RUNNING,
+    "next-exit": containers.WAIT_CONDITION_NEXT_EXIT,
+    "removed": containers.WAIT_CONDITION_REMOVED,
+}
+_PRUNED = ("label", "label!", "until")
+
+
+@routes.add("GET", "/containers/json")
+async def list_containers(call: Call) -> list[Json]:
+    sizes, now = call.says("size"), time.time()
+    found = await call.node.containers.List(containers.ListContainersRequest(sizes=sizes))
+    filters = call.filters(FILTERS)
+    wanted = chosen(found.containers, filters, all_=call.says("all"), limit=call.number("limit"), now=now)
+    return [listed(each, now, sizes=sizes) for each in wanted]
+
+
+@routes.add("POST", "/containers/create", status=201)
+async def create(call: Call) -> Json:
+    document = await call.json()
+    if call.api < (1, 40):  # these clients expect that other containers can join
+        with understood("HostConfig"):
+            host = document[document.key("HostConfig")] = document.get("HostConfig") or Loose()
+            host[host.key("IpcMode")] = host.get("IpcMode") or "shareable"
+    spec = read_container(document)
+    spec.task.container.image = as_typed(spec.task.container.image)
+    request = containers.CreateContainerRequest(
+        name=call.query.get("name", "").removeprefix("/"), spec=spec, platform=call.query.get("platform", "")
+    )
+    try:
+        made = await call.node.containers.Create(request, timeout=CREATING)
+    except NoSuchContainer:
+        raise
+    except NotFound as error:
+        raise NotFound(f"No such image: {spec.task.container.image}") from error  # clients pull then
+    return {"Id": made.id, "Warnings": [*made.warnings, *discarded(document)]}
+
+
+@routes.add("GET", "/containers/{name}/json")
+async def inspect(call: Call) -> Json:
+    sizes = call.says("size")
+    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name, sizes=sizes))
+    return inspected(found, sizes=sizes)
+
+
+# ------------------------------------------------------------------------------------------------------------ changes
+
+
+@routes.add("POST", "/containers/{name}/start", status=204)
+async def start(call: Call) -> Document | None:
+    began = time.time()
+    found = await call.node.containers.Start(containers.ContainerRequest(reference=call.name), timeout=CREATING)
+    return refusal(304, "") if seconds_of(found.started_at) < began else None
+
+
+@routes.add("POST", "/containers/{name}/stop", status=204)
+async def stop(call: Call) -> Document | None:
+    """A container that is being started is stopped when it runs."""
+    began = time.time()
+    found = await call.node.containers.Stop(_stopping(call), timeout=STOPPING)
+    return refusal(304, "") if seconds_of(found.finished_at) < began else None
+
+
+@routes.add("POST", "/containers/{name}/restart", status=204)
+async def restart(call: Call) -> None:
+    await call.node.containers.Restart(_stopping(call), timeout=STOPPING)
+
+
+def _stopping(call: Call) -> containers.StopContainerRequest:
+    request = containers.StopContainerRequest(reference=call.name, signal=call.query.get("signal", ""))
+    if call.query.get("t"):
+        request.timeout.CopyFrom(Duration(seconds=call.number("t")))
+    return request
+
+
+@routes.add("POST", "/containers/{name}/kill", status=204)
+async def kill(call: Call) -> None:
+    request = containers.SignalContainerRequest(reference=call.name, signal=call.query.get("signal", ""))
+    await call.node.containers.Signal(request)
+
+
+@routes.add("POST", "/containers/{name}/pause", status=204)
+async def pause(call: Call) -> None:
+    await call.node.containers.Pause(containers.ContainerRequest(reference=call.name))
+
+
+@routes.add("POST", "/containers/{name}/unpause", status=204)
+async def unpause(call: Call) -> None:
+    await call.node.containers.Unpause(containers.ContainerRequest(reference=call.name))
+
+
+@routes.add("POST", "/containers/{name}/rename", status=204)
+async def rename(call: Call) -> None:
+    name = call.query.get("name", "")
+    if not name.strip("/"):
+        raise InvalidArgument("Neither old nor new names may be empty")
+    await call.node.containers.Rename(containers.RenameContainerRequest(reference=call.name, name=name))
+
+
+@routes.add("POST", "/containers/{name}/update")
+async def update(call: Call) -> Json:
+    before = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
+    changes = await call.json()
+    with understood("the changes"):
+        request = containers.UpdateContainerRequest(reference=before.id, spec=changed_container(before.spec, changes))
+    return {"Warnings": list((await call.node.containers.Update(request)).warnings) or None}
+
+
+@routes.add("DELETE", "/containers/{image}", status=204)  # names of links have slashes, too
+async def remove(call: Call) -> None:
+    request = containers.RemoveContainerRequest(
+        reference=call.name, force=call.says("force"), volumes=call.says("v"), link=call.says("link")
+    )
+    await call.node.containers.Remove(request, timeout=CREATING)
+
+
+@routes.add("POST", "/containers/prune")
+async def prune(call: Call) -> Json:
+    found = (await call.node.containers.List(containers.ListContainersRequest(sizes=True))).containers
+    removed, space = [], 0
+    for each in chosen(found, call.filters(_PRUNED), all_=True, now=time.time()):
+        if not is_up(each) and await _is_removed(call, each):
+            removed.append(each.id)
+            space += each.rewritten_bytes
+    return {"ContainersDeleted": removed or None, "SpaceReclaimed": space}
+
+
+async def _is_removed(call: Call, each: containers.LocalContainer) -> bool:
+    try:
+        await call.node.containers.Remove(containers.RemoveContainerRequest(reference=each.id), timeout=CREATING)
+    except (NotFound, FailedPrecondition):  # it was started or removed meanwhile
+        return False
+    return True
+
+
+@routes.add("POST", "/containers/{name}/wait")
+async def wait(call: Call) -> Document:
+    """The header tells the client that we watch: only then it starts the container."""
+    condition = call.query.get("condition", "")
+    if condition not in _CONDITIONS:
+        raise InvalidArgument(f"invalid condition: {condition[:80]!r}")
+    request = containers.WaitContainerRequest(reference=call.name, condition=_CONDITIONS[condition])
+
+    return await streamed(_waited(call, request))
+
+
+async def _waited(call: Call, request: containers.WaitContainerRequest) -> AsyncGenerator[bytes, None]:
+    """Goes on if `swarmd` restarts, as the container and its terminal do."""
+    watches = False
+
+    def answers(_: object) -> AsyncIterable[containers.WaitContainerResponse]:
+        if watches and request.condition == containers.WAIT_CONDITION_NEXT_EXIT:  # it may have ended meanwhile
+            request.condition = containers.WAIT_CONDITION_NOT_RUNNING
+        return call.node.containers.Wait(request)
+
+    async for answer in resumed(answers, request, RESTART_PATIENCE):
+        watches = True
+        yield line_of({"StatusCode": answer.exit_code}) if answer.ended else b""
+
+
+# --------------------------------------------------------------------------------------------------- commands in containers
+
+
+async def _prepare(call: Call, opening: inside.Opening) -> None:
+    found = await call.node.containers.Get(containers.ContainerRequest(reference=opening.reference))
+    if state_of(found) == "paused":
+        raise FailedPrecondition(f"Container {found.name} is paused, unpause the container before exec")
+    if not is_up(found):
+        raise FailedPrecondition(f"container {found.id} is not running")
+    opening.reference = found.id
+
+
+commands = exec_routes(_prepare, lambda call: call.node.inside.Connect)

@@ -1,0 +1,79 @@
+"""`docker events`: of the containers, images, networks and volumes of a node, and of the swarm if a manager runs here."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack, aclosing
+
+from swarm.http.messages import Document
+from swarm.rpc.cancellation import cancelled
+from swarm.v1 import containers_pb2 as containers
+
+from orchestrator.docker.events import FILTERS, is_wanted, shown_event
+from orchestrator.docker.images import line_of
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.node.logs import time_of
+from orchestrator.docker_api.remote import state_of
+from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.swarm.events import swarm_events
+
+routes = Routes()
+LOCAL_TYPES = {"container", "image", "volume"}
+LOCAL_FILTERS = {*LOCAL_TYPES, "daemon", "label", "plugin"}  # no event of the swarm fits them, and managers refuse them
+QUEUE = 1000  # events that wait for a slow client
+
+
+@routes.add("GET", "/events")
+async def events(call: Call) -> Document:
+    filters = call.filters(FILTERS)
+    scopes, types = set(filters.get("scope", ())), set(filters.get("type", ()))
+    sources = []
+    if not scopes or "local" in scopes:
+        sources.append(_own(call, filters))
+    wants_swarm = (not scopes or "swarm" in scopes) and not (types and types <= LOCAL_TYPES)
+    if wants_swarm and not filters.keys() & LOCAL_FILTERS and (await state_of(call.node)).control_socket:
+        sources.append(swarm_events(call))
+    return await streamed(merged(sources))
+
+
+async def _own(call: Call, filters: dict[str, list[str]]) -> AsyncGenerator[bytes, None]:
+    request = containers.LocalEventsRequest(since=time_of(call, "since"), until=time_of(call, "until"))
+    async for event in call.node.containers.Events(request):
+        if not event.type:
+            yield b""
+        elif is_wanted(event, filters):
+            yield line_of(shown_event(event))
+
+
+async def merged(sources: list[AsyncGenerator[bytes, None]]) -> AsyncGenerator[bytes, None]:
+    """The parts of all sources as they come, until all have ended.
+
+    Each source begins with an empty part when it watches. The client may cause events as soon as it gets the first part, so
+    this waits for all of them."""
+    queue: asyncio.Queue[bytes | None] = asyncio.Queue(QUEUE)
+
+    async def pump(source: AsyncGenerator[bytes, None]) -> None:
+        try:
+            async for part in source:
+                await queue.put(part)
+        finally:
+            await queue.put(None)
+
+    async with AsyncExitStack() as stack:
+        for source in sources:
+            await stack.enter_async_context(aclosing(source))
+            await anext(source, b"")
+        pumps = [asyncio.create_task(pump(source)) for source in sources]
+        stack.push_async_callback(cancelled, *pumps)
+        yield b""
+        left = len(pumps)
+        while left:
+            part = await queue.get()
+            if part is not None:
+                yield part
+                continue
+            left -= 1
+            for task in pumps:
+                if task.done():
+                    task.result()

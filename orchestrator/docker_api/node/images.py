@@ -1,0 +1,274 @@
+"""The endpoints of images."""
+
+from __future__ import annotations
+
+import base64
+import os
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import contextmanager, suppress
+
+from swarm.clock import timestamp
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.http.messages import Document
+from swarm.specs.platforms import check_image_platform, is_platform
+from swarm.v1 import node_pb2 as node
+
+from orchestrator.docker.images import (
+    FILTERS,
+    as_typed,
+    chosen,
+    failure,
+    history,
+    inspected,
+    line_of,
+    listed,
+    names_of,
+    short_name,
+    tagged,
+    transferred,
+)
+from orchestrator.docker.parts import Json
+from orchestrator.docker.times import moment
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.credentials import login_in_header
+from orchestrator.docker_api.node.registry import default_registry
+from orchestrator.docker_api.router import Routes, streamed
+
+routes = Routes()
+TAR = "application/x-tar"
+CHANGING = 300.0  # seconds for changes of the store, which may wait for pulls
+_PRUNED = ("dangling", "label", "label!", "until")
+
+
+@contextmanager
+def known(name: str) -> Iterator[None]:
+    """Clients recognise a missing image by these words."""
+    try:
+        yield
+    except NotFound as error:
+        raise NotFound(f"No such image: {name}") from error
+
+
+def _login(call: Call, image: str) -> str:
+    """The client's login for the image's registry, as the node takes it."""
+    login = login_in_header(call.request.headers.get("x-registry-auth", ""), image)
+    return base64.b64encode(f"{login.username}:{login.password}".encode()).decode() if login is not None else ""
+
+
+@routes.add("GET", "/images/json")
+async def list_images(call: Call) -> list[Json]:
+    registry, filters = await default_registry(call), call.filters(FILTERS)
+    if call.query.get("filter"):
+        filters["reference"] = [call.query["filter"]]  # of old clients
+    found = (await call.node.images.List(node.ListImagesRequest(nameless=True))).images
+    return [listed(each, registry, call.api) for each in chosen(found, filters, registry, time.time())]
+
+
+@routes.add("GET", "/images/search")
+async def search(call: Call) -> list[Json]:
+    raise FailedPrecondition("this host cannot search registries; look for images on the web page of the registry")
+
+
+@routes.add("GET", "/images/{image}/json")
+async def inspect(call: Call) -> Json:
+    return inspected(await _found(call), await default_registry(call), call.api)
+
+
+@routes.add("GET", "/images/{image}/history")
+async def show_history(call: Call) -> list[Json]:
+    return history(await _found(call), await default_registry(call))
+
+
+async def _found(call: Call) -> node.InspectImageResponse:
+    with known(call.name):
+        return await call.node.images.Inspect(node.InspectImageRequest(reference=as_typed(call.name)))
+
+
+# ------------------------------------------------------------------------------------------------------- from and to registries
+
+
+@routes.add("POST", "/images/create")
+async def create(call: Call) -> Document:
+    if call.query.get("fromSrc"):
+        refuse_other_platform(call)
+        return await streamed(_imported(call))
+    if not call.query.get("fromImage"):
+        raise InvalidArgument("name an image: ?fromImage=NAME&tag=TAG")
+    name = tagged(call.query["fromImage"], call.query.get("tag", ""))
+    if _wants_other_platform(call):
+        # A host pulls the variant for its own platform if there is one. Only the result shows what it got.
+        async for _ in _pulled(call, name):
+            pass
+        with known(name):
+            found = await call.node.images.Inspect(node.InspectImageRequest(reference=name))
+        check_image_platform(call.query["platform"], name, found.os, found.architecture)
+    return await streamed(_pulled(call, name))
+
+
+def _wants_other_platform(call: Call) -> bool:
+    return not is_platform(call.query.get("platform", ""), "linux", os.uname().machine)
+
+
+def refuse_other_platform(call: Call) -> None:
+    """For requests that make an image. Raises InvalidArgument."""
+    if _wants_other_platform(call):
+        raise InvalidArgument(
+            f"this host makes images for its own platform only, not for {call.query['platform'][:80]}"
+        )
+
+
+async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
+    before = ""
+    with suppress(NotFound):
+        before = (await call.node.images.Inspect(node.InspectImageRequest(reference=name))).image.id
+    request = node.ImageRequest(reference=name, registry_auth=_login(call, call.query["fromImage"]))
+    begun = False
+    try:
+        last = node.ImageProgress()
+        async for last in call.node.images.Pull(request):
+            for document in transferred([last.line]) if last.line else ():
+                if not begun:
+                    repository, _, tag = name.rpartition(":")
+                    yield line_of({"status": f"Pulling from {repository or name}", "id": tag})
+                begun = True
+                yield line_of(document)
+    except SwarmError as error:
+        if not begun and isinstance(error, NotFound):
+            raise NotFound(f"No such image: {error}") from error  # clients look for these words
+        if not begun:
+            raise
+        yield failure(str(error))
+        return
+    if last.digest:
+        yield line_of({"status": f"Digest: {last.digest}"})
+    news = "Image is up to date" if last.image_id == before else "Downloaded newer image"
+    yield line_of({"status": f"Status: {news} for {name}"})
+
+
+@routes.add("POST", "/images/{image}/push")
+async def push(call: Call) -> Document:
+    tag, registry = call.query.get("tag", ""), await default_registry(call)
+    name = short_name(as_typed(call.name), registry)
+    found = (await call.node.images.List(node.ListImagesRequest())).images
+    names = [each for image in found for each in names_of(image, registry)[0] if each.rpartition(":")[0] == name]
+    wanted = [each for each in names if not tag or each == f"{name}:{tag}"]
+    if not wanted:
+        raise NotFound(f"An image does not exist locally with the tag: {name}")
+    return await streamed(_pushed(call, name, wanted))
+
+
+async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes, None]:
+    yield line_of({"status": f"The push refers to repository [{repository}]"})
+    for name in names:
+        request, last = node.ImageRequest(reference=name, registry_auth=_login(call, name)), node.ImageProgress()
+        try:
+            async for last in call.node.images.Push(request):
+                for document in transferred([last.line], push=True) if not last.digest else ():
+                    yield line_of(document)
+        except SwarmError as error:
+            yield failure(str(error))
+            return
+        tag = name.rpartition(":")[2]
+        yield line_of({"status": f"{tag}: digest: {last.digest} size: 0"})
+        yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": last.digest, "Size": 0}})
+
+
+# ------------------------------------------------------------------------------------------------------------------- archives
+
+
+async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
+    if call.query["fromSrc"] != "-":
+        raise InvalidArgument("this host fetches no files; download the archive and send it with the request")
+    name = tagged(call.query["repo"], call.query.get("tag", "")) if call.query.get("repo") else ""
+    options = node.ImportRequest.Options(reference=name, changes=call.query.every("changes"), nameless=True)
+
+    async def requests() -> AsyncIterator[node.ImportRequest]:
+        yield node.ImportRequest(options=options)
+        async for part in call.request.body:
+            yield node.ImportRequest(archive=part)
+
+    answers = [answer async for answer in call.node.images.Import(requests())]
+    yield line_of({"status": answers[-1].image_id})
+
+
+@routes.add("POST", "/images/load")
+async def load(call: Call) -> Document:
+    registry = await default_registry(call)
+
+    async def requests() -> AsyncIterator[node.ImageChunk]:
+        async for part in call.request.body:
+            yield node.ImageChunk(data=part)
+
+    async def parts() -> AsyncGenerator[bytes, None]:
+        try:
+            async for answer in call.node.images.Load(requests()):
+                kind = "image ID" if answer.reference.startswith("sha256:") else "image"
+                yield line_of({"stream": f"Loaded {kind}: {short_name(answer.reference, registry)}\n"})
+        except InvalidArgument as error:  # clients expect that the upload succeeds
+            yield failure(str(error))
+
+    return await streamed(parts())
+
+
+@routes.add("GET", "/images/get")
+async def save(call: Call) -> Document:
+    names = [name for text in call.query.every("names") for name in text.split(",")]
+    return await _saved(call, names)
+
+
+@routes.add("GET", "/images/{image}/get")
+async def save_one(call: Call) -> Document:
+    return await _saved(call, [call.name])
+
+
+async def _saved(call: Call, names: list[str]) -> Document:
+    async def parts() -> AsyncGenerator[bytes, None]:
+        with known(", ".join(names)):
+            async for chunk in call.node.images.Save(node.SaveImageRequest(references=map(as_typed, names))):
+                yield chunk.data
+
+    return await streamed(parts(), TAR)
+
+
+# -------------------------------------------------------------------------------------------------------------------- changes
+
+
+@routes.add("POST", "/images/{image}/tag", status=201)
+async def tag(call: Call) -> None:
+    if not call.query.get("repo"):
+        raise InvalidArgument("the new name is missing: ?repo=NAME&tag=TAG")
+    target = tagged(call.query["repo"], call.query.get("tag", ""))
+    with known(call.name):
+        await call.node.images.Tag(node.TagImageRequest(source=as_typed(call.name), target=target), timeout=CHANGING)
+
+
+@routes.add("DELETE", "/images/{image}")
+async def remove(call: Call) -> list[Json]:
+    registry, name = await default_registry(call), as_typed(call.name)
+    before = (await _found(call)).image
+    await call.node.images.Remove(node.RemoveImageRequest(reference=name, force=call.says("force")), timeout=CHANGING)
+    try:
+        after = (await call.node.images.Inspect(node.InspectImageRequest(reference=before.id))).image
+    except NotFound:
+        after = node.ImageInfo()
+    gone = [{"Untagged": short_name(each, registry)} for each in before.names if each not in after.names]
+    return [*gone, *([] if after.id else [{"Deleted": before.id}])]
+
+
+@routes.add("POST", "/images/prune")
+async def prune(call: Call) -> Json:
+    filters, registry = call.filters(_PRUNED), await default_registry(call)
+    request = node.PruneImagesRequest(
+        all=any(word.lower() in ("false", "0") for word in filters.get("dangling", ())),
+        labels=filters.get("label", ()),
+        without_labels=filters.get("label!", ()),
+    )
+    for text in filters.get("until", ()):
+        request.until.CopyFrom(timestamp(moment(text, time.time())))
+    found = await call.node.images.Prune(request, timeout=CHANGING)
+    gone: list[Json] = []
+    for image in found.removed:
+        gone += [{"Untagged": short_name(name, registry)} for name in image.names]
+        gone.append({"Deleted": image.id})
+    return {"ImagesDeleted": gone or None, "SpaceReclaimed": found.reclaimed_bytes}

@@ -1,0 +1,89 @@
+"""`docker logs`: what a container has written, and what it writes from now on."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import AsyncGenerator
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.clock import rfc3339_fixed, timestamp
+from swarm.errors import InvalidArgument
+from swarm.http.messages import Document
+from swarm.log_lines import lines_of
+from swarm.specs import log_drivers
+from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import node_pb2 as node
+
+from orchestrator.docker.containers import labels_of
+from orchestrator.docker.times import moment
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, stream_type
+
+routes = Routes()
+_NUMBERS = {control.LOG_STREAM_STDOUT: 1, control.LOG_STREAM_STDERR: 2}
+_MAX_TAIL = 10**9
+
+
+@routes.add("GET", "/containers/{name}/logs")
+async def logs(call: Call) -> Document:
+    wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.says(name)}
+    if not wanted:
+        raise InvalidArgument("Bad parameters: you must choose at least one stream")
+    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
+    terminal, times = found.spec.task.container.tty, call.says("timestamps")
+    details = _details(found) if call.says("details") else ""
+    request = node.TaskLogsRequest(
+        task_ids=[found.id],
+        follow=call.says("follow"),
+        tail=_tail(call.query.get("tail") or "all"),
+        since=time_of(call, "since"),
+        until=time_of(call, "until"),
+        in_runs=True,
+    )
+
+    async def parts() -> AsyncGenerator[bytes, None]:
+        async for record in call.node.logs.TaskLogs(request):
+            answer = []
+            for at, source, text in lines_of(record):
+                number = _NUMBERS.get(source.stream, 2)
+                if number in wanted:
+                    words = [f"{rfc3339_fixed(*divmod(at, 10**9))} " if times else "", f"{details} " if details else ""]
+                    end = b"\n" if source.whole else b""
+                    line = "".join(words).encode() + (text or source.notice.encode()) + end
+                    answer.append(line if terminal else frame(STDOUT if number == 1 else STDERR, line))
+            if answer:
+                yield b"".join(answer)
+
+    return Document(parts(), stream_type(call, terminal=terminal))
+
+
+def _details(container: containers.LocalContainer) -> str:
+    task = container.spec.task
+    values = log_drivers.tag_values(container.id, container.name, task.container.image)
+    return log_drivers.details(task.log.options, labels_of(container), container.environment, values)
+
+
+async def lines_before(call: Call, container_id: str) -> AsyncGenerator[tuple[int, bytes], None]:
+    """What the container has written so far, and where."""
+    request = node.TaskLogsRequest(task_ids=[container_id], tail=-1, in_runs=True)
+    async for record in call.node.logs.TaskLogs(request):
+        for _, source, text in lines_of(record):
+            if not source.notice:
+                yield _NUMBERS.get(source.stream, 1), text + (b"\n" if source.whole else b"")
+
+
+def _tail(text: str) -> int:
+    if text in ("all", "-1"):
+        return -1
+    if not re.fullmatch("[0-9]{1,18}", text):
+        raise InvalidArgument(f"tail: {text[:80]!r} is not a number of lines")
+    return min(int(text), _MAX_TAIL)
+
+
+def time_of(call: Call, key: str) -> Timestamp | None:
+    """From `SECONDS.NANOSECONDS`; 0 means that it is not set."""
+    text = call.query.get(key) or "0"
+    seconds = moment(text, time.time())
+    return timestamp(seconds) if seconds else None

@@ -1,0 +1,95 @@
+"""The volumes of a node. Containers that people run by hand and tasks of services share them."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import suppress
+
+from swarm.errors import FailedPrecondition, InUse, NotFound
+from swarm.names import is_kept_aside
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import node_pb2 as node
+
+from orchestrator.docker.parts import Json
+from orchestrator.docker.volumes import ANONYMOUS, FILTERS, is_wanted, read_volume, shown_volume
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.router import Routes
+
+routes = Routes()
+CHANGING = 300.0  # seconds
+UNKNOWN = "?"  # in place of a service
+
+
+async def _volumes(call: Call, *, sizes: bool = False, services: bool = False) -> list[control.VolumeOnNode]:
+    """`services`: also find out which services use them. If no manager answers, any volume of a task may be in use."""
+    answer = await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=sizes, services=services))
+    for each in answer.volumes:
+        if each.spec.name in answer.unconfirmed:
+            each.services.append(UNKNOWN)
+    return sorted(answer.volumes, key=lambda each: each.spec.name)
+
+
+@routes.add("GET", "/volumes")
+async def list_volumes(call: Call) -> Json:
+    filters = call.filters(FILTERS)
+    found = await _volumes(call, services="dangling" in filters)
+    return {"Volumes": [shown_volume(each) for each in found if is_wanted(each, filters)], "Warnings": []}
+
+
+@routes.add("GET", "/volumes/{name}")
+async def inspect(call: Call) -> Json:
+    for each in await _volumes(call):
+        if each.spec.name == call.name:
+            return shown_volume(each)
+    raise NotFound(f"get {call.name}: no such volume")
+
+
+@routes.add("POST", "/volumes/create", status=201)
+async def create(call: Call) -> Json:
+    """A volume that exists already stays as it is."""
+    spec = read_volume(await call.json())
+    if not spec.name:
+        spec.name = secrets.token_hex(32)
+        spec.labels[ANONYMOUS] = ""
+    made = await call.node.containers.CreateVolume(spec)
+    return shown_volume(
+        control.VolumeOnNode(spec=made.spec, mountpoint=made.mountpoint, created_at=made.created_at, tasks=made.users)
+    )
+
+
+@routes.add("DELETE", "/volumes/{name}", status=204)
+async def remove(call: Call) -> None:
+    """The node would wait for tasks that are about to end. Docker's clients expect an answer at once."""
+    for each in await _volumes(call, services=True):
+        if each.spec.name == call.name and (each.tasks or each.services):
+            users = ", ".join(each.tasks or (f"service {name}" for name in each.services))
+            if not each.tasks and UNKNOWN in each.services:
+                users = "perhaps a stopped service: no manager answers; repeat later, or use swarmctl volume rm"
+            raise InUse(f"remove {call.name}: volume is in use - [{users}]")
+        if each.spec.name == call.name and each.newest:
+            raise InUse(
+                f"remove {call.name}: other nodes would keep older contents; use swarmctl volume rm {call.name}"
+            )
+    try:
+        await call.node.volumes.Remove(node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True), timeout=CHANGING)
+    except NotFound as error:
+        if not call.says("force"):
+            raise NotFound(f"get {call.name}: no such volume") from error
+
+
+@routes.add("POST", "/volumes/prune")
+async def prune(call: Call) -> Json:
+    """Without the filter `all`, only volumes that nobody gave a name. Volumes with options always stay."""
+    filters = call.filters(("label", "label!", "all"))
+    every = call.api < (1, 42) or any(word.lower() in ("1", "true") for word in filters.pop("all", ()))
+    removed, space = [], 0
+    for each in await _volumes(call, sizes=True, services=True):
+        if each.tasks or each.services or not is_wanted(each, filters) or not (every or ANONYMOUS in each.spec.labels):
+            continue
+        if is_kept_aside(each.spec.name) or each.spec.options or each.newest:
+            continue
+        with suppress(NotFound, InUse, FailedPrecondition):
+            request = node.RemoveNodeVolumeRequest(name=each.spec.name, keep_copy=True)
+            space += (await call.node.volumes.Remove(request, timeout=CHANGING)).reclaimed_bytes
+            removed.append(each.spec.name)
+    return {"VolumesDeleted": removed or None, "SpaceReclaimed": space}

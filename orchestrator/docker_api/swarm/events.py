@@ -1,0 +1,39 @@
+"""Events of the swarm."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncGenerator
+
+from swarm.http.messages import Document
+from swarm.v1 import overview_pb2 as overview
+
+from orchestrator.docker import swarm_objects
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.remote import resumed
+from orchestrator.docker_api.router import Routes, streamed
+from orchestrator.docker_api.swarm import lookup
+from orchestrator.docker_api.swarm.logs import moment
+
+routes = Routes()
+
+
+@routes.add("GET", "/events")
+async def events(call: Call) -> Document:
+    return await streamed(swarm_events(call))
+
+
+async def swarm_events(call: Call) -> AsyncGenerator[bytes, None]:
+    """Past events from `since` on, then new ones until `until`. Without both, only new ones. Begins with an empty part when the
+    managers watch."""
+    request = overview.ListEventsRequest(
+        filters=lookup.messages({key: values for key, values in call.filters().items() if key != "scope"}),
+        since=moment(call, "since"),
+        until=moment(call, "until"),
+        follow=True,
+        only_new=not call.query.get("since") and not call.query.get("until"),
+    )
+    yield b""
+    async for answer in resumed(call.managers.overview.ListEvents, request):
+        request.after = answer.index  # after a lost connection, continue from here
+        yield b"".join(json.dumps(swarm_objects.event(event)).encode() + b"\n" for event in answer.events)

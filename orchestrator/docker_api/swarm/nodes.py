@@ -1,0 +1,48 @@
+"""The endpoints of the swarm's nodes."""
+
+from __future__ import annotations
+
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.docker import swarm_objects
+from orchestrator.docker.parts import Json, understood
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.swarm import lookup
+from orchestrator.docker_api.swarm.changes import in_sequence, index, word
+
+routes = Routes()
+
+
+@routes.add("GET", "/nodes")
+async def nodes(call: Call) -> list[Json]:
+    return await lookup.nodes(call.managers, call.filters())
+
+
+@routes.add("GET", "/nodes/{name}")
+async def node(call: Call) -> Json:
+    found = await lookup.node(call.managers, call.name)
+    if found.role != types.NODE_ROLE_MANAGER:
+        return swarm_objects.node(found)  # `docker service ps` asks for thousands
+    return (await lookup.nodes(call.managers, {"id": [found.id]}))[0]  # the list knows more of managers
+
+
+@routes.add("POST", "/nodes/{name}/update")
+async def update(call: Call) -> None:
+    found, body = await lookup.node(call.managers, call.name), await call.json()
+    with understood("the node"):
+        spec = types.NodeSpec(
+            name=body.get("Name") or found.spec.name,
+            labels=body.get("Labels") or {},
+            desired_role=word(types.NodeRole, body, "Role"),
+            availability=word(types.Availability, body, "Availability"),
+        )
+    request = control.UpdateNodeRequest(reference=found.id, spec=spec, version=index(call))
+    await in_sequence(call.managers.control.UpdateNode(request))
+
+
+@routes.add("DELETE", "/nodes/{name}")
+async def remove(call: Call) -> None:
+    request = control.RemoveNodeRequest(reference=call.name, force=call.says("force"))
+    await call.managers.control.RemoveNode(request)

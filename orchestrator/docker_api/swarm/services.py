@@ -1,0 +1,178 @@
+"""The endpoints of services and their tasks."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterator
+from typing import Any
+
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.ids import container_id
+from swarm.specs.constraints import check_key
+from swarm.specs.ports import port_key
+from swarm.specs.services import name_of_image
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import node_pb2 as node
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.docker import swarm_objects
+from orchestrator.docker.images import as_typed
+from orchestrator.docker.parts import Json
+from orchestrator.docker.service_spec import as_sent_back, keep_unchanged, read_spec, shown_spec, with_defaults
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.credentials import login_in_header
+from orchestrator.docker_api.remote import state_of
+from orchestrator.docker_api.router import Routes
+from orchestrator.docker_api.swarm import lookup
+from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT, in_sequence, index, once_stopped
+
+routes = Routes()
+
+
+@routes.add("GET", "/services")
+async def services(call: Call) -> list[Json]:
+    networks = lookup.by_id(await lookup.networks(call.managers))
+    found = [swarm_objects.service(each, networks) for each in await lookup.services(call.managers, call.filters())]
+    if not call.says("status"):
+        for each in found:
+            del each["ServiceStatus"]
+    return found
+
+
+@routes.add("GET", "/services/{name}")
+async def service(call: Call) -> Json:
+    networks = lookup.by_id(await lookup.networks(call.managers))
+    found = swarm_objects.service(await lookup.service(call.managers, call.name), networks)
+    revisions = await call.managers.control.ListRevisions(control.GetRequest(reference=found["ID"]))
+    found["PreviousSpec"] = found["Spec"]  # Shepherd reads it after an update that changed nothing
+    for each in revisions.revisions:
+        if each.id == revisions.previous_id:  # `docker service update --rollback` returns there
+            found["PreviousSpec"] = shown_spec(each.spec)
+    return {**found, "Spec": with_defaults(found["Spec"])} if call.says("insertDefaults") else found
+
+
+@routes.add("POST", "/services/create", status=201)
+async def create(call: Call) -> Json:
+    spec = read_spec(await call.json())
+    spec.hides_platforms = not spec.task.placement.platforms
+    if not spec.name:
+        spec.name = f"{name_of_image(spec.task.container.image)}-{secrets.token_hex(3)}"
+    request = control.CreateServiceRequest(
+        spec=spec, no_resolve_image=bool(spec.task.container.image_digest), login=_login(call, spec)
+    )
+    answer = await once_stopped(
+        lambda: _also_unpushed(call.managers.control.CreateService, request),
+        lambda: lookup.is_removing(call.managers, spec.name),
+    )
+    return {"ID": answer.service.id, "Warnings": [*answer.warnings, *_ignored(spec)]}
+
+
+@routes.add("POST", "/services/{name}/update")
+async def update(call: Call) -> Json:
+    found = (await lookup.service(call.managers, call.name)).service
+    request = control.UpdateServiceRequest(reference=found.id, version=index(call), always_write=True)
+    if call.query.get("rollback") == "previous":
+        request.rollback = True
+    else:
+        request.spec.CopyFrom(_kept(read_spec(await call.json()), found.spec))
+        request.no_resolve_image = bool(request.spec.task.container.image_digest)
+        login = _login(call, request.spec)
+        if login is not None:  # otherwise the service keeps its logins, whatever `registryAuthFrom` says
+            request.login.CopyFrom(login)
+    answer = await in_sequence(_also_unpushed(call.managers.control.UpdateService, request))
+    return {"Warnings": [*answer.warnings, *_ignored(request.spec)]}
+
+
+async def _also_unpushed(method: Any, request: control.CreateServiceRequest | control.UpdateServiceRequest) -> Any:
+    """As in Docker, an image that no registry has is only worth a warning: it may have been built on the nodes."""
+    try:
+        return await method(request, timeout=RESOLVE_TIMEOUT)
+    except NotFound:  # if something else is missing, the second call says so
+        request.no_resolve_image = True
+    answer = await method(request, timeout=RESOLVE_TIMEOUT)
+    image = request.spec.task.container.image
+    answer.warnings.append(f"image {image} is not in its registry; only nodes that have it can run its tasks")
+    return answer
+
+
+def _ignored(spec: types.ServiceSpec) -> Iterator[str]:
+    """Warns of settings that Docker accepts and ignores. They may be typing errors."""
+    for key in spec.task.placement.spread:
+        try:
+            check_key(key)
+        except InvalidArgument as error:
+            yield f"a placement preference has no effect: {error}"
+    for network in spec.task.networks:
+        for key in sorted(network.driver_options):
+            yield f'the network option "{key}" has no effect'
+
+
+def _login(call: Call, spec: types.ServiceSpec) -> types.LoginSpec | None:
+    """The client's login for the image of the service."""
+    return login_in_header(call.request.headers.get("x-registry-auth", ""), spec.task.container.image)
+
+
+def _kept(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.ServiceSpec:
+    """Restores the fields that the client did not change. Any difference in the spec of tasks would replace them, and
+    run jobs again."""
+    unchanged = as_sent_back(before)
+    mounts, read = spec.task.container.mounts, list(unchanged.task.container.mounts)
+    if len(mounts) == len(read) and all(mount in read for mount in mounts):  # Docker's command line sorts them
+        del mounts[:]
+        mounts.extend(read)
+    names_platforms = bool(spec.task.placement.platforms)
+    keep_unchanged(spec, unchanged, before)
+    spec.hides_platforms = not names_platforms
+    is_new = spec.task.container.image_digest != before.task.container.image_digest
+    if is_new and spec.hides_platforms and spec.task.placement.platforms:
+        del spec.task.placement.platforms[:]  # they belong to the old image
+    addresses = {port_key(port): port.host_ip for port in before.ports}
+    for port in spec.ports:
+        port.host_ip = addresses.get(port_key(port), "")
+    return spec
+
+
+@routes.add("DELETE", "/services/{name}")
+async def remove(call: Call) -> None:
+    await call.managers.control.RemoveService(control.RemoveRequest(reference=call.name))
+
+
+@routes.add("GET", "/tasks")
+async def tasks(call: Call) -> list[Json]:
+    networks = lookup.by_id(await lookup.networks(call.managers))
+    found = lookup.tasks_with_specs(call.managers, call.filters())
+    return [_task(call, task, spec, networks) async for task, spec in found]
+
+
+@routes.add("GET", "/tasks/{name}")
+async def task(call: Call) -> Json:
+    found = await call.managers.control.GetTask(control.GetRequest(reference=call.name))
+    return _task(call, found.task, found.revision.spec, lookup.by_id(await lookup.networks(call.managers)))
+
+
+def _task(call: Call, each: types.Task, spec: types.ServiceSpec, networks: swarm_objects.Networks) -> Json:
+    """With the id that its container has in this API's list of containers."""
+    found = swarm_objects.task(each, spec, networks)
+    if call.host is not None:
+        found["Status"]["ContainerStatus"]["ContainerID"] = container_id(each.status.container.container_id)
+    return found
+
+
+@routes.add("GET", "/distribution/{image}/json")
+async def distribution(call: Call) -> Json:
+    """Clients write the digest and the platforms into the spec. If a registry does not answer, both are empty here, so that
+    the managers ask again and warn."""
+    if call.host is not None and not (await state_of(call.host)).control_socket:
+        return _distributed(await call.host.images.Resolve(node.ImageRequest(reference=as_typed(call.name))))
+    request = control.CheckImagesRequest(images=[call.name])
+    answer = await call.managers.control.CheckImages(request, timeout=RESOLVE_TIMEOUT)
+    if answer.missing:
+        raise FailedPrecondition(answer.missing[0])
+    return _distributed(answer.found[0] if answer.found else control.CheckImagesResponse.Image())
+
+
+def _distributed(found: control.CheckImagesResponse.Image | node.ResolveImageResponse) -> Json:
+    return {
+        "Descriptor": {"mediaType": "", "digest": found.digest, "size": 0},
+        "Platforms": [{"architecture": each.architecture, "os": each.os} for each in found.platforms],
+    }

@@ -1,0 +1,62 @@
+"""The last check before a task gets a node: would it find the current contents of all its volumes there?
+
+Every way of choosing a node passes this check, so no task starts with outdated contents, or with none if some are known.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from swarm import contents as versions
+from swarm.specs.templates import in_slot
+from swarm.specs.volumes import has_home
+from swarm.v1.types_pb2 import Contents, ContentsVersion, Node, Task, TaskSpec
+
+from orchestrator.scheduler.filters import demand_of
+from orchestrator.scheduler.volumes.contents import Candidate, candidates, conflict_on, on_node
+from orchestrator.scheduler.volumes.primaries import is_only_user, is_sent_away, is_taken, local_volumes
+from orchestrator.scheduler.volumes.remedies import stayed_behind, volume_named, waits_for_choice
+from orchestrator.store import Snapshot
+from orchestrator.store.states import has_run
+from orchestrator.store.task_table import slot_key
+
+
+@dataclass(frozen=True)
+class Verdict:
+    refusal: str = ""  # the status of a task that has to wait
+    supersedes: Sequence[Contents] = ()  # see `Task.supersedes`
+
+
+def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Verdict:
+    """Decides whether the task may use the volumes of the node."""
+    given_up: list[Contents] = []
+    ran_on = {other.node_id for other in snapshot.tasks.in_slot(task.service_id, slot_key(task)) if has_run(other)}
+    ran_on.discard(node.id)
+    for source in local_volumes(snapshot, spec, with_fresh=False):
+        name = in_slot(source, task.service_name, task.slot)
+        if conflict := conflict_on(snapshot, name, node):
+            return Verdict(waits_for_choice(snapshot, name, conflict))
+        is_alone = is_only_user(snapshot, task, source)
+        if has_home(volume_named(snapshot, name)) or not (is_alone or ran_on):
+            continue
+        found = candidates(snapshot, name)
+        own = on_node(found, node.id, own=True)
+        for other in _elsewhere(snapshot, task, source, node, found):
+            holder = snapshot.nodes[other.node_id]
+            if not is_sent_away(holder, demand_of(spec)):
+                if (own is None or own.is_empty) and (is_alone or holder.id in ran_on):
+                    return Verdict(stayed_behind(snapshot, task, name, holder, node))
+            elif is_alone and holder.id in ran_on and versions.has_version(other.contents):
+                given_up.append(Contents(name=name, version=ContentsVersion(term=other.contents.version.term)))
+    return Verdict(supersedes=given_up[: versions.MAX_SUPERSEDED])
+
+
+def _elsewhere(
+    snapshot: Snapshot, task: Task, source: str, node: Node, found: Sequence[Candidate]
+) -> Iterator[Candidate]:
+    """The volumes of other nodes that tasks have filled, and that belong to no other slot or service."""
+    for each in found:
+        is_filled = each.is_own and not each.is_empty and not each.is_standalone
+        if is_filled and each.node_id != node.id and not is_taken(snapshot, task, source, each.node_id):
+            yield each

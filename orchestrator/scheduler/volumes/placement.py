@@ -1,0 +1,202 @@
+"""Volumes with a home: where their tasks may run, and which nodes have copies.
+
+A volume with copies or backups has one home (`Volume.home`), and its tasks run only there. So has a volume that was moved. The
+first home is the node with the contents. If there are none, the scheduler chooses it with the first task (`begin`). Later
+`orchestrator.controllers.volumes.primaries` changes it.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.clock import timestamp
+from swarm.contents import latest
+from swarm.since import Need
+from swarm.specs.constraints import parse_constraint
+from swarm.specs.templates import in_slot
+from swarm.specs.volumes import binds, has_home, has_lost
+from swarm.v1.types_pb2 import (
+    MOUNT_TYPE_VOLUME,
+    NODE_STATE_DOWN,
+    NODE_STATE_READY,
+    HeldVolume,
+    Node,
+    Service,
+    TaskSpec,
+    Volume,
+    VolumeHome,
+)
+
+from orchestrator.scheduler.volumes.contents import (
+    Candidate,
+    best_first,
+    candidates,
+    is_current,
+    on_node,
+    reported_by,
+    terms_of,
+)
+from orchestrator.scheduler.volumes.writers import volume_names
+from orchestrator.store import Snapshot, kinds
+
+MISSING = "is missing on"  # between a volume and a node that is up
+NEEDS = Need(4, "copies of volumes")  # older agents make no copies, and do not know that a volume has left them
+
+
+@dataclass(frozen=True)
+class Copy:
+    """A complete copy of a volume, as its node reported it."""
+
+    node: Node
+    held: HeldVolume
+
+    @property
+    def is_reachable(self) -> bool:
+        return self.node.status.state == NODE_STATE_READY
+
+
+def volumes_with_home(snapshot: Snapshot, task: TaskSpec, service: str = "", slot: int = 0) -> Iterator[Volume]:
+    """The volumes of a task that have a home, or will have one as soon as a task uses them.
+
+    With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`."""
+    volumes = snapshot.table(kinds.VOLUME)
+    for mount in task.container.mounts:
+        if mount.type == MOUNT_TYPE_VOLUME and mount.source:
+            # By name, because it may have been declared after the service was created.
+            volume = volumes.by_name(in_slot(mount.source, service, slot))
+            if volume is not None and has_home(volume):
+                yield volume
+
+
+def has_slot_volumes(task: TaskSpec) -> bool:
+    return any("{{" in mount.source for mount in task.container.mounts)
+
+
+def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
+    """The volumes with a home that tasks of the service need together: one set, or one for each slot."""
+    spec = service.spec
+    return (list(volumes_with_home(snapshot, spec.task, spec.name, slot)) for slot in _slots(snapshot, service))
+
+
+def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
+    """Whether a slot of the service mounts the volume. It need not be declared."""
+    spec = service.spec
+    return any(volume.spec.name in volume_names(spec.task, spec.name, slot) for slot in _slots(snapshot, service))
+
+
+def _slots(snapshot: Snapshot, service: Service) -> list[int]:
+    """One slot for each set of volumes that tasks of the service have."""
+    slots = snapshot.tasks.slots(service.id) if has_slot_volumes(service.spec.task) else ()
+    return sorted({tasks[0].slot for _, tasks in slots}) or [0]
+
+
+def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
+    return (each for each in snapshot.services if not each.removing and uses(snapshot, each, volume))
+
+
+def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether the home is down, was removed from the swarm, or no longer has the contents."""
+    return has_lost(snapshot.nodes.get(volume.home.node_id), volume)
+
+
+def is_gone(snapshot: Snapshot, volume: Volume) -> bool:
+    """Whether the home is up, but no longer has the contents."""
+    node = snapshot.nodes.get(volume.home.node_id)
+    return node is not None and node.status.state != NODE_STATE_DOWN and has_lost(node, volume)
+
+
+def where_lost(snapshot: Snapshot, volume: Volume) -> str:
+    """Completes a sentence that begins with a lost volume."""
+    home = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
+    if is_gone(snapshot, volume):
+        return f"{MISSING} {home}"
+    return f"is on {home}, which is {'down' if volume.home.node_id in snapshot.nodes else 'gone'}"
+
+
+def report_of(node: Node | None, volume: Volume) -> HeldVolume:
+    """What the node says about its contents of the volume. Empty if it says nothing."""
+    reports = (held for held in (node or Node()).description.volumes if held.volume_id in ("", volume.id))
+    return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
+
+
+def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[Copy]:
+    """All complete copies of a volume outside its home, the newest first. Some of their nodes may be down.
+
+    Only nodes that the managers chose count, so no other node can claim a volume."""
+    chosen = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} - {volume.home.node_id}
+    nodes = (snapshot.nodes[node_id] for node_id in chosen if node_id in snapshot.nodes)
+    found = {node.id: Copy(node, held) for node in nodes if (held := report_of(node, volume)).HasField("contents_at")}
+    reports = (each for _, copy in sorted(found.items()) for each in reported_by(copy.node, volume.spec.name))
+    return [found[each.node_id] for each in best_first([each for each in reports if not each.is_own])]
+
+
+def newest_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
+    """The newest copy on a node that is up, if possible on one that the constraints of its services allow."""
+    reachable = (copy for copy in copies_of(snapshot, volume) if copy.is_reachable)
+    return min(reachable, key=lambda copy: bool(to_allow_users(snapshot, volume, copy.node)), default=None)
+
+
+def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Copy | None:
+    """The copy that `volume promote` takes without asking which: the newest, or that of this node.
+
+    None if the home is not lost, or if anything but the home and the other copies has writes that it lacks."""
+    copies = copies_of(snapshot, volume)
+    copy = (
+        next((each for each in copies if each.node.id == node_id), None) if node_id else newest_copy(snapshot, volume)
+    )
+    if copy is None or not is_lost(snapshot, volume):
+        return None
+    found, kept = candidates(snapshot, volume.spec.name), {each.node.id for each in copies}
+    others = [each for each in found if each.node_id not in ({volume.home.node_id} if each.is_own else kept)]
+    reported = on_node(found, copy.node.id, own=False)
+    return copy if reported is not None and is_current(reported, others) else None
+
+
+def to_allow(service: Service, node: Node) -> str:
+    """The command that removes the constraints which keep a service off the node. Empty if there are none."""
+    unmet = [text for text in service.spec.task.placement.constraints if not parse_constraint(text).allows(node)]
+    flags = " ".join(f"--constraint-rm {shlex.quote(text)}" for text in unmet)
+    return flags and f"swarmctl service update --detach {flags} {service.spec.name}"
+
+
+def to_allow_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+    """The same for all services that use the volume."""
+    return " && ".join(sorted(filter(None, (to_allow(each, node) for each in users_of(snapshot, volume)))))
+
+
+def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
+    """Another volume of its services that has no copies: it is on the same home, but not on `node`. Empty if there is none."""
+    for service in users_of(snapshot, volume):
+        for mount in service.spec.task.container.mounts:
+            declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
+            holders = {each.id for each in snapshot.nodes.with_volume(mount.source)}
+            is_plain = not has_home(declared) and binds(mount.volume.spec, declared.spec)
+            if is_plain and volume.home.node_id in holders and node.id not in holders:
+                return mount.source
+    return ""
+
+
+def begin(
+    snapshot: Snapshot,
+    volume: Volume,
+    node_id: str,
+    now: float,
+    contents_at: Timestamp | None = None,
+    *,
+    keeps_own: bool = False,
+    given_up: Sequence[Candidate] = (),
+) -> None:
+    """Makes a node the home, in a generation that no known contents have. `VolumeHome` explains the other arguments."""
+    known = (each.contents.generation for each in candidates(snapshot, volume.spec.name))
+    home = VolumeHome(
+        node_id=node_id,
+        generation=max(volume.home.generation, 0, *known) + 1,
+        since=timestamp(now),
+        contents_at=contents_at,
+        keeps_own=keeps_own,
+        supersedes=latest((*volume.home.supersedes, volume.home.removed.contents.version.term, *terms_of(given_up))),
+    )
+    volume.home.CopyFrom(home)

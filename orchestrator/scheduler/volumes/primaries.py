@@ -1,0 +1,201 @@
+"""Finds the node where a task's data is.
+
+A slot that has run with a named volume is bound to that node, because the volume exists only there. Caches are fresh volumes:
+their label `swarm.fresh=true` says that an empty one elsewhere will do. Volumes with options, such as NFS, bind nothing, and
+neither do anonymous volumes and directories of the host: the task only prefers the node where its slot ran last.
+
+Nodes report their volumes. So a new slot finds a volume that a removed service left, or that somebody restored.
+They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from swarm.specs.templates import expanded, in_slot, values_of
+from swarm.specs.volumes import binds, is_directory
+from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
+
+from orchestrator.scheduler.filters import Demand, demand_of
+from orchestrator.scheduler.volumes.contents import conflict_on
+from orchestrator.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_home
+from orchestrator.store import Snapshot, kinds
+from orchestrator.store.states import has_run
+from orchestrator.store.tables import node_name
+from orchestrator.store.task_table import SlotKey, slot_key
+
+OTHERWISE = "; to begin anew elsewhere: "  # between the reason and the command that helps
+ANEW = "; to begin anew: "  # the same if the task stays on its node
+_NAMES_ONE = ("node.hostname==", "node.id==")
+
+
+class Home(NamedTuple):
+    """Where a slot ran last."""
+
+    node_id: str
+    volume: str = ""  # the volume that binds the slot to the node
+
+
+def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True) -> Iterator[str]:
+    """The names of the volumes that are directories of their node, as the spec writes them.
+
+    `with_fresh`: also caches, for which no task waits."""
+    for mount in task.container.mounts:
+        if mount.type == MOUNT_TYPE_VOLUME and mount.source:
+            declared = snapshot.table(kinds.VOLUME).get(mount.declared.id)
+            specs = [mount.volume.spec, *([declared.spec] if declared is not None else [])]
+            if is_directory(*specs) if with_fresh else binds(*specs):
+                yield mount.source
+
+
+def home_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Home | None:
+    """Where the slot of a task last used one of the volumes of `spec`, or else where it ran last. None if any node will do."""
+    earlier = _earlier(snapshot, task)
+    ran = [other for other in earlier if has_run(other) and other.node_id in snapshot.nodes]
+    volumes = list(local_volumes(snapshot, spec, with_fresh=False))
+    for other in reversed(ran) if volumes else ():
+        revision = snapshot.revisions.get(other.revision_id)
+        used = volumes if revision is None else list(local_volumes(snapshot, revision.spec.task))
+        volume = next((name for name in volumes if name in used), "")
+        if volume:
+            return Home(other.node_id, in_slot(volume, task.service_name, task.slot))
+    for volume in volumes if task.slot and not task.node_id else ():
+        if left := _left_behind(snapshot, task, spec, volume):
+            return left
+    return Home(ran[-1].node_id) if ran else None
+
+
+def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Home | None:
+    """A node that has the volume although no service uses it there. Slot 1 gets the best one.
+
+    Outdated volumes come last, before them empty ones and those that no task has used. Of unrelated volumes, the one that was
+    used last comes first."""
+    service = snapshot.services.get(task.service_id)
+    name = expanded(source, values_of(task, service.spec if service else ServiceSpec(), NodeDescription()))
+    place, holders = 0 if ".Task.Slot" in source else task.slot - 1, snapshot.nodes.with_volume(name)
+    if place >= len(holders):
+        return None
+    constraints = demand_of(spec).constraints
+    outdated = {node.id for node in holders if conflict_on(snapshot, name, node)}
+
+    def rank(node: Node) -> tuple[bool, bool, bool, bool, int, str]:
+        used = next(used for used in node.description.used_volumes if used.name == name)
+        is_allowed = all(each.allows(node) for each in constraints)
+        return (
+            is_allowed,
+            node.id not in outdated,
+            not used.empty,
+            not used.by_hand,
+            used.used_at.ToNanoseconds(),
+            node.id,
+        )
+
+    node = sorted(holders, key=rank, reverse=True)[place]
+    return None if is_taken(snapshot, task, source, node.id) else Home(node.id, name)
+
+
+def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
+    """Whether the node's volume belongs to another slot or service than the task's. `source`: its name in the spec."""
+    for other in snapshot.tasks.on_node(node_id) if "{{" not in source else ():
+        revision, owner = snapshot.revisions.get(other.revision_id), snapshot.services.get(other.service_id)
+        is_other = (other.service_id, other.slot) != (task.service_id, task.slot)
+        counts = is_other and owner is not None and not owner.removing and has_run(other)
+        if counts and revision is not None and source in local_volumes(snapshot, revision.spec.task):
+            return True
+    return False
+
+
+def has_one_place(service: Service, name: str) -> bool:
+    """Whether the service uses the volume of this name in a single slot."""
+    mounts = service.spec.task.container.mounts
+    is_per_slot = any(".Task.Slot" in each.source for each in mounts) and all(each.source != name for each in mounts)
+    return service.spec.mode.HasField("replicated") and (is_per_slot or service.spec.mode.replicated.replicas <= 1)
+
+
+def is_only_user(snapshot: Snapshot, task: Task, source: str) -> bool:
+    """Whether no other task of the service mounts a volume of the same name. `source`: its name in the spec."""
+    service = snapshot.services.get(task.service_id)
+    return service is not None and has_one_place(service, in_slot(source, task.service_name, task.slot))
+
+
+def homes_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
+    """The nodes where the tasks of a service last used the volume."""
+    volume = snapshot.table(kinds.VOLUME).by_name(name)
+    if volume is not None and volume.home.node_id:
+        return {volume.home.node_id}
+    found = set()
+    for _, tasks in snapshot.tasks.slots(service.id):
+        home = home_of(snapshot, tasks[-1], service.spec.task)
+        names = [
+            in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
+        ]
+        if home is not None and home.volume and name in names:
+            holders = {node.id for node in snapshot.nodes.with_volume(name)}
+            # The slot may have gone on with its other volumes, or wait for that.
+            found |= holders if len(holders) == 1 and home.volume != name else {home.node_id}
+    return found
+
+
+def data_on(snapshot: Snapshot, node_id: str) -> Mapping[str, str]:
+    """The services that wait for this node or run on it, because only it has their data. Each with one of its volumes."""
+    found: dict[str, str] = {}
+    for service in snapshot.services:
+        homes = [volume for each in volume_sets(snapshot, service) for volume in each if volume.home.node_id]
+        lost = [volume for volume in homes if volume.home.node_id == node_id and not copies_of(snapshot, volume)]
+        if lost:
+            found[service.spec.name] = lost[0].spec.name
+        elif any(local_volumes(snapshot, service.spec.task, with_fresh=False)):
+            for _, tasks in snapshot.tasks.slots(service.id):
+                slot, spec = tasks[-1].slot, service.spec
+                is_plain = not any(
+                    volume in homes for volume in volumes_with_home(snapshot, spec.task, spec.name, slot)
+                )
+                home = home_of(snapshot, tasks[-1], spec.task) if slot and is_plain else None
+                if home is not None and home.volume and home.node_id == node_id:
+                    found[service.spec.name] = home.volume
+    return found
+
+
+def _earlier(snapshot: Snapshot, task: Task) -> Sequence[Task]:
+    """The tasks of the slot, oldest first; for a job those of all runs."""
+    service = snapshot.services.get(task.service_id)
+    keys: list[SlotKey] = [(run.number, task.slot) for run in service.runs] if service is not None else []
+    return [other for key in keys or [slot_key(task)] for other in snapshot.tasks.in_slot(task.service_id, key)]
+
+
+def is_sent_away(node: Node, demand: Demand) -> bool:
+    """Whether a constraint names the node, or another one. So somebody has decided where the task goes on."""
+    return any(
+        constraint.key in ("node.id", "node.hostname") and not constraint.allows(node)
+        for constraint in demand.constraints
+    )
+
+
+def waits_for(node: Node, why: str, volume: str, service: ServiceSpec) -> str:
+    """The status of a task that waits for its data. `why` completes a sentence that begins with the node."""
+    reason = f"no suitable node: its volume {volume} is on {node_name(node)}, which {why}"
+    return f"{reason}{OTHERWISE}{command_to_move(service, node)}"
+
+
+def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> str:
+    """The status of a task whose node has lost the files of one of its volumes. Empty if it has lost none."""
+    names = (
+        in_slot(source, task.service_name, task.slot) for source in local_volumes(snapshot, spec, with_fresh=False)
+    )
+    name = next((name for name in names if name in node.description.missing_volumes), "")
+    there = node_name(node)
+    return name and (
+        f"no suitable node: its volume {name} {MISSING} {there}{ANEW}swarmctl volume rm --node {there} {name}, "
+        f"or with a backup: swarmctl volume restore --node {there} {name} < ARCHIVE"
+    )
+
+
+def command_to_move(service: ServiceSpec, source: Node) -> str:
+    """The command that lets the tasks of a service leave `source`. It replaces a constraint that names the node."""
+    named = [text for text in service.task.placement.constraints if text.replace(" ", "").startswith(_NAMES_ONE)]
+    if not named and service.mode.replicated.replicas > 1:  # naming one node would take all slots from their data
+        return f"swarmctl service update --constraint-add node.hostname!={source.description.hostname or 'NODE'} {service.name}"
+    removed = "".join(f"--constraint-rm {shlex.quote(text)} " for text in named)
+    return f"swarmctl service update {removed}--constraint-add node.hostname==NODE {service.name}"

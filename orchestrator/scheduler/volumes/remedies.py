@@ -1,0 +1,162 @@
+"""Says why a task waits for a volume, and names one command for each way out, with what that command continues from."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from swarm.specs.volumes import has_home
+from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Task, Volume, VolumeSpec
+
+from orchestrator.scheduler.volumes.contents import (
+    Candidate,
+    Conflict,
+    best_first,
+    candidates,
+    conflict_on,
+    has_unknown_backups,
+    on_node,
+)
+from orchestrator.scheduler.volumes.placement import (
+    default_copy,
+    has_slot_volumes,
+    is_gone,
+    is_lost,
+    to_allow,
+    to_allow_users,
+    where_lost,
+)
+from orchestrator.store import Snapshot, kinds
+from orchestrator.store.tables import node_name
+
+OTHERWISE = "; to go on elsewhere: "  # between the reason and the command that helps
+CHOOSE = "; choose its contents: "  # the same if there is nothing to wait for
+TOGETHER = "; to bring them together: "
+MAX_WAYS = 6
+
+
+def way_out(snapshot: Snapshot, volume: Volume) -> str:
+    """The commands that let the services of a lost or conflicting volume go on, the best first."""
+    name, found = volume.spec.name, best_first(candidates(snapshot, volume.spec.name))
+    ways = [_command(snapshot, volume, each, found) for each in found if each.is_reachable and not each.is_empty]
+    absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
+    better = "".join(f"; a node that is down has {each}" for each in absent[:1])
+    if not any(each.is_reachable and not each.is_own for each in found) and (
+        not ways or (volume.home.node_id and is_lost(snapshot, volume))
+    ):
+        ways.append(
+            f"swarmctl volume restore --restart --node NODE {name} < ARCHIVE, or without a backup: "
+            f"swarmctl volume promote --empty --node NODE {name} ({better.removeprefix('; ') or 'no node has a copy'})"
+        )
+    elif better:
+        ways[0] = f"{ways[0].removesuffix(')')}{better})"
+    if found and not volume.home.node_id and all(each.node is None for each in found):
+        ways.append(f"swarmctl volume promote --empty --node NODE {name} (starts empty; the backups stay)")
+    return ", or: ".join(ways[:MAX_WAYS])
+
+
+def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Sequence[Candidate]) -> str:
+    name, node = volume.spec.name, chosen.node
+    if node is None:
+        return f"swarmctl volume restore --at latest --restart --node NODE {name} (continues from {chosen})"
+    default = default_copy(snapshot, volume)
+    flags = f"--node {reference(snapshot, node)} "
+    if chosen.is_own and on_node(found, node.id, own=False):
+        flags += "--own "
+    elif not chosen.is_own and default is not None and default.node.id == node.id:
+        flags = ""
+    commands = filter(None, (to_allow_users(snapshot, volume, node), f"swarmctl volume promote {flags}{name}"))
+    return f"{' && '.join(commands)} (continues from {chosen})"
+
+
+def reference(snapshot: Snapshot, node: Node) -> str:
+    """How a command names the node. A host that has joined again has the name of its earlier node."""
+    return node_name(node) if len(snapshot.nodes.named(node_name(node))) == 1 else node.id
+
+
+def volume_named(snapshot: Snapshot, name: str) -> Volume:
+    """The volume's declaration, or a blank one."""
+    return snapshot.table(kinds.VOLUME).by_name(name) or Volume(spec=VolumeSpec(name=name))
+
+
+def waits_for_choice(snapshot: Snapshot, name: str, conflict: Conflict) -> str:
+    """The status of a task whose volume has newer or diverged contents."""
+    return f"no suitable node: its volume {name} {conflict}{CHOOSE}{way_out(snapshot, volume_named(snapshot, name))}"
+
+
+def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> str:
+    """Why a task waits although no node is to blame: backups are unknown, or a volume has contents but no home."""
+    for volume in volumes:
+        if has_unknown_backups(snapshot, volume):
+            return f"waits until the managers have looked at the backups of its volume {volume.spec.name}"
+        if has_home(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
+            return f"no suitable node: its volume {volume.spec.name} {problem}{CHOOSE}{way_out(snapshot, volume)}"
+    return ""
+
+
+def undecided(snapshot: Snapshot, volume: Volume) -> str:
+    """Completes a sentence that begins with a volume that has contents but no home. Empty if it has no contents."""
+    found = [str(each) for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
+    return f"has no contents that are certainly the newest; there is {' and '.join(found[:MAX_WAYS])}" if found else ""
+
+
+def why_not_at_home(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> str:
+    """Why the task cannot start at the home of its volumes, whatever the state of that node. Empty if it can."""
+    if gone := next((volume for volume in volumes if is_gone(snapshot, volume)), None):
+        reason = f"no suitable node: its volume {gone.spec.name} {where_lost(snapshot, gone)}"
+        return f"{reason}{OTHERWISE}{way_out(snapshot, gone)}"
+    homes = {volume.home.node_id: volume.spec.name for volume in volumes}
+    where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in homes.items()]
+    if len(homes) > 1:
+        return _why_apart(snapshot, task, volumes, where)
+    if task.node_id and task.node_id not in homes:
+        return f"no suitable node: it belongs to another node than its volume ({where[0]})"
+    moving = next((volume for volume in volumes if volume.home.next_node_id), None)
+    if moving is not None and moving.home.HasField("leaving_since"):
+        return f"waits for its volume {moving.spec.name}, which moves to {snapshot.nodes.name_of(moving.home.next_node_id)}"
+    return ""
+
+
+def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where: Sequence[str]) -> str:
+    """The status of a task whose volumes have different homes. Lost and conflicting ones cannot move, so they come first."""
+    if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
+        return waits_at_home(snapshot, task, lost, "is not ready")
+    for volume in volumes:
+        if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
+            return waits_for_choice(snapshot, volume.spec.name, conflict)
+    reason = f"no suitable node: its volumes are on different nodes ({', '.join(where)})"
+    return f"{reason}{TOGETHER}swarmctl service move {to_move(snapshot, task)} NODE"
+
+
+def waits_at_home(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> str:
+    """The status of a task that waits for the home of its volume. `why` completes a sentence that begins with the node."""
+    name, home = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
+    there = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
+    reason = f"no suitable node: its volume {name} is on {there}, which {why}"
+    if home is not None and home.status.state == NODE_STATE_READY:
+        allow = to_allow(snapshot.services.get(task.service_id) or Service(), home)
+        stay = allow and f" (or, to run there: {allow})"
+        return f"{reason}{OTHERWISE}swarmctl service move {to_move(snapshot, task)} NODE{stay}"
+    return f"{reason}{OTHERWISE}{way_out(snapshot, volume)}"
+
+
+def stayed_behind(snapshot: Snapshot, task: Task, name: str, holder: Node, here: Node) -> str:
+    """The status of a task that would start on `here` with an empty volume, although `holder` has its contents."""
+    there, node = reference(snapshot, holder), reference(snapshot, here)
+    return (
+        f"no suitable node: its volume {name} is on {there}, but its other data is on {node}{OTHERWISE}"
+        + ", or: ".join(_ways_together(snapshot, task, name, holder, node))
+    )
+
+
+def _ways_together(snapshot: Snapshot, task: Task, name: str, holder: Node, node: str) -> Iterator[str]:
+    if holder.status.state == NODE_STATE_READY:
+        yield f"swarmctl service move {to_move(snapshot, task)} {node} (takes the volume along)"
+    yield f"swarmctl volume restore --restart --node {node} {name} < ARCHIVE"
+    yield f"swarmctl volume promote --empty --node {node} {name} (without its contents)"
+
+
+def to_move(snapshot: Snapshot, task: Task) -> str:
+    """How `service move` names the task with its volumes."""
+    revision = snapshot.revisions.get(task.revision_id)
+    alone = task.slot and revision is not None and has_slot_volumes(revision.spec.task)
+    return f"{task.service_name}.{task.slot}" if alone else task.service_name

@@ -1,0 +1,117 @@
+"""A small HTTP/1 server on asyncio: for metrics, the dashboard and Docker's API."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import os
+import socket
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from swarm.errors import SwarmError
+from swarm.http.messages import DEFAULT, PIECE, Document, HttpError, Limits, Request
+
+if TYPE_CHECKING:
+    import ssl
+
+    from swarm.http.connection import Connection
+
+log = logging.getLogger(__name__)
+
+Answer = Callable[[Request], Awaitable[Document]]
+
+LOOK_AGAIN = 5.0  # seconds between two looks whether connections have ended
+BACKLOG = 1024  # clients that may wait until they are accepted
+
+
+class HttpServer:
+    """Passes each request to `answer`."""
+
+    def __init__(self, answer: Answer, limits: Limits = DEFAULT) -> None:
+        self.answer = answer
+        self._limits = limits
+        self._server: asyncio.Server | None = None
+        self.connections = 0  # that are being served
+        self._used_at = 0.0  # monotonic time at which the last connection ended
+        # Python frees a task that waits if only the loop knows it.
+        self._tasks: dict[asyncio.Task[None] | None, Connection] = {}
+
+    async def start(self, host: str, port: int) -> None:
+        """Port 0 picks a free one. Raises OSError if the address is taken."""
+        self._server = await asyncio.start_server(self.serve, host, port, limit=PIECE)
+
+    async def start_unix(self, path: Path) -> None:
+        """Only the user of this process can connect. Replaces a socket that nobody listens at. Raises OSError."""
+        if path.is_socket():
+            with socket.socket(socket.AF_UNIX) as probe:
+                if probe.connect_ex(str(path)) == 0:
+                    raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+            path.unlink()
+        listening = socket.socket(socket.AF_UNIX)
+        before = os.umask(0o177)
+        try:
+            listening.bind(str(path))
+        except OSError:
+            listening.close()
+            raise
+        finally:
+            os.umask(before)
+        await self.start_socket(listening)
+
+    async def start_socket(self, listening: socket.socket, context: ssl.SSLContext | None = None) -> None:
+        """Uses a socket that is bound already, and closes it at the end."""
+        self._server = await asyncio.start_server(self.serve, sock=listening, ssl=context, limit=PIECE, backlog=BACKLOG)
+
+    @property
+    def port(self) -> int:
+        """The bound port."""
+        assert self._server is not None
+        return int(self._server.sockets[0].getsockname()[1])
+
+    async def stop(self) -> None:
+        """Accepts no more connections. Requests that are under way go on."""
+        if self._server is not None:
+            self._server.close()
+        for task, connection in self._tasks.items():
+            if connection.is_kept and task is not None:
+                task.cancel()
+
+    async def unused(self, seconds: float) -> None:
+        """Waits until there has been no connection for so long."""
+        self._used_at = time.monotonic()
+        while (left := self._used_at + seconds - time.monotonic()) > 0 or self.connections:  # noqa: ASYNC110
+            await asyncio.sleep(max(left, min(seconds, LOOK_AGAIN)))
+
+    async def serve(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer | None = None
+    ) -> None:
+        """Answers the requests of one connection, until a side closes it. `answer`: another one than for the others."""
+        from swarm.http.connection import Connection  # many daemons are never asked for their metrics
+
+        here = asyncio.current_task()
+        self._tasks[here] = connection = Connection(reader, writer, answer or self.answer, self._limits)
+        try:
+            if self.connections >= self._limits.connections:
+                await connection.refuse(HttpError("503 Service Unavailable", "too many connections"))
+                return
+            self.connections += 1
+            try:
+                await connection.serve()
+            finally:
+                self.connections -= 1
+                self._used_at = time.monotonic()
+        except (TimeoutError, OSError):
+            pass  # the client is too slow, or gone
+        except asyncio.CancelledError:
+            pass  # the program ends; asyncio would print a traceback
+        except SwarmError as error:
+            log.warning("an answer was cut off: %s", error)
+        except Exception:
+            log.exception("an HTTP request failed unexpectedly")
+        finally:
+            del self._tasks[here]
+            writer.close()

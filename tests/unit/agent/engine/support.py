@@ -1,0 +1,164 @@
+"""An engine on a host of memory. `host.engine()` is a new process on the same host."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from dataclasses import replace
+from pathlib import Path
+
+from swarm.clock import ManualClock
+from swarm.errors import NotFound
+from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import types_pb2 as types
+
+from agent.engine.engine import Engine
+from agent.engine.feed import Feed
+from agent.engine.parts import Parts
+from agent.engine.records import Records
+from agent.host.layout import Directories
+from agent.images.interface import ImageDetails
+from agent.network.bridge.networks import LocalAttachment
+from agent.network.interface import ContainerNetwork
+from agent.runtime.interface import ContainerSettings, ContainerState, Streams
+from agent.volumes.store import VolumeStore
+from tests.unit.agent.fakes import FakeImages, FakeRuntime
+
+
+class Runtime(FakeRuntime):
+    def __init__(self) -> None:
+        super().__init__()
+        self.paused: set[str] = set()
+
+    async def signal(self, container_id: str, signal_number: int) -> None:
+        assert container_id not in self.paused or signal_number == 9, "a frozen process handles no signal"
+        await super().signal(container_id, signal_number)
+
+    async def wait(self, container_id: str) -> ContainerState:
+        state = await super().wait(container_id)
+        return replace(state, exit_code=self.held[container_id].exit_code if container_id in self.held else 137)
+
+    async def pause(self, container_id: str) -> None:
+        self.paused.add(container_id)
+
+    async def resume(self, container_id: str) -> None:
+        self.paused.discard(container_id)
+
+    async def update(self, settings: ContainerSettings) -> tuple[str, ...]:
+        self.held[settings.id].settings = settings
+        return ()
+
+    def streams(self, container_id: str) -> Streams:
+        return Streams(Path("/run") / container_id / "attach", Path("/run") / container_id / "ctl")
+
+
+class Images(FakeImages):
+    def __init__(self) -> None:
+        super().__init__()
+        self.config: dict[str, object] = {"Cmd": ["serve"]}
+
+    async def inspect(self, reference: str) -> ImageDetails:
+        if reference == "missing":
+            raise NotFound("No such image: missing")
+        return replace(await super().inspect(reference), config=self.config)
+
+    async def mount(self, container_id: str, image: object = None, *, brief: bool = False) -> Path:
+        self.rootfs.add(container_id)
+        return Path("/nonexistent") / container_id
+
+    async def unmount(self, container_id: str) -> None: ...
+
+    async def discard(self, container_id: str) -> None:
+        self.rootfs.discard(container_id)
+
+
+class Networks:
+    def __init__(self) -> None:
+        self.attached: dict[str, list[str]] = {}
+
+    async def start(self) -> None: ...
+
+    def remember(self, container: containers.LocalContainer) -> None: ...
+
+    def forget(self, container_id: str) -> None: ...
+
+    async def reserve(self, container_id: str) -> Path:
+        self.attached.setdefault(container_id, [])
+        return Path("/run/netns") / container_id
+
+    async def attach(
+        self, container_id: str, *, endpoints: list[containers.LocalEndpointSpec], **_: object
+    ) -> LocalAttachment:
+        self.attached[container_id] = [endpoint.network for endpoint in endpoints]
+        return LocalAttachment(ContainerNetwork(None, "", "", ()), tuple(map(_endpoint, endpoints)))
+
+    async def detach(self, container_id: str) -> None:
+        self.attached.pop(container_id, None)
+
+    async def connect(self, container_id: str, wanted: containers.LocalEndpointSpec) -> containers.LocalEndpoint:
+        self.attached[container_id].append(wanted.network)
+        return _endpoint(wanted)
+
+    async def disconnect(self, container_id: str, network: str) -> None:
+        self.attached[container_id].remove(network)
+
+    async def rename(self, container_id: str, name: str) -> None: ...
+
+    def identify(self, reference: str) -> tuple[str, str]:
+        return reference, reference
+
+    def get(self, reference: str) -> containers.LocalNetwork:
+        return containers.LocalNetwork(id=reference, spec=containers.LocalNetworkSpec(name=reference))
+
+
+def _endpoint(wanted: containers.LocalEndpointSpec) -> containers.LocalEndpoint:
+    return containers.LocalEndpoint(network_id=wanted.network, network=wanted.network, address="172.17.0.2")
+
+
+class Host:
+    def __init__(self, directory: Path) -> None:
+        self.directories = Directories(directory, directory / "run")
+        self.runtime, self.images, self.networks = Runtime(), Images(), Networks()
+        self.clock = ManualClock()
+        self.rng = random.Random(7)
+        self.pauses: list[float] = []
+        self.engines: list[Engine] = []
+
+    async def sleep(self, seconds: float) -> None:
+        self.pauses.append(seconds)
+        self.clock.advance(seconds)
+        await asyncio.sleep(0)
+
+    def parts(self) -> Parts:
+        return Parts(
+            runtime=self.runtime,  # type: ignore[arg-type]
+            images=self.images,  # type: ignore[arg-type]
+            networks=self.networks,  # type: ignore[arg-type]
+            volumes=VolumeStore(self.directories),
+            records=Records(self.directories),
+            directories=self.directories,
+            feed=Feed(self.clock),
+            clock=self.clock,
+            rng=self.rng,
+            sleep=self.sleep,
+        )
+
+    async def engine(self) -> Engine:
+        engine = Engine(self.parts())
+        self.engines.append(engine)
+        await engine.start()
+        return engine
+
+    async def close(self) -> None:
+        for engine in self.engines:
+            await engine.close()
+
+
+def request(name: str = "", image: str = "web", **spec: object) -> containers.CreateContainerRequest:
+    made = containers.CreateContainerRequest(name=name, spec=containers.LocalContainerSpec(**spec))  # type: ignore[arg-type]
+    made.spec.task.container.image = image
+    return made
+
+
+def volume(target: str, source: str = "") -> types.Mount:
+    return types.Mount(type=types.MOUNT_TYPE_VOLUME, target=target, source=source)

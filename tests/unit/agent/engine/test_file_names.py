@@ -1,0 +1,32 @@
+"""The names of a container's files need not be UTF-8, but the strings of gRPC must."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarm.errors import NotFound, to_status
+from swarm.v1.containers_pb2 import ContainerRequest
+
+from agent.images.changes import Change, ChangeKind
+from agent.services.containers import NodeContainersService
+from tests.unit.agent.engine.support import Host, Images, request
+from tests.unit.agent.engine.test_engine import host
+
+__all__ = ["host"]
+LATIN_1 = b"/caf\xe9".decode(errors="surrogateescape")
+
+
+async def test_changed_files_are_listed(host: Host) -> None:
+    class Changed(Images):
+        async def changes(self, container_id: str) -> Any:
+            return [Change(LATIN_1, ChangeKind.ADDED), Change("/café", ChangeKind.ADDED)]
+
+    host.images = Changed()
+    engine = await host.engine()
+    await engine.create(request("web"))
+    answer = await NodeContainersService(engine, lambda _: None).Changes(ContainerRequest(reference="web"), None)
+    assert [change.path for change in answer.changes] == ["/caf\\xe9", "/café"]
+
+
+def test_an_error_may_name_a_file() -> None:
+    assert to_status(NotFound(f"{LATIN_1} is gone"))[1].encode().endswith(b" is gone")

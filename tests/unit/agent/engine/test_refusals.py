@@ -1,0 +1,129 @@
+"""A container that could never start is refused at its creation, and nothing of it stays."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.errors import InvalidArgument, NotFound
+from swarm.v1.containers_pb2 import CommitRequest, LocalEndpointSpec
+from swarm.v1.types_pb2 import VolumeSpec
+
+from agent.engine import changes
+from agent.engine.refusals import check_known_sysctls
+from tests.unit.agent.engine.support import Host, request, volume
+from tests.unit.agent.engine.test_engine import host
+
+__all__ = ["host"]
+
+
+def box(**settings: Any) -> dict[str, Any]:
+    return {"task": {"container": settings}}
+
+
+@pytest.mark.parametrize(
+    ("spec", "sentence"),
+    [
+        (box(capabilities_add=["CAP_FLY"]), '"CAP_FLY" is not a capability'),
+        (box(capabilities_drop=["CAP_FLY"]), '"CAP_FLY" is not a capability'),
+        (box(sysctls={"vm.swappiness": "1"}), "would change the host"),
+        (box(sysctls={"net.core.somaxcon": "1"}), "unknown to this kernel"),
+        (box(sysctls={"kernel.shmmax": "much"}), "give a number"),
+        (box(sysctls={"net.ipv4.ip_forward": "1"}) | {"network_mode": "host"}, "whose network"),
+        (box(sysctls={"kernel.shmmax": "1"}) | {"host": {"ipc_mode": "host"}}, "whose IPC namespace"),
+        ({"host": {"uts_mode": "host", "domain": "example.org"}}, "whose UTS namespace"),
+        ({"host": {"security_options": ["colour=blue"]}}, "is unknown"),
+        ({"host": {"security_options": ["no-new-privileges=maybe"]}}, "is unknown"),
+        ({"host": {"security_options": ["seccomp={"]}}, "cannot be understood"),
+        ({"host": {"security_options": ['seccomp={"defaultAction": "NAP"}']}}, "unknown action"),
+        ({"host": {"pid_mode": "mine"}}, "is unknown"),
+        ({"host": {"device_rules": ["all"]}}, "no rule for devices"),
+        ({"host": {"device_requests": [{"count": 2**31 - 1}]}}, "at most 1,024 GPUs"),
+        (box(ulimits=[{"name": "nofile", "soft": 2, "hard": 1}]), "above the hard limit"),
+        ({"task": {"limits": {"memory_bytes": 5 << 20}}}, "at least 6 MiB"),
+        ({"ports": [{"container_port": 80, "host_ip": "here"}]}, "here"),
+        ({"endpoints": [{"network": "bridge", "mac": "zz"}]}, "not a valid mac address"),
+        ({"host": {"shm_bytes": -1}}, "cannot be less than 0"),
+        (box(env=[f"V{number}={'x' * 100_000}" for number in range(20)]), "put large values in files"),
+    ],
+)
+async def test_bad_settings_are_refused_at_the_creation(host: Host, spec: dict[str, Any], sentence: str) -> None:
+    engine, wanted = await host.engine(), request("web", **spec)
+    wanted.spec.task.container.mounts.append(volume("/data", "data"))
+    with pytest.raises(InvalidArgument, match=sentence):
+        await engine.create(wanted)
+    assert (engine.records, host.images.rootfs, await engine.parts.volumes.listed(sizes=False)) == ({}, set(), [])
+    await engine.create(request("web"))
+
+
+async def test_what_may_work_at_the_start_is_accepted(host: Host) -> None:
+    engine = await host.engine()
+    await engine.create(request("other"))
+    sysctls = {"net.ipv4.conf.eth7.rp_filter": "1", "net.ipv4.ip_local_port_range": "2000 3000"}
+    access = {"ipc_mode": "container:other", "device_requests": [{"count": 2}], "security_options": ["apparmor=own"]}
+    await engine.create(request("web", host=access, **box(init=True, capabilities_add=["ALL"], sysctls=sysctls)))
+
+
+async def test_a_stopped_container_gets_no_limit_with_which_it_cannot_start(host: Host) -> None:
+    engine = await host.engine()
+    await engine.create(request("web"))
+    with pytest.raises(InvalidArgument, match="at least 6 MiB"):
+        await changes.update(engine.find("web"), request(task={"limits": {"memory_bytes": 5 << 20}}).spec, engine.parts)
+
+
+@pytest.mark.parametrize(("present", "value"), [("8080", "1-5,7"), ("8080", ""), ("1", "0x7"), ("cubic", "bbr")])
+def test_sysctls_take_more_than_plain_numbers(tmp_path: Path, present: str, value: str) -> None:
+    (tmp_path / "setting").write_text(f"{present}\n")
+    check_known_sysctls({"setting": value}, tmp_path)
+
+
+@pytest.mark.parametrize(
+    "config",
+    [
+        {"Cmd": 5},
+        {"Cmd": [1]},
+        {"Entrypoint": {"a": "b"}},
+        {"Env": "A=1"},
+        {"Labels": {"a": 1}},
+        {"User": 33},
+        {"StopTimeout": "1"},
+        {"Healthcheck": ["CMD"]},
+        {"Healthcheck": {"Test": "true"}},
+    ],
+)
+async def test_a_commit_with_a_value_of_the_wrong_type_is_refused(host: Host, config: dict[str, Any]) -> None:
+    engine = await host.engine()
+    await engine.create(request("web"))
+    with pytest.raises(InvalidArgument, match="in the image's configuration must be"):
+        await changes.commit(engine.find("web"), CommitRequest(config=json.dumps(config)), engine.parts)
+
+
+async def test_a_generated_name_is_not_that_of_a_container_that_is_being_created(host: Host) -> None:
+    class SameWords(random.Random):
+        def choice(self, words: Any) -> Any:
+            return words[0]
+
+    host.rng = SameWords(7)
+    engine = await host.engine()
+    await asyncio.gather(*(engine.create(request()) for _ in range(5)))
+    assert len({record.name for record in engine.records.values()}) == 5
+
+
+async def test_a_container_keeps_its_mac_address_when_it_is_connected_again(host: Host) -> None:
+    engine, mac = await host.engine(), "02:42:ac:11:65:43"
+    document = json.dumps({"MacAddress": mac, "HostConfig": {"NetworkMode": "shop"}})
+    await engine.create(request("web", network_mode="shop", document=document))
+    life = engine.find("web")
+    await changes.disconnect(life, "shop", engine.parts)
+    for network in ("shop", "bridge"):
+        await changes.connect(life, LocalEndpointSpec(network=network), engine.parts)
+    assert [endpoint.mac for endpoint in life.record.spec.endpoints] == [mac, ""]
+
+
+async def test_an_unknown_volume_driver_is_not_found(host: Host) -> None:
+    with pytest.raises(NotFound, match="volume driver 'other'"):
+        await (await host.engine()).create_volume(VolumeSpec(name="data", driver="other"))

@@ -1,0 +1,248 @@
+"""How images are looked up: redirects, kinds of login, mirrors and platforms. Each test plays the registries it needs."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+import json
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, NamedTuple
+
+import pytest
+from swarm.errors import NotFound, PermissionDenied, Unavailable
+from swarm.host.docker_logins import IDENTITY_TOKEN
+from swarm.specs.platforms import show_platforms
+from swarm.v1.types_pb2 import LoginSpec
+
+from agent.images.reference import parse
+from agent.images.registry import client
+from agent.images.registry.client import Found, Registries
+from agent.images.registry.sources import Source
+
+INDEX = {"manifests": [{"platform": {"os": "linux", "architecture": each}} for each in ("amd64", "arm64")]}
+SINGLE = {"config": {"digest": "sha256:config"}}
+CONFIGURATION = {"os": "linux", "architecture": "arm64"}
+
+
+class Asked(NamedTuple):
+    method: str
+    path: str
+    accept: str
+    authorization: str
+    body: str
+
+
+class Reply(NamedTuple):
+    status: int = 200
+    body: Any = b""  # bytes, or an object to send as JSON
+    headers: tuple[tuple[str, str], ...] = ()
+
+
+Answers = Callable[[Asked], Reply]
+
+
+class Site:
+    """A server. `address` is HOST:PORT."""
+
+    def __init__(self, answers: Answers) -> None:
+        self.asked: list[Asked] = []
+        site = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                length = int(self.headers.get("Content-Length") or 0)
+                words = (self.headers.get("Accept", ""), self.headers.get("Authorization", ""))
+                asked = Asked(self.command, self.path, *words, self.rfile.read(length).decode())
+                site.asked.append(asked)
+                reply = answers(asked)
+                body = reply.body if isinstance(reply.body, bytes) else json.dumps(reply.body).encode()
+                self.send_response(reply.status)
+                for name, value in reply.headers:
+                    self.send_header(name, value)
+                self.send_header("Content-Length", str(len(body)))
+                self.end_headers()
+                if self.command != "HEAD":
+                    self.wfile.write(body)
+
+            do_HEAD = do_POST = do_GET
+
+            def log_message(self, format: str, *args: object) -> None:
+                """Says nothing."""
+
+        self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        self.address = f"127.0.0.1:{self.server.server_port}"
+
+
+@contextmanager
+def site(answers: Answers) -> Iterator[Site]:
+    made = Site(answers)
+    thread = threading.Thread(target=made.server.serve_forever, args=(0.01,))
+    thread.start()
+    try:
+        yield made
+    finally:
+        made.server.shutdown()
+        thread.join()
+        made.server.server_close()
+
+
+def digest_of(document: Any) -> str:
+    return f"sha256:{hashlib.sha256(json.dumps(document).encode()).hexdigest()}"
+
+
+def basic(user: str, password: str) -> str:
+    return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+
+
+async def look_up(
+    *images: str, logins: dict[str, tuple[str, str]] | None = None, registries: Registries | None = None
+) -> Found:
+    async def find_login(name: str) -> LoginSpec | None:
+        username, password = (logins or {}).get(name, ("", ""))
+        return LoginSpec(username=username, password=password) if username else None
+
+    async with asyncio.timeout(60):
+        return await (registries or Registries()).look_up([Source(parse(image)) for image in images], find_login)
+
+
+async def test_an_index_names_its_platforms_and_is_read_once() -> None:
+    with site(lambda _: Reply(body=INDEX, headers=(("Docker-Content-Digest", digest_of(INDEX)),))) as hub:
+        registries = Registries()
+        for _ in range(2):
+            found = await look_up(f"{hub.address}/web:1", registries=registries)
+            assert (found.digest, show_platforms(found.platforms)) == (digest_of(INDEX), "linux/amd64, linux/arm64")
+        assert [asked.method for asked in hub.asked] == ["HEAD", "GET", "HEAD"], "a GET counts as a pull on Docker Hub"
+
+
+async def test_a_redirect_keeps_the_accepted_formats_and_not_the_login() -> None:
+    """The digest that a registry behind a redirect gave was that of another manifest, because `Accept` was lost."""
+
+    def store(asked: Asked) -> Reply:
+        return Reply(body=CONFIGURATION if "blobs" in asked.path else SINGLE)
+
+    def answer(asked: Asked) -> Reply:
+        if not asked.authorization:
+            return Reply(401, headers=(("WWW-Authenticate", 'Basic realm="x"'),))
+        if asked.path.startswith("/v2/old/"):
+            return Reply(301, headers=(("Location", asked.path.replace("old", "new")),))
+        return Reply(307, headers=(("Location", f"http://{content.address}{asked.path}"),))
+
+    with site(store) as content, site(answer) as hub:
+        found = await look_up(f"{hub.address}/old:1", logins={hub.address: ("u", "p")})
+        assert (found.digest, show_platforms(found.platforms)) == (digest_of(SINGLE), "linux/arm64")
+        assert {asked.authorization for asked in content.asked} == {""}
+        assert all("image.index" in asked.accept for asked in content.asked)
+        assert {asked.authorization for asked in hub.asked if "/new/" in asked.path} == {basic("u", "p")}
+
+
+async def test_a_server_behind_a_redirect_cannot_ask_for_the_login() -> None:
+    def greedy(_: Asked) -> Reply:
+        return Reply(401, headers=(("WWW-Authenticate", f'Bearer realm="http://{other.address}/token"'),))
+
+    with site(greedy) as other:
+        location = ("Location", f"http://{other.address}/")
+        with site(lambda _: Reply(302, headers=(location,))) as hub:
+            with pytest.raises(PermissionDenied, match=f"{other.address}, where the registry redirects to"):
+                await look_up(f"{hub.address}/web:1", logins={hub.address: ("u", "p")})
+            assert {(asked.path, asked.authorization) for asked in other.asked} == {("/", "")}
+
+
+async def test_redirects_have_an_end() -> None:
+    with site(lambda asked: Reply(302, headers=(("Location", f"{asked.path}/x"),))) as hub:
+        with pytest.raises(Unavailable, match="redirects more than 5 times"):
+            await look_up(f"{hub.address}/web:1")
+        assert len(hub.asked) == 6
+    with (
+        site(lambda _: Reply(302, headers=(("Location", "file:///nothing"),))) as hub,
+        pytest.raises(Unavailable, match="redirects to an address without TLS: file:"),
+    ):
+        await look_up(f"{hub.address}/web:1")
+
+
+@pytest.mark.parametrize("in_one_header", [True, False])
+async def test_every_kind_of_login_is_tried(in_one_header: bool) -> None:
+    """Some registries offer a token service first that knows only some of their users."""
+
+    def answer(asked: Asked) -> Reply:
+        if asked.path.startswith("/token"):
+            return Reply(401)
+        if asked.authorization == basic("u", "p"):
+            return Reply(body=INDEX)
+        offers = ["Negotiate", f'Bearer realm="http://{hub.address}/token",service="a, b"', 'Basic realm="x"']
+        return Reply(
+            401,
+            headers=tuple(("WWW-Authenticate", text) for text in ([", ".join(offers)] if in_one_header else offers)),
+        )
+
+    with site(answer) as hub:
+        found = await look_up(f"{hub.address}/web:1", logins={hub.address: ("u", "p")})
+        assert found.digest == digest_of(INDEX) and found.platforms
+        assert any("service=a%2C+b" in asked.path for asked in hub.asked)
+        with pytest.raises(PermissionDenied, match="log in with `swarmctl login"):
+            await look_up(f"{hub.address}/web:1")
+        with pytest.raises(PermissionDenied):
+            await look_up(f"{hub.address}/web:1", logins={hub.address: ("u", "wrong")})
+
+
+async def test_an_identity_token_is_exchanged_for_one_of_the_registry() -> None:
+    def answer(asked: Asked) -> Reply:
+        if asked.path == "/token":
+            right = asked.method == "POST" and "grant_type=refresh_token&refresh_token=secret" in asked.body
+            return Reply(200 if right else 401, {"access_token": "t"})
+        if asked.authorization == "Bearer t":
+            return Reply(body=INDEX)
+        return Reply(401, headers=(("WWW-Authenticate", f'Bearer realm="http://{hub.address}/token",service="s"'),))
+
+    with site(answer) as hub:
+        found = await look_up(f"{hub.address}/web:1", logins={hub.address: (IDENTITY_TOKEN, "secret")})
+        assert found.digest == digest_of(INDEX)
+
+
+async def test_mirrors_come_first_and_get_their_own_logins_only(monkeypatch: pytest.MonkeyPatch) -> None:
+    def mirror_answer(asked: Asked) -> Reply:
+        if asked.authorization:
+            return Reply(body=INDEX)
+        return Reply(401, headers=(("WWW-Authenticate", "Basic"),))
+
+    monkeypatch.setattr(client, "MIRROR_DEADLINE", 10.0)  # the machine may be busy
+    with site(mirror_answer) as mirror, site(lambda _: Reply(body=SINGLE)) as hub:
+        images = f"{mirror.address}/hub/web:1", f"{hub.address}/web:1"
+        found = await look_up(*images, logins={hub.address: ("u", "p")})
+        assert found.digest == digest_of(SINGLE)
+        assert {asked.authorization for asked in mirror.asked} == {""}
+        asked = len(hub.asked)
+        found = await look_up(*images, logins={mirror.address: ("m", "p"), hub.address: ("u", "p")})
+        assert found.digest == digest_of(INDEX) and len(hub.asked) == asked
+        assert {asked.authorization for asked in mirror.asked} == {"", basic("m", "p")}
+
+
+async def test_if_no_mirror_has_the_image_the_registry_says_why() -> None:
+    with (
+        site(lambda _: Reply(503)) as mirror,
+        site(lambda _: Reply(404)) as hub,
+        pytest.raises(NotFound, match=f"{hub.address}/web:1 was not found"),
+    ):
+        await look_up(f"{mirror.address}/web:1", f"{hub.address}/web:1")
+
+
+@pytest.mark.parametrize(
+    "trouble", [Reply(500), Reply(body=b"{"), Reply(body=b"[" * 100_000), Reply(body=b" " * (5 << 20))]
+)
+async def test_a_digest_without_platforms_is_still_a_digest(trouble: Reply) -> None:
+    digest = digest_of(INDEX)
+
+    def answer(asked: Asked) -> Reply:
+        return trouble if asked.method == "GET" else Reply(headers=(("Docker-Content-Digest", digest),))
+
+    with site(answer) as hub:
+        assert await look_up(f"{hub.address}/web:1") == Found(digest, ())
+
+
+async def test_a_manifest_that_is_too_large_has_no_digest() -> None:
+    """The digest of the first 4 MiB was taken for that of the whole."""
+    with site(lambda _: Reply(body=b" " * (5 << 20))) as hub, pytest.raises(Unavailable, match="more than 4 MiB"):
+        await look_up(f"{hub.address}/web:1")

@@ -1,0 +1,108 @@
+"""From where an image comes according to the host's configuration. `containers-registries.conf(5)` has the rules."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from swarm.errors import FailedPrecondition
+
+from agent.images.reference import parse
+from agent.images.registry import sources
+
+DIGEST = f"sha256:{'a' * 64}"
+HUB = """
+[[registry]]
+location = "docker.io"
+[[registry.mirror]]
+location = "cache.lan:5000/hub/"
+insecure = true
+[[registry.mirror]]
+location = "tags.lan"
+pull-from-mirror = "tag-only"
+[[registry.mirror]]
+location = "digests.lan"
+pull-from-mirror = "digest-only"
+"""
+OTHERS = """
+unqualified-search-registries = ["docker.io"]
+[[registry]]
+prefix = "*.example.com"
+insecure = true
+[[registry]]
+prefix = "reg.example.com/team"
+location = "new.example.com/old/team"
+[[registry]]
+prefix = "reg.example.com/team"
+location = "ignored.example.com"
+[[registry]]
+location = "bad.lan"
+blocked = true
+[[registry]]
+location = "lazy.lan"
+mirror-by-digest-only = true
+mirror = [{ location = "cache.lan" }]
+"""
+
+
+@pytest.mark.parametrize(
+    ("image", "expected"),
+    [
+        ("web:1", ["cache.lan:5000/hub/library/web:1 insecure", "tags.lan/library/web:1", "docker.io/library/web:1"]),
+        (
+            f"a/web@{DIGEST}",
+            [
+                f"cache.lan:5000/hub/a/web@{DIGEST} insecure",
+                f"digests.lan/a/web@{DIGEST}",
+                f"docker.io/a/web@{DIGEST}",
+            ],
+        ),
+        ("reg.example.com/team/web:1", ["new.example.com/old/team/web:1"]),
+        ("reg.example.com/teams/web:1", ["reg.example.com/teams/web:1 insecure"]),
+        ("a.b.example.com:5000/web:1", ["a.b.example.com:5000/web:1 insecure"]),
+        ("example.com/web:1", ["example.com/web:1"]),
+        ("other.lan/reg.example.com/web:1", ["other.lan/reg.example.com/web:1"]),
+        ("lazy.lan/web:1", ["lazy.lan/web:1"]),
+        (f"lazy.lan/web@{DIGEST}", [f"cache.lan/web@{DIGEST}", f"lazy.lan/web@{DIGEST}"]),
+    ],
+)
+def test_sources(image: str, expected: list[str]) -> None:
+    found = sources.sources_of(parse(image), [HUB, OTHERS])
+    assert [f"{each.reference.pullable}{' insecure' if each.insecure else ''}" for each in found] == expected
+
+
+def test_later_files_override_earlier_ones() -> None:
+    found = sources.sources_of(parse("web:1"), [HUB, '[[registry]]\nlocation = "docker.io"\ninsecure = true'])
+    assert found == [sources.Source(parse("web:1"), insecure=True)]
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (OTHERS, "blocks the registry bad.lan"),
+        ("[[registry]", "is wrong"),
+        ("registry = 5", "is wrong"),
+        ('[[registry]]\nprefix = "bad.lan"\nlocation = "mirror/path"', "'mirror/path' does not begin with the address"),
+    ],
+)
+def test_what_cannot_be_used_is_told(text: str, reason: str) -> None:
+    with pytest.raises(FailedPrecondition, match=f"image bad.lan/web:1: this host's configuration .*{reason}"):
+        sources.sources_of(parse("bad.lan/web:1"), [text])
+
+
+def test_the_files_that_buildah_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    host, user = tmp_path / "etc", tmp_path / "home/.config/containers"
+    monkeypatch.setattr(sources, "HOST_CONFIGURATION", host)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    for path in (host / "registries.conf", host / "registries.conf.d/1.conf", user / "registries.conf.d/2.conf"):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("")
+    assert [path.name for path in sources.configuration_files()] == ["registries.conf", "1.conf", "2.conf"]
+    (user / "registries.conf").write_text("")
+    assert [path.name for path in sources.configuration_files()] == ["registries.conf", "2.conf"]
+
+    assert sources.certificates_of("a.lan:5000") is None
+    (host / "certs.d/a.lan:5000").mkdir(parents=True)
+    assert sources.certificates_of("a.lan:5000") == host / "certs.d/a.lan:5000"
+    (user / "certs.d/a.lan:5000").mkdir(parents=True)
+    assert sources.certificates_of("a.lan:5000") == user / "certs.d/a.lan:5000"

@@ -1,0 +1,195 @@
+"""Which images may be removed, and that nothing is removed while images move."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from swarm.errors import InUse
+
+from agent.images.interface import Pruned
+from agent.images.storage import eviction
+from agent.images.storage.eviction import make_room_once
+from agent.images.storage.layers import KEPT, Record
+from agent.images.storage.pruning import Traffic, nameless, replaceable, unneeded
+from agent.images.storage.usage import disk_usage
+from agent.images.store import BuildahImages
+
+
+def record(image_id: str, *names: str, layer: str = "") -> Record:
+    return Record(image_id, "", frozenset(), names, layer or f"of {image_id}", 0.0)
+
+
+TAGGED = record("tagged", "r:5000/web:2", "r:5000/web@sha256:2")
+OLD = record("old", "r:5000/web@sha256:1")
+BARE = record("bare")
+REMOVED = record("removed", f"{KEPT}removed")
+ALL = [TAGGED, OLD, BARE, REMOVED]
+
+
+@pytest.mark.parametrize(
+    ("used", "every", "chosen"),
+    [
+        (set(), False, [OLD, BARE, REMOVED]),
+        (set(), True, ALL),
+        ({"old", "removed"}, False, [BARE]),
+        ({"tagged", "bare"}, True, [OLD, REMOVED]),
+        ({"tagged", "old", "bare", "removed"}, True, []),
+    ],
+)
+def test_what_a_container_stands_on_is_never_chosen(used: set[str], every: bool, chosen: list[Record]) -> None:
+    assert unneeded(ALL, used, {}, every=every) == chosen
+
+
+def test_lists_show_an_image_without_a_name_unless_others_are_built_on_it() -> None:
+    parents = {"b": "a", "c": "b", "d": "a"}
+    named, committed = record("web", "r/web:1", layer="b"), record("committed", layer="c")
+    steps = [record("step", layer="a"), record("same files", layer="b")]
+    older, newer = record("older", layer="d"), record("newer", layer="d")
+    assert nameless([named, *steps, committed, older, newer, REMOVED], parents) == [committed, newer]
+
+
+def test_the_steps_of_a_build_stay_with_the_image_that_they_led_to() -> None:
+    parents = {"top": "middle", "middle": "base", "base": "", "old": "base"}
+    web = record("web", "r/web:1", layer="top")
+    steps = [
+        record("step", layer="middle"),
+        record("label", layer="top"),
+        record("from", "r/base@sha256:1", layer="base"),
+    ]
+    left = record("left", layer="old")
+    images = [web, *steps, left]
+    assert unneeded(images, set(), parents, every=False) == [steps[2], left], "a base known by its digest only goes"
+    assert unneeded(images, {"web"}, parents, every=True) == [steps[2], left]
+    assert unneeded(images, set(), parents, every=True) == images
+
+
+def test_thousands_of_build_steps_do_not_hold_swarmd_up() -> None:
+    """A host that had built images for some weeks missed its heartbeats."""
+    records = [record(f"{number}", *(() if number % 10 else (f"web:{number}",))) for number in range(5000)]
+    began = time.process_time()
+    assert len(unneeded(records, set(), {}, every=False)) == 4500
+    assert time.process_time() - began < 0.5
+
+
+def test_layers_that_images_share_take_their_space_once() -> None:
+    sizes = {"base": ("", 100), "web": ("base", 10), "shop": ("base", 5), "step": ("web", 1)}
+    web, shop = record("web", "r:5000/web:1", layer="web"), record("shop", "r:5000/shop:1", layer="shop")
+    steps = [record("step", layer="step"), record("beneath", layer="base")]
+    images, cache = disk_usage([web, shop, *steps], sizes, {"web": {"t1"}})
+    assert (images.total, images.active, images.size_bytes, images.reclaimable_bytes) == (2, 1, 115, 5)
+    assert [(item.name, item.size_bytes, list(item.tasks)) for item in images.items] == [
+        ("r:5000/web:1", 110, ["t1"]),
+        ("r:5000/shop:1", 105, []),
+    ]
+    assert (cache.total, cache.active, cache.size_bytes, cache.reclaimable_bytes) == (2, 0, 1, 1)
+
+
+def test_under_disk_pressure_the_least_recently_used_image_goes_first_and_nothing_that_is_only_here() -> None:
+    built = record("built", "r:5000/web:3")
+    ages = {"tagged": 3.0, "old": 1.0, "bare": 2.0, "removed": 0.0, "built": 0.0}
+    chosen = replaceable([*ALL, built], {"removed"}, {}, lambda one: ages[one.id])
+    assert chosen == [OLD, BARE, TAGGED]
+
+
+class FullDisk:
+    """An image store on a disk that is `used` percent full; each of its images takes five."""
+
+    def __init__(self, used: float) -> None:
+        self.used = used
+        self.asked = 0
+
+    async def make_room(self, is_enough: Callable[[], bool]) -> Pruned:
+        self.asked += 1
+        while not is_enough():
+            self.used -= 5
+        return Pruned((), 0)
+
+
+@pytest.mark.parametrize(("used", "left"), [(84, 84), (85, 80), (97, 77)])
+async def test_images_go_from_the_high_threshold_down_to_the_low_one(used: float, left: float) -> None:
+    disk = FullDisk(used)
+    await make_room_once(disk, lambda: disk.used, 85, 80)
+    assert (disk.used, disk.asked) == (left, used != left)
+
+
+async def settle() -> None:
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+
+async def test_the_disk_of_the_images_counts_also_if_it_is_not_that_of_the_state(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    asked = list[Path]()
+    monkeypatch.setattr(eviction, "used_percent", lambda directory: asked.append(directory) or 0.0)
+    images = BuildahImages(tmp_path, tmp_path / "run", tmp_path)
+    watching = asyncio.create_task(eviction.keep_room(images, 85, 80))
+    await settle()
+    watching.cancel()
+    assert asked == [tmp_path / "images"]
+
+
+async def test_pruning_waits_for_what_moves_and_what_would_move_waits_for_pruning() -> None:
+    traffic, order = Traffic(), list[str]()
+    arrive, finish = asyncio.Event(), asyncio.Event()
+
+    async def move(name: str, until: asyncio.Event) -> None:
+        async with traffic.moving(), traffic.moving():
+            order.append(f"{name} moves")
+            await until.wait()
+        order.append(f"{name} arrived")
+
+    async def prune() -> None:
+        async with traffic.stopped():
+            order.append("prunes")
+            await finish.wait()
+        order.append("pruned")
+
+    arrived = asyncio.Event()
+    arrived.set()
+    async with asyncio.TaskGroup() as group:
+        group.create_task(move("first", arrive))
+        await settle()
+        group.create_task(prune())
+        await settle()
+        group.create_task(move("second", arrived))  # pruning that waits holds nobody up
+        await settle()
+        assert order == ["first moves", "second moves", "second arrived"]
+        arrive.set()
+        await settle()
+        group.create_task(move("third", arrived))
+        await settle()
+        assert order[3:] == ["first arrived", "prunes"]
+        finish.set()
+    assert order[5:] == ["pruned", "third moves", "third arrived"]
+
+
+async def test_pruning_gives_up_where_images_keep_moving_and_can_be_repeated() -> None:
+    traffic = Traffic()
+    async with traffic.moving():
+        with pytest.raises(InUse, match="being pulled"):
+            async with traffic.stopped(wait=0):
+                pytest.fail("pruned what moves")
+    async with traffic.stopped():
+        pass
+    async with asyncio.timeout(20), traffic.moving():
+        pass
+
+
+async def test_whoever_is_interrupted_holds_nothing_up() -> None:
+    traffic = Traffic()
+    for held in (traffic.moving(), traffic.stopped()):
+        with pytest.raises(OSError, match="broken"):
+            async with held:
+                raise OSError("broken")
+    async with asyncio.timeout(20), traffic.stopped():
+        waiting = asyncio.ensure_future(traffic.moving().__aenter__())
+        await settle()
+        waiting.cancel()
+        await asyncio.gather(waiting, return_exceptions=True)
+    async with asyncio.timeout(20), traffic.stopped():
+        pass

@@ -1,0 +1,203 @@
+"""A node that leaves the swarm while its managers still send."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import threading
+from collections.abc import AsyncIterator, Callable
+from functools import partialmethod
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
+
+from agent.node.leaving import CALL_TIMEOUT, DEMOTION_TIMEOUT, DRAIN_TIMEOUT, LEAVE_TIMEOUT, REPORT_TIMEOUT
+from agent.node.manager_process import READY_TIMEOUT, STOP_TIMEOUT
+from agent.session import mirror_file
+from agent.session.assigned import Assigned
+from agent.session.mirror import Mirror, Self
+from agent.session.mirror_file import Entry, MirrorFile
+from orchestrator.cli.commands.swarm import membership as commands
+from tests.unit.agent.fakes import FakeDataPlane, assignments, make_revision, make_task, mirror_of
+from tests.unit.agent.nodes import Node
+
+
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Node]:
+    node = Node(tmp_path)
+    yield node
+    await node.close()
+
+
+class Receiver:
+    """What is assigned to a node, and what was put in force of it."""
+
+    def __init__(self, tmp_path: Path) -> None:
+        self.path = tmp_path / "assignments"
+        self.applied: list[Mirror] = []
+        self.assigned = Assigned(
+            self.path,
+            FakeDataPlane(),
+            random.Random(1),
+            lambda: Self("n1", 1, "10.0.0.1"),
+            apply_tasks=self.applied.append,
+            acknowledge=lambda _: None,
+        )
+
+
+class SlowDisk:
+    """Holds calls up until `go_on` is set; `busy` once there is one."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+        self._loop = asyncio.get_running_loop()
+        self.busy, self.go_on = asyncio.Event(), threading.Event()
+        self.calls: list[Any] = []
+
+    def __call__(self, *arguments: Any) -> Any:
+        self.calls.append(arguments)
+        self._loop.call_soon_threadsafe(self.busy.set)
+        self.go_on.wait(10)
+        return self._function(*arguments)
+
+
+async def test_assignments_that_are_written_while_the_node_leaves_bring_no_new_tasks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All tasks were told to end before: nobody would end the new ones."""
+    receiver, disk = Receiver(tmp_path), SlowDisk(MirrorFile.write)
+    monkeypatch.setattr(MirrorFile, "write", partialmethod(disk))
+    receiving = asyncio.create_task(
+        receiver.assigned.receive(assignments(1, make_revision(), make_task(), complete=True))
+    )
+    await disk.busy.wait()
+    receiver.assigned.refusing = True
+    disk.go_on.set()
+    await receiving
+    assert not receiver.applied and receiver.assigned.mirror.index == 1
+
+
+async def test_assignments_that_are_read_from_the_disk_while_the_node_leaves_bring_no_new_tasks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    receiver, disk = Receiver(tmp_path), SlowDisk(lambda _: mirror_of(make_revision(), make_task("t1")))
+    monkeypatch.setattr(MirrorFile, "load", partialmethod(disk))
+    loading = asyncio.create_task(receiver.assigned.load())
+    await disk.busy.wait()
+    receiver.assigned.refusing = True
+    disk.go_on.set()
+    await loading
+    assert not receiver.applied and receiver.assigned.mirror.index == 1
+
+
+async def test_a_leaving_node_takes_no_tasks_once_all_were_told_to_end(node: Node) -> None:
+    node.host.runtime.obeys = False
+    member, session = await node.running("t1")
+    leaving = asyncio.create_task(node.membership.leave(False))
+    async with asyncio.timeout(10):
+        while not node.host.runtime.held["t1"].signals:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+        await member.assignments(assignments(1, make_revision(), make_task("t2"), complete=True))
+        node.host.runtime.end("t1", 0)
+        assert (await leaving).state == "inactive"
+    assert "create t2" not in node.host.runtime.log and session.said == [True]
+
+
+async def test_tasks_drain_also_while_the_session_goes_to_another_manager(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("agent.node.leaving.ORDERS_TIMEOUT", DRAIN_TIMEOUT)  # a busy host gets its orders late
+    member, session = await node.running("t1")
+    session.started = 1
+    leaving = asyncio.create_task(node.membership.leave(False))
+    await asyncio.wait({leaving}, timeout=0.1)
+    stopped = make_task("t1", types.TASK_STATE_SHUTDOWN, attached=True)
+    await member.assignments(assignments(2, make_revision(), stopped, complete=True))
+    await asyncio.wait({leaving}, timeout=0.3)
+    assert not node.host.runtime.held["t1"].signals, "other nodes may still send requests to it"
+    member.watermark(2)
+    async with asyncio.timeout(10):
+        assert (await leaving).state == "inactive"
+
+
+async def test_sets_of_assignments_are_written_one_after_the_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also if a session ends meanwhile. And whoever ends the membership waits: the file would come back."""
+    receiver, disk = Receiver(tmp_path), SlowDisk(MirrorFile.write)
+    monkeypatch.setattr(MirrorFile, "write", partialmethod(disk))
+
+    def written() -> list[int]:
+        entries: list[Entry] = [entry for _, entry in disk.calls]
+        return [entry.parts[0].index for entry in entries]
+
+    receiving = asyncio.create_task(receiver.assigned.receive(assignments(1, make_revision(), complete=True)))
+    await disk.busy.wait()
+    receiving.cancel()  # its session is over
+    async with asyncio.timeout(20):
+        await asyncio.gather(receiving, return_exceptions=True)
+    receiving = asyncio.create_task(receiver.assigned.receive(assignments(2, make_revision(), complete=True)))
+    ending = asyncio.create_task(receiver.assigned.written())
+    await asyncio.wait({receiving, ending}, timeout=0.1)
+    assert written() == [1] and not ending.done()
+    disk.go_on.set()
+    await asyncio.gather(receiving, ending)
+    assert written() == [1, 2]
+    loaded = MirrorFile(receiver.path).load()
+    assert loaded is not None and loaded.index == 2
+
+
+async def test_what_a_session_writes_down_is_not_changed_by_the_next_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another thread serialises the mirror while a new session fills it."""
+    receiver, written = Receiver(tmp_path), list[bytes]()
+    go_on = asyncio.Event()
+    in_thread = asyncio.to_thread
+
+    async def later(function: Callable[..., Any], *arguments: Any) -> Any:
+        await go_on.wait()
+        return await in_thread(function, *arguments)
+
+    monkeypatch.setattr(asyncio, "to_thread", later)
+    monkeypatch.setattr(mirror_file, "write_atomically", lambda _, data: written.append(data))
+    first: dispatcher.Assignments = assignments(1, make_revision(), complete=True)
+    receiving = [asyncio.create_task(receiver.assigned.receive(first))]
+    await asyncio.sleep(0)
+    receiving.append(asyncio.create_task(receiver.assigned.receive(assignments(2, complete=True))))
+    await asyncio.sleep(0)
+    go_on.set()
+    await asyncio.gather(*receiving)
+    held = []
+    for number, data in enumerate(written):
+        (tmp_path / f"{number}").write_bytes(data)
+        loaded = MirrorFile(tmp_path / f"{number}").load()
+        assert loaded is not None
+        held.append((loaded.index, len(loaded.revisions)))
+    assert held == [(1, 1), (2, 0)]
+
+
+async def test_a_node_that_stays_after_all_takes_tasks_again(node: Node) -> None:
+    """Ctrl-C at `swarmctl swarm leave` while the managers have not confirmed how the tasks ended."""
+    member, session = await node.running()
+    session.connected_to = "10.0.0.1:2378"
+    session.status("t1", types.TaskStatus(), urgent=True)  # nobody confirms it
+    leaving = asyncio.create_task(node.membership.leave(False))
+    await asyncio.wait({leaving}, timeout=0.2)
+    leaving.cancel()
+    await asyncio.gather(leaving, return_exceptions=True)
+    assert session.said == [True, False]
+    await member.assignments(assignments(1, make_revision(), make_task("t2"), complete=True))
+    async with asyncio.timeout(10):
+        while not member.tasks.by_state()["running"]:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+
+
+def test_whoever_asks_a_node_to_leave_waits_until_it_has_or_says_why_not() -> None:
+    """`swarmctl swarm leave --force` must not give up a moment before swarmd leaves without waiting any more."""
+    demotion = 3 * CALL_TIMEOUT + DEMOTION_TIMEOUT
+    tasks = DRAIN_TIMEOUT + LEAVE_TIMEOUT + REPORT_TIMEOUT
+    assert demotion + tasks + READY_TIMEOUT + STOP_TIMEOUT < commands.LEAVE_TIMEOUT

@@ -1,0 +1,42 @@
+"""A manager that is recovered or restored while its node does something else."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from swarm.errors import FailedPrecondition
+from swarm.v1 import node_pb2
+
+from agent.node import recovery
+from agent.node.recovery import Recovery
+from tests.unit.agent.nodes import Node
+from tests.unit.orchestrator.identity.certificates import MANAGER
+
+
+@pytest.mark.parametrize("what", ["recover", "restore"])
+async def test_a_node_does_not_leave_while_its_manager_is_looked_at(
+    what: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`swarm leave` in the seconds in which `swarm snapshot restore` found out whether there is a leader: the host got a new
+    identity and a log, and was no member of a swarm all the same."""
+    node = Node(tmp_path)
+    node.certify(MANAGER)
+    member, _ = node.begin()
+    async with asyncio.timeout(30):
+        while member.role.manager is None:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+
+    async def look(_: object) -> None:
+        await node.membership.leave(False)
+
+    monkeypatch.setattr(recovery, "_refuse_where_led", look)
+    recovering = Recovery(node.membership)
+    with pytest.raises(FailedPrecondition, match="just joining or leaving"):
+        if what == "recover":
+            await recovering.recover(dry_run=False)
+        else:
+            await recovering.restore(node_pb2.RestoreRequest(path="/snapshot"))
+    assert node.membership.member is member
+    await node.close()

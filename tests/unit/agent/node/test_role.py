@@ -1,0 +1,184 @@
+"""A node's role: promotion, demotion, and what keeps certificate and manager process going."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from swarm.enrolment.renewal import Renewal
+from swarm.errors import FailedPrecondition, NodeRemoved
+from swarm.identity.peers import Role, TlsFiles, TlsMaterial
+
+from agent.node.manager_process import ManagerProcess
+from agent.node.member import Member
+from tests.unit.agent.nodes import WORKER, Node, Renewals, wanted
+from tests.unit.orchestrator.identity.certificates import MANAGER
+
+
+@pytest.fixture
+async def node(tmp_path: Path) -> AsyncIterator[Node]:
+    node = Node(tmp_path)
+    yield node
+    await node.close()
+
+
+def renewals(monkeypatch: pytest.MonkeyPatch, node: Node, role: int) -> Renewals:
+    made = Renewals(node, MANAGER if role == MANAGER else WORKER)
+    monkeypatch.setattr(Renewal, "renew", made.renew)
+    return made
+
+
+async def manager_of(member: Member) -> ManagerProcess:
+    async with asyncio.timeout(30):
+        while member.role.manager is None:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+        await member.role.manager.ready.wait()
+    return member.role.manager
+
+
+async def test_a_new_session_tells_which_published_ports_programs_of_the_host_use(node: Node) -> None:
+    member, session = node.begin()
+    await session.begun.wait()
+    assert not member.hello().description.port_conflicts
+    node.host.data_plane.programs = {("udp", 53): "dnsmasq (pid 9)"}
+    async with asyncio.timeout(10):
+        while not session.reopened:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+    (conflict,) = member.hello().description.port_conflicts
+    assert (conflict.port, conflict.program) == (53, "dnsmasq (pid 9)")
+
+
+async def test_a_demoted_manager_is_stopped_once_there_are_descriptors(
+    node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    node.certify(MANAGER)
+    renewals(monkeypatch, node, WORKER)
+    failures = [OSError(errno.EMFILE, os.strerror(errno.EMFILE))]
+    stop = ManagerProcess.stop
+
+    async def refused(manager: ManagerProcess) -> None:
+        if failures:
+            raise failures.pop()
+        await stop(manager)
+
+    monkeypatch.setattr(ManagerProcess, "stop", refused)
+    member, _ = node.begin()
+    await manager_of(member)
+    member.settings(wanted(WORKER))
+    async with asyncio.timeout(30):
+        while member.role.manager is not None:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+    assert not failures and "the manager cannot be stopped" in caplog.text
+    assert member.role.current is Role.WORKER and node.membership.state != "error"
+
+
+async def test_a_new_session_tells_that_the_host_knows_its_new_role(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.certify(MANAGER)
+    renewals(monkeypatch, node, WORKER)
+    member, session = node.begin()
+    await session.begun.wait()
+    assert member.hello().description.role == MANAGER
+    reopened = session.reopened
+    member.settings(wanted(WORKER))
+    async with asyncio.timeout(30):
+        while session.reopened == reopened:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+    assert member.hello().description.role == WORKER
+
+
+async def test_a_demoted_manager_asks_for_no_certificate_before_it_has_left_the_log(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It got a manager's again, and had to wait for five seconds until it could ask for a worker's."""
+    node.certify(MANAGER)
+    made = renewals(monkeypatch, node, WORKER)
+    member, _ = node.begin()
+    await manager_of(member)
+    leaves = wanted(WORKER)
+    leaves.node.role = MANAGER
+    member.settings(leaves)
+    await asyncio.sleep(0.05)
+    assert not made.asked and member.role.manager is not None
+    member.settings(wanted(WORKER))
+    async with asyncio.timeout(30):
+        while member.role.manager is not None:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+    assert made.asked == 1
+
+
+async def test_a_manager_goes_on_while_its_certificate_cannot_be_read(
+    node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    node.certify(MANAGER)
+    member, _ = node.begin()
+    manager = await manager_of(member)
+    pid, read, failures = manager.pid, TlsFiles.read, [FailedPrecondition("Too many open files")] * 3
+
+    def refused(files: TlsFiles) -> TlsMaterial:
+        if failures:
+            raise failures.pop()
+        return read(files)
+
+    monkeypatch.setattr(TlsFiles, "read", refused)
+    member.role.hold_manager(False)  # it looks at the certificate again
+    async with asyncio.timeout(10):
+        while failures:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+    await asyncio.sleep(0.01)
+    assert member.role.manager is manager and manager.pid == pid
+    assert "Too many open files" in caplog.text
+
+
+async def test_a_certificate_that_one_manager_refused_to_renew_is_asked_for_again(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A manager that has just come back may not know the node yet."""
+    made = renewals(monkeypatch, node, MANAGER)
+    made.failures = [NodeRemoved("'n1' is not, or no longer, a member of this swarm")]
+    member, _ = node.begin()
+    member.settings(wanted(MANAGER))
+    await manager_of(member)
+    assert made.asked == 2
+
+
+async def test_a_node_that_leaves_becomes_no_manager_meanwhile(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The swarm would lose its new manager at once, and its quorum with it."""
+    node.host.runtime.obeys = False
+    made = renewals(monkeypatch, node, MANAGER)
+    made.allowed.clear()
+    member, _ = await node.running("t1")
+    member.settings(wanted(MANAGER))
+    async with asyncio.timeout(20):
+        await made.began.wait()
+    leaving = asyncio.create_task(node.membership.leave(False))
+    await asyncio.wait({leaving}, timeout=0.1)
+    made.allowed.set()
+    async with asyncio.timeout(10):
+        while member.role.current is not Role.MANAGER:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+    await asyncio.wait({leaving}, timeout=0.3)
+    assert member.role.manager is None
+    leaving.cancel()  # it stays after all
+    await asyncio.gather(leaving, return_exceptions=True)
+    await manager_of(member)
+
+
+async def test_a_node_that_leaves_asks_for_no_managers_certificate(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.host.runtime.obeys = False
+    made = renewals(monkeypatch, node, MANAGER)
+    member, session = await node.running("t1")
+    leaving = asyncio.create_task(node.membership.leave(False))
+    async with asyncio.timeout(20):
+        while not session.said:  # noqa: ASYNC110 – bounded; nothing tells
+            await asyncio.sleep(0.01)
+    member.settings(wanted(MANAGER))
+    await asyncio.wait({leaving}, timeout=0.1)
+    assert not made.asked
+    leaving.cancel()
+    await asyncio.gather(leaving, return_exceptions=True)

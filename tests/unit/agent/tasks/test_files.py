@@ -1,0 +1,119 @@
+"""Secrets and configs reach the container as files of its own, and are gone with it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.packing import packed
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
+
+from agent.runtime.interface import BindMount
+from agent.session.mirror import Mirror
+from agent.tasks.supervisor import TaskSupervisor
+from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> FakeHost:
+    return FakeHost(tmp_path)
+
+
+@pytest.fixture
+async def tasks(host: FakeHost) -> AsyncIterator[TaskSupervisor]:
+    tasks = host.supervisor()
+    await tasks.prepare_recovery()
+    yield tasks
+    await tasks.close()
+
+
+def deliver(host: FakeHost, *files: types.Secret | types.Config) -> None:
+    """What a session brings."""
+    message = dispatcher.Assignments(epoch=1, index=1, complete=True)
+    for file in files:
+        message.changes.add(other=packed(file), memory_only=True)
+    mirror = Mirror()
+    mirror.receive(message)
+    host.objects.update(mirror)
+
+
+def secret(id_: str, data: bytes, template_driver: str = "") -> types.Secret:
+    return types.Secret(id=id_, spec=types.FileSpec(name=id_, data=data, template_driver=template_driver))
+
+
+def files_in(host: FakeHost, task_id: str = "t1") -> dict[str, Path]:
+    """What the container sees, by path."""
+    mounts = [mount for mount in host.runtime.held[task_id].settings.mounts if isinstance(mount, BindMount)]
+    found = {mount.target: mount.source for mount in mounts if not mount.target.startswith("/etc")}
+    assert all(mount.read_only for mount in mounts if mount.target in found)
+    return found
+
+
+async def test_files_have_their_path_owner_and_mode(host: FakeHost, tasks: TaskSupervisor) -> None:
+    def use(name: str, **values: Any) -> types.FileReference:
+        return types.FileReference(id=name, name=name, **values)
+
+    secrets, configs = (
+        [use("key"), use("key", target="/key", mode=0o400)],
+        [use("site"), use("site", target="srv/site")],
+    )
+    container = types.ContainerSpec(image="web", secrets=secrets, configs=configs)
+    config = types.Config(id="site", spec=types.FileSpec(name="site", data=b"listen 80"))
+    deliver(host, secret("key", b"sesame"), config)
+    tasks.apply(mirror_of(make_revision(container), make_task()))
+    await host.sink.until("t1", types.TASK_STATE_RUNNING)
+    files = files_in(host)
+    assert {target: (path.read_bytes(), path.stat().st_mode & 0o7777) for target, path in files.items()} == {
+        "/run/secrets/key": (b"sesame", 0o444),
+        "/key": (b"sesame", 0o400),
+        "/site": (b"listen 80", 0o444),
+        "/srv/site": (b"listen 80", 0o444),
+    }
+    assert {path.parent for path in files.values()} == {host.state / "run/files/t1"}
+    host.runtime.end("t1", 0)
+    tasks.apply(Mirror())
+    await host.sink.until_gone("t1")
+    assert not (host.state / "run/files/t1").exists()
+
+
+async def test_placeholders_are_filled_in_for_each_task(host: FakeHost, tasks: TaskSupervisor) -> None:
+    container = types.ContainerSpec(
+        image="web", env=["USER={{.Service.Name}}"],
+        secrets=[types.FileReference(id="url", name="url"), types.FileReference(id="key", name="key")],
+    )  # fmt: skip
+    template = b'{{ env "USER" }}:{{ secret "key" }}@db-{{.Task.Slot}}{{ env "NONE" }}'
+    deliver(host, secret("url", template, "golang"), secret("key", b"\xff{{.Task.Slot}}"))
+    tasks.apply(mirror_of(make_revision(container), make_task()))
+    await host.sink.until("t1", types.TASK_STATE_RUNNING)
+    files = files_in(host)
+    assert files["/run/secrets/url"].read_bytes() == b"web:\xff{{.Task.Slot}}@db-1"
+    assert files["/run/secrets/key"].read_bytes() == b"\xff{{.Task.Slot}}", "this one did not ask for it"
+
+
+async def test_a_placeholder_for_a_file_that_the_service_lacks_is_an_error(
+    host: FakeHost, tasks: TaskSupervisor
+) -> None:
+    container = types.ContainerSpec(image="web", secrets=[types.FileReference(id="key", name="key")])
+    template = secret("key", b'{{ config "none" }}', "golang")
+    deliver(host, template)
+    tasks.apply(mirror_of(make_revision(container), make_task()))
+    status = await host.sink.until("t1", types.TASK_STATE_REJECTED)
+    assert status.error == 'a placeholder names the config "none", which the service does not use; add it there'
+
+
+async def test_files_of_tasks_that_are_gone_are_removed_at_the_next_start(host: FakeHost) -> None:
+    left = host.state / "run/files/gone"
+    left.mkdir(parents=True)
+    (left / "0").write_text("sesame")
+    tasks = host.supervisor()
+    await tasks.prepare_recovery()
+    tasks.apply(mirror_of(make_revision(), make_task()))
+    await host.sink.until("t1", types.TASK_STATE_RUNNING)
+    async with asyncio.timeout(10):
+        while left.exists():  # noqa: ASYNC110 – a thread removes it
+            await asyncio.sleep(0.01)
+    await tasks.close()

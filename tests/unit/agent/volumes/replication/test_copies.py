@@ -1,0 +1,272 @@
+"""A copy of a volume on another node: always one complete, and only the differences are sent."""
+
+from __future__ import annotations
+
+import asyncio
+import mmap
+import os
+import tempfile
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from swarm.clock import SystemClock, timestamp
+from swarm.errors import DeadlineExceeded, InternalError, PermissionDenied, SwarmError, Unavailable
+from swarm.rpc.channels import open_channel
+from swarm.rpc.servers import RpcServer
+from swarm.v1 import types_pb2 as types
+from swarm.v1.copies_pb2 import CopyTransfer
+from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
+
+from agent.engine import health
+from agent.host.disk import scratch
+from agent.runtime.interface import ContainerPhase, ContainerState, Paused
+from agent.services.copies import NodeCopiesService
+from agent.volumes.copies import CopyStore
+from agent.volumes.file_lists import write_list
+from agent.volumes.replication import transfer
+from agent.volumes.replication.freezing import Freezer
+from agent.volumes.replication.rounds import copy_round
+from agent.volumes.replication.transfer import Steps, Target, send
+from tests.unit.orchestrator.identity.certificates import WORKER, TestAuthority
+
+AUTHORITY = TestAuthority()
+LONG_AGO, NOW = 1_000_000.0, 2_000_000.0
+
+
+class Copying:
+    """The volume `data` of node n1, and its copy on n2."""
+
+    def __init__(self, directory: Path) -> None:
+        self.source = directory / "source"
+        self.source.mkdir()
+        self.scratch = lambda: scratch(self.source.with_name("scratch"))
+        self.copies = CopyStore(directory)
+        self.volume = types.Volume(
+            spec=types.VolumeSpec(name="data"),
+            home=types.VolumeHome(node_id="n1", generation=1),
+            copies=[types.VolumeCopy(node_id="n2")],
+        )
+        self.port = 0
+
+    @property
+    def copied(self) -> Path:
+        return self.copies.content("data")
+
+    def write(self, name: str, content: str | bytes, *, at: float = LONG_AGO) -> Path:
+        path = self.source / name
+        path.parent.mkdir(exist_ok=True)
+        path.write_bytes(content if isinstance(content, bytes) else content.encode())
+        os.utime(path, (at, at))
+        return path
+
+    async def send(self, *, sender: str = "n1", complete: bool = True, settled: bool = True, at: float = NOW) -> int:
+        start = CopyTransfer.Start(volume="data", generation=1)
+        if complete:
+            start.contents_at.CopyFrom(timestamp(at))
+        with tempfile.TemporaryFile() as listing:
+            await write_list(self.source, time.time() + (60 if settled else -60), listing)
+            steps = Steps(listing)
+            steps.go.set()
+            steps.valid.set()
+            async with asyncio.timeout(20):
+                return await send(self.target(sender), start, self.source, steps, changing=not complete)
+
+    def target(self, sender: str = "n1") -> Target:
+        material = AUTHORITY.node(sender, WORKER)
+        return Target("node n2", lambda: open_channel(f"127.0.0.1:{self.port}", material, "n2"))
+
+
+@pytest.fixture
+async def copying(tmp_path: Path) -> AsyncIterator[Copying]:
+    copying = Copying(tmp_path)
+    server = RpcServer()
+    service = NodeCopiesService(copying.copies, "n2", lambda: [copying.volume])
+    add_NodeCopiesServicer_to_server(service, server.server)
+    material = AUTHORITY.node("n2", WORKER)
+    copying.port = server.listen_tls("127.0.0.1:0", lambda: material)
+    await server.start()
+    yield copying
+    await server.stop()
+
+
+async def test_a_copy_has_everything_and_the_next_one_takes_only_the_difference(copying: Copying) -> None:
+    copying.write("table", os.urandom(3_000_000))
+    copying.write("dir/note", "first")
+    os.link(copying.source / "dir/note", copying.source / "link")
+    assert await copying.send() > 3_000_000
+    assert [about.contents_at for about in copying.copies.held()] == [timestamp(NOW)]
+
+    with (copying.source / "table").open("r+b") as table:
+        table.seek(1_000_000)
+        table.write(b"changed")
+    (copying.source / "dir/note").unlink()
+    assert await copying.send() < 100_000
+    assert (copying.copied / "table").read_bytes() == (copying.source / "table").read_bytes()
+    assert (copying.copied / "link").read_text() == "first"
+    assert not list((copying.copied / "dir").iterdir())
+    assert not (copying.copied.parent.parent / "incoming").exists()
+
+
+async def test_a_file_that_changed_without_a_new_time_is_copied(copying: Copying) -> None:
+    """Programs that map files into memory change them like this. So do two writes within one tick of the clock."""
+    with copying.write("mapped", "new").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[:] = b"one"
+        await copying.send(complete=False, settled=False)
+        mapped[:] = b"two"
+        await copying.send(settled=False)
+        assert (copying.copied / "mapped").read_text() == "two"
+        mapped[:] = b"six"
+        await copying.send()
+    assert (copying.copied / "mapped").read_text() == "six"
+    copied = (copying.copied / "mapped").stat()
+    await copying.send()
+    assert (copying.copied / "mapped").stat().st_ino == copied.st_ino, "now it is settled, so it was not copied again"
+
+
+@pytest.mark.parametrize("complete", [True, False])
+async def test_other_contents_with_the_same_size_and_time_are_copied(copying: Copying, complete: bool) -> None:
+    """npm gives all files one time, so two versions of a package can look alike."""
+    names = ("rewritten", "a name\nof two lines", "release/file")
+    for name in names:
+        copying.write(name, "1.0")
+        copying.write(f"next-{name}", "1.1")
+    await copying.send(complete=complete)
+    copying.write("rewritten", "1.1")
+    (copying.source / "release").rename(copying.source / "before")
+    for name in (names[1], "release"):
+        (copying.source / f"next-{name}").rename(copying.source / name)
+    await copying.send()
+    for path in map(copying.copied.joinpath, names):
+        assert (path.read_text(), path.stat().st_mtime_ns) == ("1.1", LONG_AGO * 10**9)
+
+
+async def test_a_link_that_became_a_directory_is_not_followed(copying: Copying, tmp_path: Path) -> None:
+    outside = copying.write("file", "x").rename(tmp_path / "file")
+    (copying.source / "dir").symlink_to(tmp_path)
+    await copying.send()
+    (copying.source / "dir").unlink()
+    copying.write("dir/file", "y")
+    await copying.send()
+    assert (copying.copied / "dir/file").read_text() == "y"
+    assert outside.stat().st_mtime_ns == LONG_AGO * 10**9
+
+
+async def test_a_copy_to_a_hanging_disk_fails(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transfer, "STALLED", 0.2)
+    monkeypatch.setattr(copying.copies, "compare", lambda *_: asyncio.Event().wait())
+    with pytest.raises(DeadlineExceeded, match="node n2 made no progress"):
+        await copying.send()
+
+
+async def test_an_interrupted_copy_leaves_the_complete_one_as_it_was(copying: Copying) -> None:
+    copying.write("a", "old")
+    await copying.send()
+    copying.write("a", "new", at=LONG_AGO + 1)
+    await copying.send(complete=False)
+    assert (copying.copied / "a").read_text() == "old"
+    (copying.source / "a").unlink()
+    copying.source.rename(copying.source.with_name("gone"))
+    with pytest.raises(InternalError, match="No such file"):
+        await copying.send()
+    assert (copying.copied / "a").read_text() == "old"
+
+
+async def test_only_the_home_of_a_volume_may_send_a_copy_and_only_where_one_is_wanted(copying: Copying) -> None:
+    copying.write("a", "x")
+    with pytest.raises(PermissionDenied, match="n3 is not where the volume data is used"):
+        await copying.send(sender="n3")
+    copying.volume.home.generation = 2
+    with pytest.raises(PermissionDenied):
+        await copying.send()
+    copying.volume.ClearField("copies")
+    with pytest.raises(SwarmError, match="holds no copy of the volume data"):
+        await copying.send()
+    assert not copying.copies.held()
+
+
+async def test_a_round_keeps_the_files_still_only_while_it_reads_the_last_differences(copying: Copying) -> None:
+    copying.write("a", "1")
+    log = []
+
+    @asynccontextmanager
+    async def still() -> AsyncIterator[None]:
+        copying.write("a", "2", at=LONG_AGO + 1)  # written after the first pass
+        log.append("frozen")
+        yield
+        log.append("thawed")
+        copying.write("a", "3", at=LONG_AGO + 2)
+
+    start = CopyTransfer.Start(volume="data", generation=1)
+    gone = Target("node n3", lambda: open_channel("127.0.0.1:1", AUTHORITY.node("n1", WORKER), "n3"))
+    made = await copy_round(start, copying.source, {"n2": copying.target(), "n3": gone}, still, SystemClock())
+    assert (copying.copied / "a").read_text() == "2"
+    assert log == ["frozen", "thawed"]
+    assert list(made.problems) == ["n3"] and "node n3 cannot be reached" in str(made.problems["n3"])
+    assert 0 < made.froze < 5 and [timestamp(made.contents_at)] == [
+        about.contents_at for about in copying.copies.held()
+    ]
+
+
+async def test_frozen_containers_go_on_also_after_a_failure_and_after_the_agent_was_killed(tmp_path: Path) -> None:
+    runtime = PausableRuntime({"one", "two", "paused"})
+    runtime.paused.add("paused")
+    freezer = Freezer(lambda _: runtime, tmp_path / "frozen")  # type: ignore[arg-type, return-value]
+    with pytest.raises(InternalError):
+        async with freezer.frozen(lambda: ["one", "two", "paused", "ended"]):
+            assert runtime.paused == {"one", "two", "paused"}
+            raise InternalError("disk broken")
+    assert runtime.paused == {"paused"}
+
+    with pytest.raises(Unavailable, match="container new began"):
+        async with freezer.frozen(lambda: sorted(runtime.running)):
+            runtime.running.add("new")
+    assert runtime.paused == {"paused"}
+
+    killed = freezer.frozen(lambda: ["one"])
+    await killed.__aenter__()
+    await Freezer(lambda _: runtime, tmp_path / "frozen").thaw_all()  # type: ignore[arg-type, return-value]
+    assert runtime.paused == {"paused"}
+
+
+async def test_a_command_waits_for_the_thaw(tmp_path: Path) -> None:
+    runtime = PausableRuntime({"db"})
+    freezer = Freezer(lambda _: runtime, tmp_path / "frozen")
+    async with freezer.frozen(lambda: ["db"]):
+        command = asyncio.create_task(freezer.admit())
+        await asyncio.sleep(0)
+        assert not command.done()
+    await command
+    assert not runtime.paused
+
+
+async def test_a_freeze_makes_no_container_unhealthy() -> None:
+    answers, told = [Paused("frozen")] * 5 + [(1, b"broken")], []
+    check = SimpleNamespace(arguments=(), timeout=5, retries=1, interval=0, start_period=0)
+
+    async def execute(arguments, timeout):
+        if isinstance(answer := answers.pop(0), Paused):
+            raise answer
+        return answer
+
+    await health.watch(
+        check, lambda: health.probe_container(execute, check), SystemClock(), lambda *news: told.append(news)
+    )
+    assert told == [(False, "broken")]
+
+
+class PausableRuntime:
+    def __init__(self, running: set[str]) -> None:
+        self.running, self.paused = running, set[str]()
+
+    async def state(self, id_: str) -> ContainerState | None:
+        return ContainerState(id_, ContainerPhase.RUNNING, paused=id_ in self.paused) if id_ in self.running else None
+
+    async def pause(self, id_: str) -> None:
+        self.paused.add(id_)
+
+    async def resume(self, id_: str) -> None:
+        self.paused.discard(id_)

@@ -1,0 +1,147 @@
+"""A copy is complete, or its round fails at once and says why. The last complete copy then stays."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import AsyncIterator
+from contextlib import nullcontext
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from swarm.clock import SystemClock, timestamp
+from swarm.errors import ResourceExhausted, SwarmError
+from swarm.host.process import run
+from swarm.v1.copies_pb2 import CopyTransfer
+
+from agent.host import processes
+from agent.volumes.replication import capture
+from agent.volumes.replication.rounds import Round, copy_round
+from tests.unit.agent.volumes.replication.test_copies import LONG_AGO, NOW, Copying, copying
+
+__all__ = ["copying"]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")
+MB = 1 << 20
+
+
+async def one_round(copying: Copying, *, changing: bool = False, pace=None) -> Round:
+    start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": replace(copying.target(), pace=pace)}
+    async with asyncio.timeout(60):
+        return await copy_round(
+            start, copying.source, targets, nullcontext, SystemClock(), changing=changing, scratch=copying.scratch
+        )
+
+
+@pytest.fixture
+async def disk(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Path]:
+    """A small disk for the copies."""
+    monkeypatch.setattr(capture, "CLOCK_TICK", 0)  # or rounds would send new files twice
+    place = copying.source.with_name(".copies")
+    await run(["mount", "--mkdir", "-t", "tmpfs", "-o", "size=64m,nr_inodes=2000", "small", place])
+    yield place
+    await run(["umount", "--lazy", place])
+
+
+@pytest.mark.parametrize("changing", [True, False], ids=["--before", "frozen"])
+async def test_a_file_that_cannot_be_read_fails_the_round(
+    copying: Copying, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, changing: bool
+) -> None:
+    for name in ("index", "table"):
+        copying.write(name, "old")
+    await copying.send()
+    copying.write("index", "new", at=LONG_AGO + 1)
+    copying.write("table", "new", at=LONG_AGO + 1).chmod(0)
+    (tmp_path / "rsync").write_text(  # without these capabilities, modes also hold for root
+        f'#!/bin/sh\nPATH="{os.environ["PATH"]}" exec setpriv --bounding-set=-dac_override,-dac_read_search rsync "$@"'
+    )
+    (tmp_path / "rsync").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    made = await one_round(copying, changing=changing)
+    assert "table" in str(made.problems["n2"]) and "Permission denied" in str(made.problems["n2"])
+    assert (copying.copied / "index").read_text() == "old"
+
+
+@pytest.mark.parametrize("cause", ["small files", "one file", "inodes", "a changed file"])
+async def test_a_copy_that_does_not_fit_fails_and_frees_its_room(copying: Copying, disk: Path, cause: str) -> None:
+    table = copying.write("table", os.urandom(40 * MB))
+    await copying.send()
+    if cause == "a changed file":
+        os.utime(table)
+    count, size = {"small files": (40, MB), "one file": (1, 40 * MB), "inodes": (3000, 0)}.get(cause, (0, 0))
+    for number in range(count):
+        copying.write(f"new/{number}", os.urandom(size))
+    problem = (await one_round(copying)).problems["n2"]
+    assert isinstance(problem, ResourceExhausted)
+    assert str(problem).startswith("node n2 has no room for the copy: the disk") and f"{disk}/data" in str(problem)
+    assert not (disk / "data/incoming").exists()
+    assert [about.contents_at for about in copying.copies.held()] == [timestamp(NOW)]
+
+    await run(["mount", "-o", "remount,size=200m,nr_inodes=20000", disk])
+    assert not (await one_round(copying)).problems
+
+
+async def test_a_disk_that_fills_before_rsync_starts_says_so(copying: Copying, disk: Path) -> None:
+    for number in range(1200):
+        copying.write(str(number), "")
+    await copying.send()
+    with pytest.raises(ResourceExhausted, match="node n2 has no room"):
+        await copying.send()  # tmpfs counts each hard link as an inode
+    assert not (disk / "data/incoming").exists()
+
+
+async def test_a_copy_leaves_the_reserve_of_the_disk(copying: Copying, disk: Path) -> None:
+    copying.write("table", os.urandom(63 * MB))  # it would fit
+    with pytest.raises(ResourceExhausted):
+        await copying.send()
+    assert not copying.copies.held()
+
+
+async def test_earlier_copies_make_room_for_the_next_one(copying: Copying, disk: Path) -> None:
+    for number in range(3):
+        content = copying.write("table", b"%d" % number * 25 * MB, at=LONG_AGO + number).read_bytes()
+        await copying.send(at=NOW + number)
+    assert (copying.copied / "table").read_bytes() == content
+    assert [about.contents_at for about, _ in copying.copies.earlier("data")] == [timestamp(NOW + 1)]
+
+
+@pytest.mark.parametrize(("word", "index"), [("--server", 0), ("--server", -1), ("--blocking-io", 0)])
+async def test_a_round_ends_if_an_rsync_is_killed(copying: Copying, word: str, index: int) -> None:
+    copying.write("table", os.urandom(30 * MB))
+    sent, killed = 0, []
+
+    async def kill_once(size: int) -> None:
+        nonlocal sent
+        sent += size
+        if sent > 10 * MB and not killed:
+            killed.append(
+                [pid for pid in processes.descendants(os.getpid()) if word in processes.command_line(pid)][index]
+            )
+            os.kill(killed[0], signal.SIGKILL)
+
+    assert isinstance((await one_round(copying, pace=kill_once)).problems["n2"], SwarmError)
+    assert not (await one_round(copying)).problems
+
+
+async def test_holes_are_not_sent(copying: Copying) -> None:
+    with copying.write("image", "begin").open("r+b") as image:
+        image.seek(100 * MB)
+        image.write(b"end")
+    assert await copying.send() < MB
+    assert (copying.copied / "image").stat().st_blocks < 1000
+    await run(["cmp", copying.copied / "image", copying.source / "image"])
+
+
+async def test_every_pass_has_the_whole_description(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And the last round of a move, for which the tasks have stopped, is a single pass."""
+    begin, seen = copying.copies.begin, []
+    monkeypatch.setattr(copying.copies, "begin", lambda start: seen.append(start.volume_id) or begin(start))
+    for left_at, passes in ((None, 2), (timestamp(NOW), 1)):
+        start = CopyTransfer.Start(volume="data", generation=1, volume_id="v1", left_at=left_at)
+        await copy_round(
+            start, copying.source, {"n2": copying.target()}, nullcontext, SystemClock(), scratch=copying.scratch
+        )
+        assert seen == ["v1"] * passes
+        assert copying.copies.complete("data").left_at == start.left_at
+        seen.clear()

@@ -1,0 +1,274 @@
+"""Containers use the contents that count, and what a node had before is kept aside."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+from swarm import contents
+from swarm.clock import ManualClock, duration, timestamp
+from swarm.errors import Conflict, FailedPrecondition, InUse
+from swarm.v1 import types_pb2 as types
+
+from agent.host.layout import Directories
+from agent.volumes.copies import About, write_about
+from agent.volumes.replication.generations import note_successor, protect_copy, take_up
+from agent.volumes.replication.primary import NEVER, Progress, differs, is_last_copy
+from agent.volumes.store import VolumeStore
+
+CLOCK = ManualClock()
+COPIED_AT = timestamp(500_000.0)
+
+
+def volume(generation: int, **home: object) -> types.Volume:
+    return types.Volume(
+        id="v1",
+        spec=types.VolumeSpec(name="data", copies=types.VolumeCopies(count=1)),
+        home=types.VolumeHome(node_id="n2", generation=generation, **home),  # type: ignore[arg-type]
+        copies=[types.VolumeCopy(node_id="n1")],
+    )
+
+
+class Node:
+    def __init__(self, directory: Path) -> None:
+        self.store = VolumeStore(Directories(directory / "state", directory / "run"))
+        self.place = self.store.path("data")
+
+    def write(self, content: str) -> None:
+        self.place.mkdir(parents=True)
+        (self.place / "note").write_text(content)
+
+    def receive(self, content: str, volume_id: str = "v1") -> None:
+        files = self.store.copies.content("data")
+        files.mkdir(parents=True)
+        (files / "note").write_text(content)
+        about = About(volume="data", volume_id=volume_id, generation=1, contents_at=COPIED_AT)
+        write_about(files.parent / "about", about)
+
+    async def take_up(self, wanted: types.Volume) -> str:
+        """Returns what a container would find."""
+        await take_up(self.store, wanted, "n2", CLOCK)
+        return (self.place / "note").read_text() if self.place.exists() else ""
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Node:
+    return Node(tmp_path)
+
+
+async def test_the_first_home_keeps_what_it_has(node: Node) -> None:
+    node.write("mine")
+    assert await node.take_up(volume(1)) == "mine"
+    assert [about.generation for about in node.store.own()] == [1]
+    assert await node.take_up(volume(1)) == "mine"
+
+
+async def test_a_copy_becomes_the_volume_and_older_contents_are_kept_aside(node: Node) -> None:
+    node.write("older")
+    node.receive("copy")
+    assert await node.take_up(volume(2, contents_at=COPIED_AT)) == "copy"
+    (aside,) = node.store.path("data").parent.glob("data.before-*")
+    assert (aside / "note").read_text() == "older"
+    assert not node.store.copies.held()
+    assert {found.spec.name for found in await node.store.listed(sizes=False)} == {"data", aside.name}
+
+
+async def test_an_interrupted_change_is_completed(node: Node) -> None:
+    node.receive("copy")
+    node.store.replace("data", node.store.copies.content("data"))  # then the agent was killed
+    assert await node.take_up(volume(2, contents_at=COPIED_AT)) == "copy"
+    assert [about.generation for about in node.store.own()] == [2]
+
+
+async def test_who_begins_anew_gets_an_empty_volume(node: Node) -> None:
+    node.write("older")
+    assert await node.take_up(volume(2, contents_at=timestamp(0.0))) == ""
+
+
+async def test_a_home_that_lost_its_disk_may_begin_anew(node: Node) -> None:
+    node.store.expected.add("data")
+    await node.take_up(volume(2, contents_at=timestamp(0.0)))
+    await node.store.provide("t1", types.VolumeSpec(name="data"), None)
+
+
+async def test_a_container_never_begins_with_other_contents_than_expected(node: Node) -> None:
+    with pytest.raises(FailedPrecondition, match="no longer has its copy"):
+        await node.take_up(volume(2, contents_at=COPIED_AT))
+    node.receive("of a removed volume with the same name", "v0")
+    with pytest.raises(FailedPrecondition, match="no longer has its copy"):
+        await node.take_up(volume(2, contents_at=COPIED_AT))
+    with pytest.raises(FailedPrecondition, match="belongs to another node"):
+        await take_up(node.store, volume(1), "n1", CLOCK)
+
+
+def test_when_the_next_copy_is_due() -> None:
+    wanted = volume(1)
+    assert Progress().due(wanted) == -NEVER
+    assert Progress(began=100.0, reached=frozenset({"n1"})).due(wanted) == 160.0
+    assert Progress(began=100.0, reached=frozenset({"n1"}), problem="disk full").due(wanted) == 110.0
+    wanted.home.next_node_id = "n3"
+    assert Progress(began=100.0, reached=frozenset({"n1"})).due(wanted) == -NEVER
+    wanted.home.leaving_since.CopyFrom(COPIED_AT)
+    assert Progress(began=100.0, reached=frozenset({"n1", "n3"})).due(wanted) == -NEVER
+    assert Progress(reached=frozenset({"n1", "n3"}), settled=COPIED_AT).due(wanted) == NEVER
+
+
+def test_a_newer_copy_alone_is_told_rarely() -> None:
+    before, after = (types.HeldVolume(name="data", contents_at=timestamp(at)) for at in (1.0, 2.0))
+    assert not differs([before], [after], 60.0)
+    assert differs([before], [after], 120.0)
+    assert not differs([after], [after], 120.0)
+    assert differs([before], [types.HeldVolume(name="data", problem="disk full")], 0.0)
+
+
+def test_the_first_freeze_is_told_at_once() -> None:
+    first, second = (types.HeldVolume(name="data", froze=duration(seconds)) for seconds in (0.2, 0.3))
+    assert differs([types.HeldVolume(name="data")], [first], 0.0)
+    assert not differs([first], [second], 60.0)
+
+
+def test_the_last_copy_of_a_lost_home_is_told_at_once() -> None:
+    held, data = types.HeldVolume(contents_at=timestamp(100.0)), types.Volume()
+    data.spec.copies.every.seconds = 10
+    assert not is_last_copy(held, data, 111.0) and is_last_copy(held, data, 120.0)
+    data.home.leaving_since.seconds = 101
+    assert is_last_copy(held, data, 102.0)
+
+
+@pytest.mark.parametrize(
+    ("went_on", "kept"),
+    [
+        (volume(2, contents_at=timestamp(0.0)), True),  # empty or restored
+        (volume(2, contents_at=timestamp(400_000.0)), True),
+        (volume(2, contents_at=timestamp(499_940.0)), False),  # with an equal copy, whose report was outdated
+        (volume(2), False),  # moved
+        (volume(1, contents_at=timestamp(0.0)), False),  # the copy is of the new contents
+    ],
+)
+async def test_a_copy_without_a_version_that_was_passed_over_is_kept_aside(
+    node: Node, went_on: types.Volume, kept: bool
+) -> None:
+    node.receive("copy")
+    await protect_copy(node.store, went_on, About(generation=went_on.home.generation), CLOCK)
+    assert [note.read_text() for note in node.place.parent.glob("data.before-*/note")] == ["copy"] * kept
+    assert bool(node.store.copies.held()) != kept
+
+
+@pytest.mark.parametrize("left", ["nothing", "the note", "an empty directory", "an older generation"])
+async def test_a_home_that_has_lost_the_contents_makes_no_empty_volume(node: Node, left: str) -> None:
+    if left == "an empty directory":
+        node.place.mkdir(parents=True)
+    elif left != "nothing":
+        node.write("mine")
+        await node.take_up(volume(2 if left == "the note" else 1))
+    if left == "the note":
+        shutil.rmtree(node.place)
+    with pytest.raises(FailedPrecondition, match="is missing on this node"):
+        await node.take_up(volume(2, filled=True))
+    assert 2 not in [about.generation for about in node.store.own()]
+
+
+@pytest.mark.parametrize("has_empty_note", [False, True])
+async def test_files_without_a_note_are_the_volume_again(node: Node, has_empty_note: bool) -> None:
+    node.write("rescued")
+    if has_empty_note:
+        node.place.with_name(".data.about").touch()
+    assert await node.take_up(volume(2, contents_at=timestamp(0.0), filled=True)) == "rescued"
+    assert [about.generation for about in node.store.own()] == [2]
+
+
+# ------------------------------------------------------------------------------------------------------------ versions
+
+DATA = types.VolumeSpec(name="data")
+STANDALONE, OTHER = "a" * 64, "b" * 64
+
+
+async def in_use(node: Node) -> About:
+    """A task writes to the volume on its first home. Returns the note of a copy that is made now."""
+    await node.take_up(volume(1))
+    await node.store.provide("t1", DATA, None)
+    (node.place / "note").write_text("written")
+    return node.store.history.before_copy("data", in_use=True)
+
+
+def give_copy(node: Node, label: About) -> None:
+    node.receive("copy")
+    label.contents_at.CopyFrom(COPIED_AT)
+    write_about(node.store.copies.content("data").parent / "about", label)
+
+
+async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_path: Path) -> None:
+    home, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
+    await in_use(home)
+    shutil.copytree(tmp_path / "home", tmp_path / "image")
+    give_copy(keeper, home.store.history.before_copy("data", in_use=True))
+    await protect_copy(keeper.store, volume(1), home.store.history.before_copy("data", in_use=True), CLOCK)
+    returned = Node(tmp_path / "image")
+    for _ in range(5):  # more rounds than the copy is ahead
+        with pytest.raises(Conflict, match="has writes that the volume lacks"):
+            await protect_copy(keeper.store, volume(1), await in_use(returned), CLOCK)
+    assert keeper.store.copies.held() and not list(keeper.place.parent.glob("data.before-*"))
+
+
+async def test_a_newer_copy_that_the_operator_passed_over_is_kept_aside(tmp_path: Path) -> None:
+    home, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
+    await in_use(home)
+    shutil.copytree(tmp_path / "home", tmp_path / "image")
+    give_copy(keeper, home.store.history.before_copy("data", in_use=True))
+    returned, chosen = Node(tmp_path / "image"), volume(2, keeps_own=True)
+    await returned.take_up(chosen)
+    await protect_copy(keeper.store, chosen, returned.store.history.before_copy("data", in_use=False), CLOCK)
+    assert [note.read_text() for note in keeper.place.parent.glob("data.before-*/note")] == ["copy"]
+
+
+async def test_contents_of_a_release_get_a_version_and_stay_as_they_are(node: Node) -> None:
+    node.write("mine")
+    before = node.place.stat(), (node.place / "note").stat()
+    node.store.history.ensure("data")
+    (reported,) = node.store.contents()
+    assert contents.has_version(reported) and not node.store.own()
+    assert (node.place.stat(), (node.place / "note").stat()) == before
+
+
+async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_chosen(node: Node) -> None:
+    await in_use(node)
+    node.store.expected.node, moved = "n2", volume(2)
+    moved.home.node_id = "n1"
+    note_successor(node.store, moved, "w1")
+    node.store.epoch = lambda: 7  # a snapshot from before the move is restored
+    await node.take_up(volume(1, filled=True))
+    (left,) = node.store.contents()
+    assert contents.is_left_behind(left) and left.successor.node_name == "w1"
+    with pytest.raises(FailedPrecondition, match="has newer contents than those on this node"):
+        await node.store.provide(STANDALONE, DATA, None)
+    await node.store.provide(STANDALONE, DATA, None, writes=False)
+    await node.take_up(volume(3, keeps_own=True, supersedes=[left.successor.term]))
+    await node.store.provide(STANDALONE, DATA, None)
+
+
+async def test_new_files_do_not_inherit_the_version_of_deleted_ones(node: Node) -> None:
+    copy = await in_use(node)
+    shutil.rmtree(node.place)
+    node.store.expected.discard("data")
+    await node.store.provide("t2", DATA, None)
+    assert contents.is_rival(node.store.contents()[0], copy)
+
+
+async def test_a_single_writer_excludes_standalone_containers_until_it_stops(node: Node) -> None:
+    await node.store.provide("t1", types.VolumeSpec(name="data", labels={"swarm.single-writer": "true"}), None)
+    with pytest.raises(InUse, match="allows a single writer, and task t1 uses it"):
+        await node.store.provide(STANDALONE, DATA, None)
+    await node.store.provide(STANDALONE, DATA, None, writes=False)
+    await node.store.release("t1")
+    await node.store.provide(STANDALONE, DATA, None)
+    for second in (OTHER, "t2"):
+        with pytest.raises(InUse, match="and container aaaaaaaaaaaa uses it"):
+            await node.store.provide(second, DATA, None)
+    node.store.stop_writing(STANDALONE)
+    await node.store.provide(OTHER, DATA, None)
+
+
+async def test_the_lost_and_found_of_a_disk_is_no_volume(node: Node) -> None:
+    node.store.path("lost+found").mkdir(parents=True)
+    assert not await node.store.listed(sizes=False)

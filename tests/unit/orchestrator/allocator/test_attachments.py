@@ -1,0 +1,81 @@
+"""Addresses of the swarm's networks for containers that people run by hand."""
+
+from __future__ import annotations
+
+from swarm.v1.types_pb2 import AttachmentRequest, Cluster, Network, NetworkSpec, Node, NodeDescription
+
+from orchestrator.store import Create, Snapshot, Update, copy_of, features
+from tests.unit.orchestrator.allocator.test_allocator import allocate, network, service, snapshot, task
+
+OPEN = Network(id="open", spec=NetworkSpec(name="front", subnet="10.7.0.0/29", attachable=True))
+
+
+def request(container: str, wanted: str = "front", address: str = "") -> AttachmentRequest:
+    return AttachmentRequest(container_id=container, network=wanted, names=[container, "alias"], address=address)
+
+
+def cluster(*requests: AttachmentRequest, level: int = features.SUPPORTED) -> Snapshot:
+    node = Node(id="n1", description=NodeDescription(attachments=requests))
+    return snapshot(Cluster(id="c", feature_level=level), node, network("default"), OPEN)
+
+
+def ask(snap: Snapshot, *requests: AttachmentRequest) -> Snapshot:
+    node = copy_of(snap.nodes["n1"])
+    del node.description.attachments[:]
+    node.description.attachments.extend(requests)
+    return allocate(snap.with_changes([Update(node)]))[0]
+
+
+def answers(snap: Snapshot) -> list[str]:
+    return [answer.error or answer.attachment.address for answer in snap.nodes["n1"].attachments]
+
+
+def test_a_container_keeps_its_address_as_long_as_its_node_asks_for_it() -> None:
+    snap, _ = allocate(cluster(request("web")))
+    (answer,) = snap.nodes["n1"].attachments
+    assert (answer.attachment.network_id, answer.attachment.address) == ("open", "10.7.0.2/29")
+    assert answer.attachment.mac == "02:42:0a:07:00:02" and list(answer.attachment.aliases) == ["web", "alias"]
+    assert not allocate(snap)[1]
+    snap = ask(snap, request("db"), request("web"))
+    assert answers(snap) == ["10.7.0.3/29", "10.7.0.2/29"]
+    snap = ask(snap, request("db"))
+    assert answers(snap) == ["10.7.0.3/29"]
+    assert answers(ask(snap)) == []
+
+
+def test_a_restarted_agent_asks_for_the_addresses_that_its_containers_have() -> None:
+    snap, _ = allocate(cluster(request("web")))
+    assert answers(ask(snap, request("web", "open", address="10.7.0.2"))) == ["10.7.0.2/29"]
+
+
+def test_no_task_gets_the_address_of_a_container() -> None:
+    wanted = [request(f"c{number}") for number in range(4)]
+    snap, _ = allocate(cluster(*wanted))
+    taken = {address.partition("/")[0] for address in answers(snap)}
+    snap = snap.with_changes([Create(obj) for obj in (*service("web", networks=("open",)), task(1))])
+    snap, _ = allocate(snap)
+    assert [vip.address for vip in snap.services["web"].virtual_ips] == ["10.7.0.6"] and "10.7.0.6" not in taken
+    assert snap.tasks["web-t1"].status.message == 'network "front" has no free address'
+
+
+def test_a_request_that_cannot_be_met_is_answered_with_the_reason() -> None:
+    wanted = (
+        request("a", "nothing"),
+        request("b", "default"),
+        request("c", address="10.7.0.1"),
+        request("d", address="10.8.0.1"),
+        request("e", address="x"),
+    )
+    unusable = "Address already in use, or not in network front: "
+    assert answers(allocate(cluster(*wanted))[0]) == [
+        "network nothing not found",
+        "Could not attach to network default: it is not manually attachable",
+        f"{unusable}10.7.0.1",
+        f"{unusable}10.8.0.1",
+        f"{unusable}x",
+    ]
+
+
+def test_nobody_is_answered_while_a_manager_is_older() -> None:
+    """As a leader, it would give the address to a task."""
+    assert not allocate(cluster(request("web"), level=features.ATTACHMENTS - 1))[0].nodes["n1"].attachments

@@ -1,0 +1,130 @@
+"""Which task `exec SERVICE` and the like choose, and how the manager passes on what its node says."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarm.identity.peers import Peer, Role
+from swarm.rpc import servers
+from swarm.rpc.channels import open_local
+from swarm.rpc.servers import RpcServer
+from swarm.v1 import inside_pb2 as inside
+from swarm.v1 import types_pb2 as types
+from swarm.v1.inside_pb2_grpc import NodeInsideServicer, add_NodeInsideServicer_to_server
+
+from orchestrator.api.nodes.inside import InsideService, running_task
+from orchestrator.store import Create, Snapshot
+from tests.unit.orchestrator.api.support import Api
+
+
+def test_a_service_means_a_task_that_serves_on_a_node_that_is_up() -> None:
+    service = types.Service(id="s", spec=types.ServiceSpec(name="web"))
+    nodes = [
+        types.Node(id=id_, number=number, status=types.NodeStatus(state=state))
+        for number, (id_, state) in enumerate([("lost", types.NODE_STATE_DOWN), ("up", types.NODE_STATE_READY)], 1)
+    ]
+    running = types.TaskStatus(state=types.TASK_STATE_RUNNING)
+
+    def task(id_: str, slot: int, node: str, desired: types.TaskState.ValueType = types.TASK_STATE_RUNNING) -> Create:
+        return Create(
+            types.Task(id=id_, service_id="s", slot=slot, node_id=node, status=running, desired_state=desired)
+        )
+
+    lost, leaving = task("a", 1, "lost"), task("b", 1, "up", types.TASK_STATE_SHUTDOWN)
+    snapshot = Snapshot().with_changes([Create(service), *map(Create, nodes), lost])
+    with pytest.raises(FailedPrecondition, match="has no task that runs"):
+        running_task(snapshot, "web")
+    snapshot = snapshot.with_changes([leaving])
+    assert running_task(snapshot, "web").id == "b", "better than none"
+    snapshot = snapshot.with_changes([task("c", 2, "up"), task("d", 3, "up")])
+    assert running_task(snapshot, "web").id == "c"
+
+
+async def test_a_node_that_refuses_has_got_the_first_request_only(tmp_path: Path) -> None:
+    """With a second request on the way, gRPC at times reported a broken connection instead of the refusal."""
+    early = []
+
+    class Refusing(NodeInsideServicer):
+        async def Connect(
+            self, requests: AsyncIterator[inside.ConnectRequest], context: Any
+        ) -> AsyncIterator[inside.ConnectResponse]:
+            await anext(requests)
+            with suppress(TimeoutError):
+                early.append(await asyncio.wait_for(anext(requests), 0.2))
+            raise InvalidArgument('user "nobody" is not there')
+            yield
+
+    async def requests() -> AsyncIterator[inside.ConnectRequest]:
+        yield inside.ConnectRequest(opening=inside.Opening(reference="t1", resume=True))
+        yield inside.ConnectRequest(data=b"more")
+
+    api = await Api().start()
+    await api.transactions.commit([Create(types.Task(id="t1", node_id=next(iter(api.snapshot.nodes)).id))])
+    agent = RpcServer()
+    add_NodeInsideServicer_to_server(Refusing(), agent.server)
+    agent.listen_unix(tmp_path / "agent.sock")
+    await agent.start()
+    manager: Any = InsideService(api.store, api.log, lambda _: open_local(tmp_path / "agent.sock"), None)  # type: ignore[arg-type]
+    with pytest.raises(InvalidArgument, match='user "nobody" is not there'):
+        await anext(manager.Connect(requests(), None))
+    await agent.stop(0)
+    assert early == []
+
+
+async def test_passwords_in_command_lines_are_for_administrators(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Viewers see which programs run, and the log says who ran which program."""
+
+    class Node(NodeInsideServicer):
+        async def Connect(self, requests: Any, context: Any) -> AsyncIterator[inside.ConnectResponse]:
+            yield inside.ConnectResponse(opened=inside.Opened())
+
+    async def requests() -> AsyncIterator[inside.ConnectRequest]:
+        opening = inside.Opening(reference="t1")
+        opening.exec.arguments.extend(["psql", "--password", "secret"])
+        yield inside.ConnectRequest(opening=opening)
+
+    async def record(event: types.Event) -> None:
+        raise Unavailable("there is no leader")
+
+    api = await Api().start()
+    task = types.Task(id="t1", node_id=next(iter(api.snapshot.nodes)).id)
+    task.status.state = types.TASK_STATE_RUNNING
+    await api.transactions.commit([Create(task)])
+    agent = RpcServer()
+    add_NodeInsideServicer_to_server(Node(), agent.server)
+    agent.listen_unix(tmp_path / "agent.sock")
+    await agent.start()
+    manager: Any = InsideService(api.store, api.log, lambda _: open_local(tmp_path / "agent.sock"), record)
+    servers._peer.set(Peer("ann", Role.ADMIN, "cluster1"))
+    with caplog.at_level("INFO"):
+        assert [answer async for answer in manager.Connect(requests(), None)]
+        await asyncio.sleep(0)
+    await agent.stop(0)
+    assert "ann: exec_start: psql in task t1" in caplog.text and "ann used exec_start: psql: " in caplog.text
+    assert "secret" not in caplog.text
+
+
+async def test_nodes_without_tasks_say_what_they_use_too(tmp_path: Path) -> None:
+    class Node(NodeInsideServicer):
+        async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
+            return inside.LookResponse(hosts=[inside.HostUsage(cpus=4)] if request.hosts else ())
+
+    api = await Api().start()
+    agent = RpcServer()
+    add_NodeInsideServicer_to_server(Node(), agent.server)
+    agent.listen_unix(tmp_path / "agent.sock")
+    await agent.start()
+    manager: Any = InsideService(api.store, api.log, lambda _: open_local(tmp_path / "agent.sock"), None)  # type: ignore[arg-type]
+    servers._peer.set(Peer("ann", Role.ADMIN, "cluster1"))
+    answer = await manager.Look(inside.LookRequest(hosts=True), None)
+    assert list(answer.hosts) == [inside.HostUsage(node_id=next(iter(api.snapshot.nodes)).id, cpus=4)]
+    assert not (await manager.Look(inside.LookRequest(), None)).hosts
+    await agent.stop(0)

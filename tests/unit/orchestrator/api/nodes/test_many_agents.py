@@ -1,0 +1,66 @@
+"""Commands that ask thousands of nodes."""
+
+from __future__ import annotations
+
+import asyncio
+
+import grpc
+import pytest
+from swarm.identity.peers import TlsMaterial
+
+from orchestrator.api.forwarding import channels
+from orchestrator.api.nodes import agents
+from orchestrator.api.nodes.agents import AT_ONCE, in_turns
+
+
+async def test_only_some_calls_are_under_way_and_the_answers_keep_their_order(monkeypatch):
+    monkeypatch.setattr(agents, "TURN", 600.0)
+    under_way, most = set(), []
+
+    async def call(number):
+        under_way.add(number)
+        for _ in range(number % 7):
+            await asyncio.sleep(0)
+        most.append(len(under_way))
+        under_way.remove(number)
+        return -number
+
+    assert await in_turns(range(1000), call) == [-number for number in range(1000)]
+    assert AT_ONCE / 2 < max(most) <= AT_ONCE
+
+
+async def test_slow_calls_hold_up_no_others(monkeypatch):
+    monkeypatch.setattr(agents, "TURN", 0.001)
+    all_began = asyncio.Barrier(4 * AT_ONCE)
+    async with asyncio.timeout(60):
+        assert len(set(await in_turns(range(4 * AT_ONCE), lambda _: all_began.wait()))) == 4 * AT_ONCE
+
+
+async def test_a_connection_that_makes_room_for_others_stays_until_its_calls_end(monkeypatch, tmp_path):
+    """Otherwise `service logs --follow` would connect to the nodes of a large service again and again."""
+    monkeypatch.setattr(channels, "MAX_CHANNELS", 1)
+    monkeypatch.setattr(channels, "CLOSING_GRACE", 0.001)
+    monkeypatch.setattr(channels, "open_channel", lambda address, *_: grpc.aio.insecure_channel(address))
+    address, may_answer = f"unix:{tmp_path}/agent", asyncio.Event()
+
+    async def answer(request, context):
+        await may_answer.wait()
+        return b"late"
+
+    server, methods = grpc.aio.server(), {"Ask": grpc.unary_unary_rpc_method_handler(answer)}
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("Agent", methods)])
+    server.add_insecure_port(address)
+    await server.start()
+    peers = channels.PeerChannels(lambda: TlsMaterial(b"", b"", b""))
+    try:
+        first = peers.to(address, "first")
+        call = first.unary_unary("/Agent/Ask")(b"", timeout=60)
+        peers.to(address, "second")
+        await asyncio.sleep(0.1)
+        may_answer.set()
+        assert await call == b"late"
+        with pytest.raises(grpc.aio.UsageError):
+            first.unary_unary("/Agent/Ask")(b"")
+    finally:
+        await peers.close()
+        await server.stop(0)

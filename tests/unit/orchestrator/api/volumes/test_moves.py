@@ -1,0 +1,315 @@
+"""`service move` and `volume promote`: what is written, and what is refused with which sentence."""
+
+from __future__ import annotations
+
+import pytest
+from swarm.clock import timestamp
+from swarm.errors import FailedPrecondition, InUse
+from swarm.since import known_to_nodes
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.api.volumes import declarations, moves
+from orchestrator.controllers.volumes.copies import choose_copies
+from orchestrator.controllers.volumes.primaries import decide_home
+from orchestrator.findings.volumes import volume_findings
+from orchestrator.scheduler.volumes.admission import admit
+from orchestrator.scheduler.volumes.primaries import home_of
+from orchestrator.scheduler.volumes.remedies import way_out, why_not_at_home
+from orchestrator.store import Change, Create, Snapshot, Update, features, kinds
+
+
+def node(number: int, *, down: bool = False, copy_at: float = 0.0) -> types.Node:
+    made = types.Node(id=f"n{number}", spec=types.NodeSpec(name=f"w{number}"))
+    made.description.feature_level = known_to_nodes()
+    made.status.state = types.NODE_STATE_DOWN if down else types.NODE_STATE_READY
+    if copy_at:
+        made.description.volumes.add(name="data", generation=1, contents_at=timestamp(copy_at))
+    return made
+
+
+def service(name: str = "db", volume: str = "data") -> types.Service:
+    made = types.Service(id=name, revision_id=f"{name}-1", spec=types.ServiceSpec(name=name))
+    made.spec.mode.replicated.replicas = 1
+    if volume:
+        made.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=volume, target="/data")
+    return made
+
+
+def task(slot: int, on: str, of: str = "db") -> types.Task:
+    status = types.TaskStatus(state=types.TASK_STATE_RUNNING, running_since=timestamp(1000.0 + slot))
+    made = types.Task(id=f"{of}-t{slot}", service_id=of, service_name=of, revision_id=f"{of}-1", slot=slot, node_id=on)
+    made.status.CopyFrom(status)
+    made.desired_state = types.TASK_STATE_RUNNING
+    return made
+
+
+def volume(home: str = "n1") -> types.Volume:
+    made = types.Volume(id="v", spec=types.VolumeSpec(name="data"), home=types.VolumeHome(node_id=home, generation=1))
+    made.spec.copies.count = 1
+    made.copies.extend(types.VolumeCopy(node_id=f"n{number}") for number in (2, 3, 4))
+    return made
+
+
+def world(*objects: types.Node | types.Service | types.Task | types.Volume) -> Snapshot:
+    cluster = types.Cluster(id="c", feature_level=features.SUPPORTED)
+    revisions = [
+        types.ServiceRevision(id=f"{each.id}-1", service_id=each.id, number=1, spec=each.spec)
+        for each in objects
+        if isinstance(each, types.Service)
+    ]
+    return Snapshot().with_changes([Create(each) for each in (cluster, *revisions, *objects)])
+
+
+def move(snapshot: Snapshot, what: str = "db", where: str = "w2") -> tuple[list[Change], control.MoveServiceResponse]:
+    return moves.move(snapshot, control.MoveServiceRequest(reference=what, node=where), 2000.0, ids=lambda: "new")
+
+
+def promote(snapshot: Snapshot, where: str = "", *, empty: bool = False) -> str:
+    request = control.PromoteVolumeRequest(reference="data", node=where, empty=empty)
+    (change,) = moves.promote(snapshot, request, 2000.0, ids=lambda: "new")
+    assert isinstance(change, Update) and isinstance(change.object, types.Volume)
+    return change.object.home.promoted_node_id
+
+
+def test_a_move_takes_the_declared_volume_along() -> None:
+    changes, answer = move(world(node(1), node(2), service(), task(1, "n1"), volume()))
+    (change,) = changes
+    assert isinstance(change, Update) and isinstance(change.object, types.Volume)
+    assert (change.object.home.node_id, change.object.home.next_node_id) == ("n1", "n2")
+    assert [each.spec.name for each in answer.volumes] == ["data"] and not answer.tasks
+
+
+def test_a_move_gives_a_volume_without_a_declaration_a_home_first() -> None:
+    (change,), _ = move(world(node(1), node(2), service(), task(1, "n1")), "db.1")
+    assert isinstance(change, Create) and isinstance(change.object, types.Volume)
+    home = change.object.home
+    assert (change.object.spec.name, home.node_id, home.next_node_id, home.generation) == ("data", "n1", "n2", 1)
+
+
+def test_tasks_without_volumes_move_at_once() -> None:
+    changes, answer = move(
+        world(node(1), node(2), service("web", ""), task(1, "n1", "web"), task(2, "n2", "web")), "web"
+    )
+    assert [each.id for each in answer.tasks] == ["web-t1"]
+    (change,) = changes
+    assert isinstance(change, Create) and isinstance(change.object, types.Task) and change.object.node_id == "n2"
+
+
+def test_a_move_to_where_it_is_changes_nothing() -> None:
+    assert move(world(node(1), node(2), service(), task(1, "n1"), volume()), where="w1")[0] == []
+
+
+@pytest.mark.parametrize(
+    ("objects", "sentence"),
+    [
+        ([node(1), node(2, down=True), task(1, "n1")], 'node "w2" is not ready'),
+        ([node(1, down=True), node(2, copy_at=1000), task(1, "n1"), volume()], "swarmctl volume promote data"),
+        ([node(1), node(2), node(3), task(1, "n1"), task(2, "n3")], "on w1 and w3 are different ones"),
+        ([node(1), node(2)], 'no task of service "db" has used its volume data yet'),
+    ],
+)
+def test_moves_that_would_lose_data_are_refused(objects: list[types.Node], sentence: str) -> None:
+    with pytest.raises(FailedPrecondition) as caught:
+        move(world(service(), *objects))
+    assert sentence in str(caught.value)
+
+
+def test_the_newest_copy_that_can_be_reached_is_promoted() -> None:
+    nodes = node(1, down=True), node(2, copy_at=1000), node(3, copy_at=1060), node(4, copy_at=1120, down=True), node(5)
+    snapshot = world(*nodes, service(), volume())
+    assert promote(snapshot) == "n3"
+    assert promote(snapshot, "w2") == "n2"
+    assert promote(snapshot, "w5", empty=True) == "n5"
+    for where, empty in (("w5", False), ("w2", True)):
+        with pytest.raises(FailedPrecondition, match='copies of volume "data" are on: w4, w3, w2'):
+            promote(snapshot, where, empty=empty)
+
+
+def test_a_volume_whose_node_is_up_is_not_promoted() -> None:
+    with pytest.raises(FailedPrecondition, match="which is up; to move it with all its data"):
+        promote(world(node(1), node(2, copy_at=1000), service(), volume()))
+
+
+def test_a_volume_in_use_can_get_copies_but_no_options() -> None:
+    snapshot = world(node(1), node(2), service(), task(1, "n1"))
+    spec = types.VolumeSpec(name="data")
+    with pytest.raises(InUse):
+        declarations.check_new(snapshot, spec)
+    spec.copies.count = 1
+    declarations.check_new(snapshot, spec)
+    with pytest.raises(FailedPrecondition, match="different ones"):
+        declarations.check_new(world(node(1), node(2), service(), task(1, "n1"), task(2, "n2")), spec)
+
+
+def drain(snapshot: Snapshot) -> dict[str, str]:
+    """Drains n1. Returns where each volume goes."""
+    spec = types.NodeSpec(availability=types.AVAILABILITY_DRAIN)
+    changes = moves.follow_drain(snapshot, snapshot.nodes["n1"], spec, 2000.0, ids=iter("abc").__next__)
+    return {each.spec.name: each.home.next_node_id for each in snapshot.with_changes(changes).table(kinds.VOLUME)}
+
+
+def test_a_drain_sends_all_volumes_of_a_service_to_one_node() -> None:
+    db = service()
+    db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="wal", target="/wal")
+    assert drain(world(node(1), node(2), db, task(1, "n1"))) == {"data": "n2", "wal": "n2"}
+    copied = world(node(1), node(2), node(3, copy_at=1900), db, task(1, "n1"), volume())
+    assert drain(copied) == {"data": "n3", "wal": "n3"}
+
+
+def test_a_drain_leaves_volumes_that_cannot_move() -> None:
+    assert not drain(world(node(1), node(2, down=True), service(), task(1, "n1")))
+    assert not drain(world(node(1, down=True), node(2), service(), task(1, "n1")))
+    assert not drain(world(node(1), node(2), node(3), service(), task(1, "n1"), task(2, "n2")))
+
+
+def test_a_missing_volume_does_not_move() -> None:
+    home = node(1)
+    home.description.missing_volumes.append("data")
+    snapshot = world(home, node(2), service(), task(1, "n1"))
+    assert not drain(snapshot)
+    with pytest.raises(FailedPrecondition, match="is missing on w1"):
+        move(snapshot, where="w2")
+
+
+def test_a_move_ends_with_the_drain_or_with_a_move_back() -> None:
+    drained, leaving = node(1), volume()
+    drained.spec.availability, leaving.home.next_node_id = types.AVAILABILITY_DRAIN, "n2"
+    snapshot = world(node(1), node(2), service(), task(1, "n1"), leaving)
+    for changes in (moves.follow_drain(snapshot, drained, node(1).spec, 0, ids=str), move(snapshot, where="w1")[0]):
+        assert not snapshot.with_changes(changes).table(kinds.VOLUME)["v"].home.next_node_id
+
+
+def test_a_copy_goes_to_a_node_that_can_run_the_tasks_as_soon_as_there_is_one() -> None:
+    db, data = service(), volume()
+    db.spec.task.placement.constraints.append("node.id!=n2")
+    del data.copies[1:]
+    assert choose_copies(world(node(1), node(2, copy_at=1900), db, data), data, 2000).nodes == ["n2"]
+    assert choose_copies(world(node(1), node(2, copy_at=1900), node(3), db, data), data, 2000).nodes == ["n2", "n3"]
+
+
+@pytest.mark.parametrize(("source", "names"), [("data", ("data", "data")), ("d{{.Task.Slot}}", ("d2", "d1"))])
+def test_new_slots_find_the_volumes_that_a_removed_service_left(source: str, names: tuple[str, str]) -> None:
+    nodes, db = [node(1), node(2, down=True)], service(volume=source)
+    for at, (each, name) in enumerate(zip(nodes, names, strict=True)):
+        each.description.used_volumes.add(name=name, used_at=timestamp(at))
+    homes = [home_of(world(*nodes, db), task(slot, ""), db.spec.task) for slot in (1, 2, 3)]
+    assert [home and home.node_id for home in homes] == ["n2", "n1", None]
+
+
+def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
+    db, lost, data = service(), node(1, down=True), volume("n2")
+    db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="wal", target="/wal")
+    lost.description.used_volumes.add(name="wal")
+    for history in ([task(1, "n1")], []):  # a service that was created again has none
+        verdict = admit(world(lost, node(2), db, *history, data), task(1, ""), db.spec.task, node(2))
+        assert "its volume wal is on w1, but its other data is on w2" in verdict.refusal
+
+
+@pytest.mark.parametrize("ahead", ["n2", "n3", ""])
+def test_a_volume_that_is_too_busy_for_a_frozen_copy_can_move(ahead: str) -> None:
+    home, data = node(1), volume()
+    home.description.volumes.add(name="data", generation=1, sent_ahead_to=ahead)
+    data.home.next_node_id = "n2"
+    decide_home(world(home, node(2), service()), data, 2000, 0)
+    assert data.home.HasField("leaving_since") == (ahead == "n2")
+
+
+@pytest.mark.parametrize("by_hand", [True, False])
+def test_what_a_service_left_outranks_empty_and_handmade_volumes(by_hand: bool) -> None:
+    left, later, db = node(1), node(2), service()
+    left.description.used_volumes.add(name="data", used_at=timestamp(1))
+    later.description.used_volumes.add(name="data", used_at=timestamp(2), by_hand=by_hand, empty=not by_hand)
+    home = home_of(world(left, later, db), task(1, ""), db.spec.task)
+    assert home and home.node_id == "n1"
+
+
+def test_the_way_out_depends_on_whether_the_volume_has_a_home() -> None:
+    snapshot = world(node(1, down=True), node(2), service(), task(1, "n1"))
+    for attempt in (move, promote):
+        with pytest.raises(FailedPrecondition, match=r"--constraint-add .* restore --node NODE data"):
+            attempt(snapshot)
+        with pytest.raises(FailedPrecondition, match=r"restore --restart --node NODE data .* promote --empty"):
+            attempt(snapshot.with_changes([Create(volume())]))
+
+
+def test_no_way_out_leads_to_a_node_that_constraints_forbid() -> None:
+    pinned, allow = service(), "swarmctl service update --detach --constraint-rm 'node.id != n3' db"
+    pinned.spec.task.placement.constraints.append("node.id != n3")
+    lost = node(1, down=True), node(3, copy_at=1060), pinned, volume()
+    assert promote(world(*lost, node(2, copy_at=1000))) == "n2"
+    assert way_out(world(*lost), volume()).startswith(f"{allow} && swarmctl volume promote data")
+    with pytest.raises(FailedPrecondition, match=allow):
+        promote(world(*lost))
+    with pytest.raises(FailedPrecondition, match=allow):
+        move(world(node(1), *lost[1:]), where="w3")
+    (note,) = volume_findings(world(node(1), *lost[1:]), 1070)
+    assert allow in note.advice
+
+
+def test_a_missing_copy_is_told_although_copies_are_rare() -> None:
+    rare = volume()
+    rare.spec.copies.every.seconds = 3600
+    snapshot = world(node(1), node(2), service(), rare)
+    told = [[each.severity for each in volume_findings(snapshot, now)] for now in (5, 60, 700)]
+    assert told == [[], ["note"], ["warning"]]
+
+
+def test_the_volumes_of_a_service_are_promoted_together_or_not_at_all() -> None:
+    db, home, other, log = service(), node(1, down=True), node(2, copy_at=1000), volume()
+    db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="log", target="/log")
+    home.description.used_volumes.add(name="log")
+    with pytest.raises(FailedPrecondition, match='also need "log", which has no copy'):
+        promote(world(home, other, db, volume()))
+    log.id = log.spec.name = "log"
+    other.description.volumes.add(name="log", generation=1, contents_at=timestamp(1000))
+    changes = moves.promote(
+        world(home, other, db, volume(), log), control.PromoteVolumeRequest(reference="data"), 2000.0, ids=lambda: "new"
+    )
+    assert [(each.object.id, each.object.home.promoted_node_id) for each in changes] == [("v", "n2"), ("log", "n2")]
+    home.status.state = types.NODE_STATE_READY
+    (note,) = volume_findings(world(home, other, db, volume()), 1010)
+    assert note.advice == "swarmctl volume create --copies 1 log"
+
+
+def test_a_home_that_no_longer_has_the_contents_is_lost() -> None:
+    home, data, copy = node(1), volume(), node(2, copy_at=1900)
+    decide_home(world(home, copy, data), data, 2000.0, 0.0)
+    assert not data.home.filled  # no task has made the volume yet
+    home.description.volumes.add(name="data", generation=1)
+    decide_home(world(home, copy, data), data, 2000.0, 0.0)
+    assert data.home.filled
+
+    data.spec.copies.failover.seconds = 30
+    snapshot = world(node(1), copy, service(), data)
+    decide_home(snapshot, data, 9000.0, 0.0)
+    assert (data.home.node_id, data.home.filled) == ("n1", True)
+    (found,) = volume_findings(snapshot, 2000.0)
+    assert (found.severity, found.problem) == ("critical", "is missing on w1")
+    assert "volume promote data" in why_not_at_home(snapshot, task(1, ""), [data])
+    assert (promote(snapshot), promote(snapshot, "w1", empty=True)) == ("n2", "n1")
+    with pytest.raises(InUse, match="stop these tasks first"):
+        promote(world(node(1), copy, service(), task(1, "n1"), data))
+    data.home.promoted_node_id = "n2"
+    decide_home(snapshot, data, 9000.0, 0.0)
+    assert (data.home.node_id, data.home.generation, data.home.filled) == ("n2", 2, False)
+
+
+@pytest.mark.parametrize(("grace", "is_given_up"), [(0, True), (120, False)])
+def test_a_move_waits_for_the_stop_grace_period(grace: int, is_given_up: bool) -> None:
+    home, db, data = node(1), service(), volume()
+    home.description.volumes.add(name="data", generation=1, problem="the volume data is used on this node")
+    db.spec.task.container.stop_grace_period.seconds = grace
+    data.home.next_node_id, data.home.leaving_since.seconds = "n2", 1955
+    decide_home(world(home, node(2), db), data, 2000, 45)
+    assert (not data.home.next_node_id) == is_given_up
+
+
+def test_the_volume_of_a_slot_can_be_removed_only_if_the_service_has_given_up_the_slot() -> None:
+    db, holder, gone = service(volume="data-{{.Task.Slot}}"), node(1), task(2, "n1")
+    gone.desired_state = types.TASK_STATE_SHUTDOWN
+    holder.description.used_volumes.extend(types.UsedVolume(name=f"data-{slot}") for slot in (1, 2))
+    snapshot = world(holder, db, task(1, "n1"), gone)
+    declarations.check_dispensable(snapshot, holder, "data-2")
+    with pytest.raises(InUse, match='has the data of service "db"'):
+        declarations.check_dispensable(snapshot, holder, "data-1")

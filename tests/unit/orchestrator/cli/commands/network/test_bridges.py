@@ -1,0 +1,23 @@
+"""`swarmctl network create --driver bridge`."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+from swarm.errors import AlreadyExists, Unavailable
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.commands.network import bridges
+
+
+def test_a_bridge_does_not_take_the_name_of_an_overlay_and_needs_no_manager() -> None:
+    host, spec = Mock(), types.NetworkSpec(name="shop")
+    managers = host.session.control.return_value
+    managers.call.return_value = control.GetNetworkResponse(network=types.Network(spec=spec))
+    with pytest.raises(AlreadyExists):
+        bridges.create(host, spec, {})
+    host.containers.call.assert_not_called()
+    managers.call.side_effect = Unavailable("no manager answers")
+    assert bridges.create(host, spec, {})

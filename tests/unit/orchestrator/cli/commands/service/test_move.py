@@ -1,0 +1,41 @@
+"""What `service move` says if the move does not end well."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli import main
+from orchestrator.cli.commands.service import move
+from orchestrator.store import Create, Update, copy_of, features, kinds
+from tests.unit.orchestrator.api.support import ServedApi
+from tests.unit.orchestrator.api.volumes.test_moves import node, service, volume
+
+
+@pytest.mark.parametrize(
+    ("lost", "said"),
+    [("n1", "because its node w1 is down"), ("n2", "goes on where it was; w2 is down"), ("", "the move goes on")],
+)
+def test_an_interrupted_move_says_what_the_service_does_now(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, lost: str, said: str
+) -> None:
+    def interrupt(_: float) -> None:
+        if not lost:
+            raise KeyboardInterrupt
+        down, given_up = copy_of(served.api.snapshot.nodes[lost]), copy_of(served.api.snapshot.table(kinds.VOLUME)["v"])
+        down.status.state, given_up.home.next_node_id = types.NODE_STATE_DOWN, ""
+        served.commit([Update(down), Update(given_up)])
+
+    monkeypatch.setattr(move, "time", SimpleNamespace(sleep=interrupt, monotonic=lambda: 0.0))
+    monkeypatch.setattr(move, "summary_of", lambda *_: SimpleNamespace(nodes=()))
+    monkeypatch.setattr(features, "level_of", lambda _: features.SUPPORTED)
+    nodes = [node(1), node(2)]
+    for number, each in enumerate(nodes, 2):
+        each.number, each.description.hostname = number, each.spec.name
+    with ServedApi(tmp_path / "control.sock") as served:
+        served.commit([Create(each) for each in (*nodes, service(), volume())])
+        assert main.run(["--host", served.host, "service", "move", "db", "w2"]) != 0
+    assert said in capsys.readouterr().err

@@ -1,0 +1,28 @@
+"""`swarm unlock` waits until the manager serves."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from swarm.errors import ManagerLocked
+from swarm.v1 import control_pb2 as control
+
+from tests.unit.orchestrator.cli.conftest import Result, Script
+
+
+def test_the_lock_may_answer_once_more(
+    script: Script, swarmctl: Callable[..., Result], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refusals = [ManagerLocked("locked")]
+
+    def info(_: Any) -> control.GetInfoResponse:
+        if refusals:
+            raise refusals.pop()
+        return control.GetInfoResponse()
+
+    script.answers.update(Unlock=control.UnlockResponse(), GetInfo=info)
+    monkeypatch.setattr("sys.stdin", io.StringIO("key\n"))
+    assert swarmctl("swarm", "unlock").code == 0

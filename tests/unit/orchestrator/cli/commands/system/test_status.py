@@ -1,0 +1,95 @@
+"""`swarmctl status` and `swarmctl service explain` as people see them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from swarm.v1 import types_pb2 as types
+from swarm.v1.overview_pb2 import Finding, GetStatusResponse
+
+from orchestrator.cli import main
+from orchestrator.cli.commands.system.status import status_lines
+from orchestrator.store import Create, Update, copy_of
+from tests.unit.orchestrator.api.support import ServedApi, web
+
+Run = Callable[..., tuple[int, str]]
+
+
+@pytest.fixture
+def managers(tmp_path: Path) -> Iterator[ServedApi]:
+    with ServedApi(tmp_path / "control.sock") as made:
+        node = copy_of(made.api.snapshot.nodes["m1"])
+        node.status.CopyFrom(types.NodeStatus(state=types.NODE_STATE_READY))
+        made.commit([Update(node)])
+        yield made
+
+
+@pytest.fixture
+def run(managers: ServedApi, capsys: pytest.CaptureFixture[str]) -> Run:
+    def run(*words: str) -> tuple[int, str]:
+        capsys.readouterr()
+        return main.run(["--host", managers.host, *words]), capsys.readouterr().out
+
+    return run
+
+
+def test_the_exit_code_says_whether_the_swarm_is_well(managers: ServedApi, run: Run) -> None:
+    code, out = run("status")
+    assert code == 0 and out.startswith("The swarm is well: 1 node, 1 manager (leader host1)")
+    assert out.count("- The swarm has one host") == 1 and "!" not in out
+    down = copy_of(managers.api.snapshot.nodes["m1"])
+    down.status.state = types.NODE_STATE_DOWN
+    managers.commit([Update(down)])
+    code, out = run("status")
+    assert code == 1 and "! node host1 is down" in out
+    code, out = run("status", "--format", "json")
+    assert code == 1 and json.loads(out)["findings"][0]["name"] == "host1"
+
+
+def test_without_a_leader_any_manager_says_what_it_knows(managers: ServedApi, run: Run) -> None:
+    managers.api.log.lose_leadership()
+    code, out = run("status")
+    assert code == 0 and "1 manager (no leader, so this may be outdated)" in out
+
+
+def test_a_screen_shows_what_fits_and_how_to_see_the_rest() -> None:
+    findings = [Finding(type="node", name=f"w{n}", problem="is down", advice="start it") for n in range(30)]
+    lines = list(status_lines(GetStatusResponse(findings=findings, leader="m1"), 80, 24))
+    assert len(lines) <= 23 and lines[-1] == "… and 21 more: swarmctl status | less"
+    assert len(list(status_lines(GetStatusResponse(findings=findings, leader="m1"), 80))) == 63
+
+
+def test_a_service_explains_its_places(managers: ServedApi, run: Run) -> None:
+    spec = web()
+    revision = types.ServiceRevision(id="r1", service_id="s1", number=1, spec=spec)
+    managers.commit([Create(types.Service(id="s1", spec=spec, revision_id="r1")), Create(revision)])
+    code, out = run("service", "explain", "web")
+    assert code == 0 and out.startswith("Service web: 0 of 2 tasks running")
+    assert "yes, the next" in out
+    assert run("service", "explain", "nobody")[0] == 3
+
+
+def test_a_webhook_gets_a_test_and_its_secret_is_never_printed(managers: ServedApi, run: Run, tmp_path: Path) -> None:
+    assert run("swarm", "notify")[0] == 10  # there is none yet
+    assert run("swarm", "notify", "https://chat.example/broken")[0] == 10
+    file = tmp_path / "url"
+    file.write_text("https://chat.example/hooks/secret\n")
+    code, out = run("swarm", "notify", f"@{file}")
+    assert code == 0 and out.startswith("https://chat.example/… got a test message.") and "secret" not in out
+    assert [url for url, _ in managers.api.sent] == ["https://chat.example/hooks/secret"]
+    assert run("swarm", "notify", "--off") == (0, "The swarm sends no notifications.\n")
+    assert run("swarm", "notify")[0] == 10
+
+
+@pytest.mark.parametrize("columns", [40, 80, 100])
+def test_a_command_stays_in_one_line(columns: int) -> None:
+    first, second = (
+        "swarmctl volume restore --restart --node NODE data < ARCHIVE",
+        "swarmctl volume promote --empty data",
+    )
+    advice = f"bring the node back. Or go on elsewhere: {first}, or without a backup: {second} (no node has a copy)"
+    text = "\n".join(status_lines(GetStatusResponse(findings=[Finding(advice=advice)]), columns))
+    assert first in text and second in text

@@ -1,0 +1,43 @@
+"""`swarmctl dashboard` as a process, with a browser that only notes its arguments."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.support.lab import SWARMCTL, eventually
+from tests.unit.orchestrator.api.support import ServedApi
+
+
+@contextmanager
+def started(host: str, home: Path, browser: Path) -> Iterator[str]:
+    """The printed link."""
+    environment = {**os.environ, "HOME": str(home), "DISPLAY": ":9", "BROWSER": f"{browser} %s"}
+    command = [str(SWARMCTL), "--host", host, "dashboard"]
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        yield process.stdout.readline().strip()
+        process.send_signal(signal.SIGINT)
+
+
+def test_the_browsers_arguments_name_only_a_private_file(tmp_path: Path) -> None:
+    """Every user of the machine can read them. The file leads to the link, and goes when the link was used."""
+    said, browser = tmp_path / "said", tmp_path / "browser"
+    browser.write_text(f'#!/bin/sh\necho "$@" > {said}.new; mv {said}.new {said}\n')
+    browser.chmod(0o700)
+    with ServedApi(tmp_path / "control.sock") as api, started(api.host, tmp_path, browser) as link:
+        assert len(link) <= 80
+        eventually(said.exists)
+        page = Path(said.read_text().strip().removeprefix("file://"))
+        assert page.parent == tmp_path and page.stat().st_mode & 0o777 == 0o600
+        assert re.findall(r"url=(.*)\"", page.read_text()) == [link]
+        handlers = (urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
+        with urllib.request.build_opener(*handlers).open(link) as answer:
+            assert answer.status == 200 and b"<title>" in answer.read()
+        eventually(lambda: not page.exists())

@@ -1,0 +1,204 @@
+"""Who may use the dashboard, and how changes are made. The managers are real, with a log of one member."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import re
+import zlib
+from collections.abc import Iterator
+from contextlib import aclosing
+from pathlib import Path
+from urllib.parse import urlencode, urlsplit
+
+import pytest
+from swarm.http.messages import Document, Pairs, Request, sent
+from swarm.v1 import control_pb2 as control
+
+from orchestrator.cli.dashboard.guard import Guard
+from orchestrator.cli.dashboard.layout import PAGES
+from orchestrator.cli.dashboard.site import Site
+from orchestrator.cli.session import Session
+from orchestrator.cli.target import Places, Target
+from tests.unit.orchestrator.api.support import ServedApi, web
+
+HOST = "127.0.0.1:8080"
+FRONT = "/place/"
+
+
+class Browser:
+    """Sends requests to the site, with the cookie that it got."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self.headers = {"host": HOST}
+
+    async def open(self, link: str) -> Document:
+        parts = urlsplit(link)
+        answer = await self.get(parts.path.removeprefix(FRONT), **dict([parts.query.split("=", 1)]))
+        if "Set-Cookie" in answer.headers:
+            self.headers["cookie"] = answer.headers["Set-Cookie"].partition(";")[0]
+        return answer
+
+    async def get(self, path: str, **query: str) -> Document:
+        return await self._site.answer(Request("GET", FRONT + path, Pairs(query), Pairs(self.headers)))
+
+    async def post(self, path: str, origin: str = f"http://{HOST}", **form: str) -> Document:
+        headers = {**self.headers, "origin": origin}
+        return await self._site.answer(
+            Request("POST", FRONT + path, Pairs(), Pairs(headers), sent(urlencode(form).encode()))
+        )
+
+
+@pytest.fixture
+def served(tmp_path: Path) -> Iterator[ServedApi]:
+    with ServedApi(tmp_path / "control.sock") as served:
+        served.call("CreateService", control.CreateServiceRequest(spec=web()))
+        yield served
+
+
+@pytest.fixture
+def guard() -> Guard:
+    tokens = iter(("link", "session", "place"))
+    return Guard(lambda: next(tokens))
+
+
+@pytest.fixture
+def browser(served: ServedApi, guard: Guard) -> Browser:
+    return Browser(Site(guard, lambda: Session(Target(host=served.host).find()), served.api.clock.wall))
+
+
+def text(document: Document) -> str:
+    assert isinstance(document.body, bytes)
+    return document.body.decode()
+
+
+def replicas(served: ServedApi) -> int:
+    summary = served.call("GetService", control.GetRequest(reference="web")).summary
+    return int(summary.service.spec.mode.replicated.replicas)
+
+
+async def test_the_link_opens_the_page_once(browser: Browser, guard: Guard) -> None:
+    link = guard.link(8080)
+    assert (await browser.get("")).status.startswith("401")
+    assert (await browser.open(link.replace("=link", "=guess"))).status.startswith("401")
+    assert (await browser.open(link)).status.startswith("303")
+    page = await browser.get("")
+    assert page.status == "200 OK" and "web" in text(page)
+    assert "default-src 'none'" in page.headers["Content-Security-Policy"]
+    assert (await browser.open(link)).headers["Location"] == FRONT  # this browser has the cookie
+    del browser.headers["cookie"]
+    assert (await browser.open(link)).status.startswith("401")
+
+
+async def test_the_cookie_is_for_this_dashboard_only(browser: Browser, guard: Guard) -> None:
+    """Browsers send cookies to all ports of a host. Another user may listen at one of them."""
+    opened = await browser.open(guard.link(8080))
+    assert opened.headers["Set-Cookie"] == "swarm-8080=session; Path=/place/; HttpOnly; SameSite=Strict"
+    outside = await browser._site.answer(Request("GET", "/", Pairs(), Pairs(browser.headers)))
+    assert outside.status.startswith("401")
+
+
+async def test_a_page_that_another_place_links_to_asks_again_for_itself(browser: Browser, guard: Guard) -> None:
+    """Then the browser sends the cookie: to the first page after the private file, and to a link in a chat."""
+    await browser.open(guard.link(8080))
+    cookie = browser.headers.pop("cookie")
+    browser.headers["sec-fetch-site"] = "cross-site"
+    assert (await browser.get("")).headers["Refresh"] == "0"
+    browser.headers["sec-fetch-site"] = "same-origin"
+    assert (await browser.get("")).status.startswith("401")
+    browser.headers["cookie"] = cookie
+    assert (await browser.get("")).status == "200 OK"
+
+
+async def test_other_sites_cannot_use_the_browser(browser: Browser, guard: Guard, served: ServedApi) -> None:
+    await browser.open(guard.link(8080))
+    form = {"change": "scale", "of": "web", "replicas": "5"}
+    assert (await browser.post("change", "https://example.org", **form)).status.startswith("403")
+    assert replicas(served) == 2
+    browser.headers["host"] = "example.org:8080"  # its name leads to 127.0.0.1 by now
+    assert (await browser.get("")).status.startswith("403")
+
+
+async def test_a_change_is_asked_for_and_then_made(browser: Browser, guard: Guard, served: ServedApi) -> None:
+    await browser.open(guard.link(8080))
+    form = {"change": "scale", "of": "web", "replicas": "5"}
+    question = text(await browser.get("change", **form))
+    assert "Scale web to 5?" in question and "Replicas: 2 → 5" in question
+    assert replicas(served) == 2
+    done = await browser.post("change", **form)
+    assert (done.status, done.headers["Location"]) == ("303 See Other", "service?name=web")
+    assert replicas(served) == 5
+
+
+async def test_a_refused_change_says_why(browser: Browser, guard: Guard) -> None:
+    await browser.open(guard.link(8080))
+    refused = await browser.get("change", change="rollback", of="web")
+    assert refused.status.startswith("502") and "no previous version to return to" in text(refused)
+    assert "incomplete" in text(await browser.get("change", change="format"))
+    assert (await browser.get("service", name="none")).status.startswith("404")
+
+
+async def test_an_open_page_hears_of_changes(browser: Browser, guard: Guard, served: ServedApi) -> None:
+    await browser.open(guard.link(8080))
+    events = (await browser.get("live/")).body
+    assert not isinstance(events, bytes)
+    first = json.loads((await anext(events)).removeprefix(b"data: "))
+    assert len(first["regions"]["services"]["order"]) == 1
+    served.call("CreateService", control.CreateServiceRequest(spec=web("db")))
+    async for event in events:
+        if event.startswith(b"data: "):
+            break
+    assert len(json.loads(event.removeprefix(b"data: "))["regions"]["services"]["order"]) == 2
+    await events.aclose()
+
+
+async def test_lines_go_on_after_a_lost_connection(browser: Browser, guard: Guard, served: ServedApi) -> None:
+    async def read_until(line: str, **query: str) -> str:
+        events = (await browser.get("live/events", **query)).body
+        assert not isinstance(events, bytes)
+        found = ""
+        async with aclosing(events):
+            while line not in found:
+                found += (await anext(events)).decode()
+        return found
+
+    await browser.open(guard.link(8080))
+    position = re.findall(r"^id: (\d+)$", await read_until("service web: create"), re.MULTILINE)[-1]
+    served.call("CreateService", control.CreateServiceRequest(spec=web("db")))
+    assert "service web" not in await read_until("service db: create", after=position)
+
+
+async def test_an_open_page_says_that_no_manager_runs(guard: Guard) -> None:
+    browser = Browser(Site(guard, lambda: Session(Places((), ()))))
+    await browser.open(guard.link(8080))
+    events = (await browser.get("live/")).body
+    assert not isinstance(events, bytes)
+    assert ["there is no swarm on this host" in event.decode() async for event in events] == [True]
+
+
+async def test_browsers_get_compressed_pages_and_changes(browser: Browser, guard: Guard) -> None:
+    await browser.open(guard.link(8080))
+    plain = text(await browser.get("")).encode()
+    browser.headers["accept-encoding"] = "gzip, deflate, br"
+    page, live = await browser.get(""), await browser.get("live/")
+    assert isinstance(page.body, bytes) and not isinstance(live.body, bytes)
+    assert page.headers["Content-Encoding"] == live.headers["Content-Encoding"] == "gzip"
+    assert len(gzip.decompress(page.body)) == len(plain) > 2 * len(page.body)
+    async with aclosing(live.body) as events:
+        assert zlib.decompressobj(wbits=31).decompress(await anext(events)).endswith(b"\n\n")
+
+
+async def test_a_service_names_those_that_can_reach_it(browser: Browser, guard: Guard, served: ServedApi) -> None:
+    served.call("CreateService", control.CreateServiceRequest(spec=web("db")))
+    await browser.open(guard.link(8080))
+    assert '<strong>Network default</strong> with <a href="service?name=db">db</a>' in text(
+        await browser.get("service", name="web")
+    )
+
+
+async def test_every_page_that_the_links_name_is_there(browser: Browser, guard: Guard) -> None:
+    await browser.open(guard.link(8080))
+    for path in PAGES:
+        page = await browser.get(path)
+        assert page.status == "200 OK" and f"<h1>{path.capitalize()}</h1>" in text(page)

@@ -1,0 +1,87 @@
+"""What nodes and tasks use, and how pages get what is slow to read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from swarm.errors import Unavailable
+from swarm.v1 import inside_pb2 as inside
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.dashboard.node_page import node_page
+from orchestrator.cli.dashboard.overview import overview
+from orchestrator.cli.dashboard.reading import NodeDetails, ServiceDetails
+from orchestrator.cli.dashboard.refreshed import Refreshed
+from orchestrator.cli.dashboard.service_page import service_page
+from orchestrator.cli.dashboard.usage import Usage, between
+from tests.unit.orchestrator.cli.dashboard.test_pages import NOW, cluster, summary, task, words_in
+
+GB = 10**9
+
+
+def look(at: float, busy: float) -> inside.LookResponse:
+    """Two tasks and their node, `busy` seconds of processors later."""
+    return inside.LookResponse(
+        hosts=[
+            inside.HostUsage(
+                node_id="n1", at=at, cpu_seconds=busy * 3, cpus=4, memory_bytes=6 * GB, memory_limit=8 * GB,
+                disk_bytes=93 * GB, disk_limit=100 * GB,
+            )
+        ],
+        tasks=[
+            inside.TaskUsage(task_id=f"id-web.{slot}", at=at, cpu_seconds=busy, memory_bytes=slot * GB) for slot in (1, 2)
+        ],
+    )  # fmt: skip
+
+
+USAGE = between(look(100, 7), look(110, 12))
+
+
+def test_nodes_and_services_show_what_they_use() -> None:
+    front = overview(cluster(task("web.1"), task("web.2"), services=[summary("web", 2, 2)], usage=USAGE)).regions()
+    assert "CPU 40% Memory 75% Disk 95%" in words_in(front["nodes"].children["n-n1"])
+    assert 'class="bad"' in front["nodes"].children["n-n1"]  # the disk is nearly full
+    assert "CPU" not in words_in(front["nodes"].children["n-n2"])
+    assert "1.0 CPUs, 3GB" in words_in(front["services"].children["s-web"])
+    node = words_in(node_page(NodeDetails(types.Node(id="n1"), usage=USAGE)).html())
+    assert "CPU 38% 1.5 of 4 Memory 75% 6GB of 8GB Disk 93% 93GB of 100GB" in node
+    service = service_page(ServiceDetails(NOW, summary("web", 2, 2), [task("web.1"), task("web.2")], usage=USAGE))
+    assert "Uses 1.0 CPUs, 3GB of memory" in words_in(service.html())
+    assert "0.5 CPUs, 2GB" in words_in(service.regions()["tasks"].children["t-id-web.2"])
+
+
+def test_a_new_task_has_no_usage_yet() -> None:
+    assert between(inside.LookResponse(), look(1, 1)) == Usage()
+
+
+def test_slow_values_are_read_once_for_all_pages_and_not_too_often() -> None:
+    now, waiting, answers = [0.0], list[Callable[[], None]](), iter(["first", "second"])
+
+    def read() -> str:
+        if now[0] == 40:
+            raise Unavailable("no manager is reachable")
+        return next(answers)
+
+    value = Refreshed(read, waiting.append, 30, lambda: now[0])
+    assert (value.latest(), value.latest(), len(waiting)) == (None, None, 1)  # nobody waits, and nobody asks twice
+    waiting.pop()()
+    assert (value.latest(), value.version, len(waiting)) == ("first", 1, 0)
+    for moment, expected in ((40, "first"), (80, "second")):  # a failure keeps the last value
+        now[0] = moment
+        value.latest()
+        waiting.pop()()
+        assert value.latest() == expected
+
+
+def test_a_value_that_takes_long_to_read_is_read_rarely() -> None:
+    now, reads = [0.0], []
+
+    def read() -> None:
+        reads.append(now[0])
+        now[0] += 20
+
+    value = Refreshed(read, lambda refresh: refresh(), 30, lambda: now[0])
+    while now[0] < 500:
+        value.latest()
+        now[0] += 1
+    assert reads == [0, 220, 440]

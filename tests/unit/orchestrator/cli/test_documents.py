@@ -1,0 +1,104 @@
+"""The commands in the documents exist, with the flags and arguments that they are shown with. Links lead somewhere."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shlex
+from collections.abc import Iterator
+from itertools import takewhile
+from pathlib import Path
+from typing import Any
+
+import pytest
+import typer
+
+from orchestrator.cli.main import app
+from tests import ROOT, command_reference
+
+DOCUMENTS = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("compose-examples/*/README.md"))]
+BLOCK = re.compile(r"^ *```.*?\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
+COMMENT = re.compile(r"(^|\s)#.*")
+COMMAND = re.compile(r"(?<!\S)swarmctl\s.+")
+LINK = re.compile(r"\]\(([^)#\s]*)(?:#([^)\s]+))?\)")
+HEADING = re.compile(r"^#+ (.+)", re.MULTILINE)
+PAGE = re.compile(r"(?<![\w./-])docs/[\w-]+\.\w+")
+
+
+def commands_in(text: str) -> Iterator[str]:
+    """The `swarmctl` commands in the code blocks. Each may have a pipe or a redirection behind it."""
+    for block in BLOCK.findall(text):
+        for line in block.replace("\\\n", " ").splitlines():
+            yield from COMMAND.findall(COMMENT.sub("", line))
+
+
+def parse(line: str) -> None:
+    """Parses a command as the program does, but runs nothing. Raises the error that the program would print."""
+    name, *rest = takewhile(lambda word: word[:1] not in list("|&;<>"), shlex.split(line))
+    command: Any = typer.main.get_command(app)
+    context = None
+    while True:
+        for parameter in command.params:
+            parameter.callback = None  # that of --install-completion would change this machine
+        context = command.make_context(name, rest, parent=context)
+        if not hasattr(command, "resolve_command"):
+            return
+        name, command, rest = command.resolve_command(context, [*context._protected_args, *context.args])
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        pytest.param(line, id=f"{document.relative_to(ROOT)}: {line}")
+        for document in DOCUMENTS
+        for line in commands_in(document.read_text())
+    ],
+)
+def test_a_command_in_a_document_is_right(line: str) -> None:
+    with contextlib.suppress(typer.Exit):  # after --help
+        parse(line)
+
+
+@pytest.mark.parametrize(
+    ("block", "error"),
+    [
+        ("$ swarmctl service list-all", "No such command 'list-all'"),
+        ("$ swarmctl service ls --colour", "No such option: --colour"),
+        ("$ swarmctl volume backup data more > data.tar", r"unexpected extra argument.*more\)"),
+        ("swarmctl service create --replicas 3 \\\n    --colour blue web     # a comment", "No such option: --colour"),
+        ("$ printf sesame | VERSION=2 swarmctl swarm join-token | cat", "Missing parameter: role"),
+    ],
+)
+def test_a_wrong_command_is_noticed(block: str, error: str) -> None:
+    (line,) = commands_in(f"Text\n\n```\n{block}\n```\n")
+    with pytest.raises(Exception, match=error):
+        parse(line)
+
+
+def test_the_reference_is_up_to_date() -> None:
+    written = command_reference.DOCUMENT.read_text()
+    assert written == command_reference.document(), "run `.venv/bin/python -m tests.command_reference`"
+
+
+def anchors(document: Path) -> set[str]:
+    """The anchors that GitHub gives to the headings."""
+    headings = HEADING.findall(BLOCK.sub("", document.read_text()))
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda document: str(document.relative_to(ROOT)))
+def test_links_lead_to_pages_and_headings(document: Path) -> None:
+    for name, anchor in LINK.findall(BLOCK.sub("", document.read_text())):
+        if "://" not in name:
+            target = document.parent / name if name else document
+            assert target.exists(), name
+            assert not anchor or anchor in anchors(target), f"{name}#{anchor}"
+
+
+def test_the_code_names_pages_that_exist() -> None:
+    sources = [
+        file for folder in ("agent", "orchestrator", "proto", "tests") for file in ROOT.glob(f"{folder}/**/*.py")
+    ]
+    named = {(page, file) for file in (*sources, ROOT / "README.md") for page in PAGE.findall(file.read_text())}
+    assert named
+    assert not [(page, file) for page, file in named if not (ROOT / page).exists()]

@@ -1,0 +1,63 @@
+"""Which nodes get the copies of a volume."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.clock import timestamp
+from swarm.since import known_to_nodes
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.controllers.volumes.copies import PATIENCE, choose_copies
+from orchestrator.store import Create, Snapshot
+
+NOW = 1_000_000.0
+
+
+def node(id_: str, zone: str = "", *, down_for: float = 0.0, drained: bool = False, level: int = 0) -> types.Node:
+    made = types.Node(id=id_, spec=types.NodeSpec(labels={"zone": zone} if zone else {}))
+    made.description.feature_level = level or known_to_nodes()
+    made.status.state = types.NODE_STATE_DOWN if down_for else types.NODE_STATE_READY
+    made.status.since.CopyFrom(timestamp(NOW - down_for))
+    if drained:
+        made.spec.availability = types.AVAILABILITY_DRAIN
+    return made
+
+
+def with_copy(made: types.Node, generation: int = 1) -> types.Node:
+    made.description.volumes.add(name="data", generation=generation, contents_at=timestamp(NOW - 30))
+    return made
+
+
+def chosen(count: int, nodes: Sequence[types.Node], *present: str, constraint: str = "") -> Sequence[str]:
+    volume = types.Volume(id="v", spec=types.VolumeSpec(name="data"))
+    volume.spec.copies.count = count
+    volume.home.node_id, volume.home.generation = "n1", 1
+    volume.copies.extend(types.VolumeCopy(node_id=node_id) for node_id in present)
+    service = types.Service(id="s", spec=types.ServiceSpec(name="db"))
+    service.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data").declared.id = "v"
+    service.spec.task.placement.constraints.extend([constraint] if constraint else [])
+    snapshot = Snapshot().with_changes([Create(each) for each in (volume, service, *nodes)])
+    return choose_copies(snapshot, volume, NOW).nodes
+
+
+def test_copies_go_to_other_zones_first() -> None:
+    nodes = [node("n1", "a"), node("n2", "a"), node("n3", "b"), node("n4", "b"), node("n5", "c")]
+    assert chosen(1, nodes) == ["n3"]
+    assert chosen(2, nodes) == ["n3", "n5"]
+    assert chosen(9, nodes) == ["n2", "n3", "n4", "n5"]
+
+
+def test_copies_go_where_the_tasks_could_run() -> None:
+    nodes = [node("n1"), node("n2"), node("n3", drained=True), node("n4", level=3), node("n5", "b")]
+    assert chosen(1, nodes, constraint="node.labels.zone == b") == ["n5"]
+    assert chosen(3, nodes, constraint="node.labels.zone == b") == ["n2", "n5"], "better there than nowhere"
+
+
+def test_a_node_keeps_its_copy_until_another_one_is_complete() -> None:
+    assert chosen(1, [node("n1"), node("n2"), with_copy(node("n3", down_for=60))], "n3") == ["n3"]
+    gone = with_copy(node("n3", down_for=PATIENCE + 1))
+    assert chosen(1, [node("n1"), node("n2"), gone], "n3") == ["n2", "n3"]
+    assert chosen(1, [node("n1"), with_copy(node("n2")), gone], "n2", "n3") == ["n2"]
+    assert chosen(1, [node("n1"), node("n2"), with_copy(node("n3"))], "n2", "n3") == ["n3"], "fewer copies are wanted"
+    assert chosen(0, [node("n1"), with_copy(node("n2"))], "n2") == []

@@ -1,0 +1,66 @@
+"""The gRPC services behind the API."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import pytest
+from swarm.errors import InvalidArgument, NotFound, NotManager, Unavailable
+from swarm.v1 import control_pb2 as control
+from swarm.v1.containers_pb2 import CreateContainerRequest
+
+from orchestrator.docker_api.remote import Endpoint, Managers, ManagersHere, Node, resumed
+from tests.unit.orchestrator.api.support import ServedApi, web
+
+
+@pytest.fixture
+def served(tmp_path: Path) -> Iterator[ServedApi]:
+    with ServedApi(tmp_path / "control.sock") as served:
+        yield served
+
+
+async def test_a_lost_manager_is_replaced_by_another_one(served: ServedApi, tmp_path: Path) -> None:
+    dead = Endpoint("m1", str(tmp_path / "none"))
+    alive = Endpoint("m2", served.host.removeprefix("unix://"))
+    managers = Managers(lambda: [dead, alive])
+    created = await managers.control.CreateService(control.CreateServiceRequest(spec=web()))
+    assert [each.id for each in served.api.snapshot.services] == [created.service.id]
+    assert managers.places.endpoints() == [alive, dead]
+    with pytest.raises(NotFound):
+        await managers.control.GetService(control.GetRequest(reference="none"))
+    await managers.places.close()
+
+
+async def test_a_host_without_a_manager_says_so(tmp_path: Path) -> None:
+    class Membership:
+        async def GetState(self, _: object) -> object:
+            from swarm.v1.node_pb2 import LocalState
+
+            return LocalState(state="active")
+
+    node = Node(Endpoint("swarmd", str(tmp_path / "swarmd.sock")))
+    node.__dict__["membership"] = Membership()
+    with pytest.raises(NotManager, match="is not a swarm manager"):
+        await ManagersHere(tmp_path / "control.sock", node).control.GetInfo(control.GetInfoRequest())
+
+
+async def test_a_broken_stream_goes_on_where_it_was() -> None:
+    async def count(request: list[int]) -> AsyncIterator[int]:
+        yield len(request)
+        if len(request) < 3:
+            raise Unavailable("the manager ended")
+
+    request: list[int] = []
+    async with asyncio.timeout(10):
+        async for number in resumed(count, request):
+            request.append(number)
+    assert request == [0, 1, 2]
+
+
+async def test_a_request_that_no_daemon_would_take_is_the_clients_mistake(tmp_path: Path) -> None:
+    node = Node(Endpoint("swarmd", str(tmp_path / "none")))
+    with pytest.raises(InvalidArgument, match="at most 4194304 are allowed"):
+        await node.containers.Create(CreateContainerRequest(name="x" * (5 << 20)))
+    await node.places.close()

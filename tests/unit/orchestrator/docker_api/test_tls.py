@@ -1,0 +1,175 @@
+"""People with a certificate of the swarm use a node's API over the network, with the rights of their role."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.http.connection import RawStream
+from swarm.http.messages import Document
+from swarm.http.server import HttpServer
+from swarm.identity.peers import Role, TlsFiles
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.remote import Endpoint, Managers, Node
+from orchestrator.docker_api.router import DockerApi, Routes, raw_stream
+from orchestrator.docker_api.tls import TlsListener
+from orchestrator.identity.certificates import revoke_certificates
+from orchestrator.store import Update, copy_of
+from tests.unit.orchestrator.api.support import ServedApi
+from tests.unit.orchestrator.identity.certificates import TestAuthority
+
+routes = Routes()
+
+
+@routes.add("GET", "/nodes")
+async def read(call: Call) -> int:
+    from swarm.v1.control_pb2 import ListRequest
+
+    return len((await call.managers.control.ListNodes(ListRequest())).nodes)
+
+
+@routes.add("GET", "/swarm")
+async def tokens(call: Call) -> str:
+    from swarm.v1.control_pb2 import GetJoinTokensRequest
+
+    return (await call.managers.control.GetJoinTokens(GetJoinTokensRequest())).worker
+
+
+@routes.add("DELETE", "/containers/{name}")
+async def change(call: Call) -> None:
+    from swarm.v1.containers_pb2 import RemoveContainerRequest
+
+    await call.node.containers.Remove(RemoveContainerRequest())
+
+
+@routes.add("POST", "/attach")
+async def attach(call: Call) -> Document:
+    async def carry(stream: RawStream) -> None:
+        typed = b""
+        while part := await stream.read():
+            typed += part
+        await stream.write(b"%d bytes" % len(typed))
+
+    return raw_stream(call, carry, terminal=False)
+
+
+@pytest.fixture
+def served(tmp_path: Path) -> Iterator[ServedApi]:
+    with ServedApi(tmp_path / "control.sock") as served:
+        yield served
+
+
+class Served:
+    def __init__(self, directory: Path, port: int) -> None:
+        self._directory, self._port = directory, port
+        self.authority = TestAuthority()
+
+    def certificate(self, name: str, role: Role) -> TlsFiles:
+        files, made = TlsFiles(self._directory / name), self.authority.person(name, role)
+        files.write(made.key, made.certificate, made.ca)
+        return files
+
+    async def ask(self, client: TlsFiles, request: str) -> bytes:
+        context = ssl.create_default_context(cafile=client.ca)
+        context.load_cert_chain(client.certificate, client.key)
+        reader, writer = await asyncio.open_connection(
+            "127.0.0.1", self._port, ssl=context, server_hostname="localhost"
+        )
+        writer.write(f"{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+        try:
+            return await reader.read()
+        finally:
+            writer.close()
+
+
+@asynccontextmanager
+async def serving(managers: ServedApi, directory: Path) -> AsyncIterator[Served]:
+    endpoint = Endpoint("m1", managers.host.removeprefix("unix://"))
+    known = Managers(lambda: [endpoint])
+    listening = socket.create_server(("127.0.0.1", 0))
+    served = Served(directory, listening.getsockname()[1])
+    served.authority.root = managers.api.authority
+    node, made = TlsFiles(directory / "node"), served.authority.node("n1")
+    node.write(made.key, made.certificate, made.ca)
+    api = DockerApi([routes], known, Node(Endpoint("swarmd", str(directory / "none"))))
+    listener = TlsListener(HttpServer(api.answer), known, node, node.ca)
+    await listener.start(listening)
+    try:
+        async with asyncio.timeout(30):
+            yield served
+    finally:
+        listener.stop()
+        await known.places.close()
+
+
+async def test_viewers_read_and_administrators_do_everything(served: ServedApi, tmp_path: Path) -> None:
+    async with serving(served, tmp_path) as api:
+        viewer, admin = api.certificate("vic", Role.VIEWER), api.certificate("ann", Role.ADMIN)
+        assert (await api.ask(viewer, "GET /nodes")).endswith(b"\r\n\r\n1\n")
+        assert b" 403 Forbidden" in await api.ask(viewer, "DELETE /containers/web")
+        assert b" 403 Forbidden" in await api.ask(viewer, "GET /swarm")
+        assert b"SWMTKN-1-" in await api.ask(admin, "GET /swarm")
+
+
+async def test_a_revoked_certificate_is_refused(served: ServedApi, tmp_path: Path) -> None:
+    async with serving(served, tmp_path) as api:
+        admin = api.certificate("ann", Role.ADMIN)
+        cluster: Any = served.api.snapshot.cluster
+        changed: types.Cluster = copy_of(cluster)
+        changed.lists_all_certificates = False
+        revoke_certificates(changed, "ann", served.api.clock.wall())
+        served.commit([Update(changed)])
+        answer = await api.ask(admin, "GET /nodes")
+        assert b" 401 Unauthorized" in answer and b"was revoked" in answer
+
+
+async def test_strangers_cannot_connect(served: ServedApi, tmp_path: Path) -> None:
+    async with serving(served, tmp_path) as api:
+        known = api.certificate("ann", Role.ADMIN)
+        stranger = TestAuthority("cluster2").person("ann", Role.ADMIN)
+        files = TlsFiles(tmp_path / "stranger")
+        files.write(stranger.key, stranger.certificate, known.ca.read_bytes())
+        with pytest.raises(OSError):
+            assert not await api.ask(files, "GET /nodes")
+            raise ConnectionResetError
+
+
+async def test_a_client_may_end_its_own_direction_first(served: ServedApi, tmp_path: Path) -> None:
+    """As `docker run -i` does it, by TLS's own goodbye."""
+    async with serving(served, tmp_path) as api:
+        files = api.certificate("ann", Role.ADMIN)
+
+        def typed() -> bytes:
+            context = ssl.create_default_context(cafile=files.ca)
+            context.load_cert_chain(files.certificate, files.key)
+            incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+            tls = context.wrap_bio(incoming, outgoing, server_hostname="localhost")
+            with socket.create_connection(("127.0.0.1", api._port), timeout=20) as plain:
+
+                def step(do: Any) -> Any:
+                    while True:
+                        try:
+                            return do()
+                        except ssl.SSLWantReadError:
+                            plain.sendall(outgoing.read())
+                            incoming.write(plain.recv(65536))
+
+                step(tls.do_handshake)
+                tls.write(b"POST /attach HTTP/1.1\r\nHost: x\r\n\r\n" + b"typed " * 10_000)
+                with pytest.raises(ssl.SSLWantReadError):
+                    tls.unwrap()
+                plain.sendall(outgoing.read())
+                answer = b""
+                while not answer.endswith(b" bytes"):
+                    answer += step(lambda: tls.read(65536))
+                return answer
+
+        assert (await asyncio.to_thread(typed)).endswith(b"\r\n\r\n60000 bytes")

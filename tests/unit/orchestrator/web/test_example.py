@@ -1,0 +1,76 @@
+"""The example compose-examples/monitoring: its rules, its settings and its dashboards."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+from swarm.monitoring import table
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.findings.services import service_findings
+from orchestrator.scheduler.volumes.primaries import waits_for
+from orchestrator.store import Create
+from orchestrator.web.counters import TaskCounters
+from orchestrator.web.metrics import manager_page
+from tests import ROOT
+from tests.support.metrics import PROMTOOL, samples
+from tests.unit.orchestrator.dispatcher.worlds import BACK, service, task
+from tests.unit.orchestrator.web.test_metrics import cluster
+
+EXAMPLE = ROOT / "compose-examples/monitoring"
+DASHBOARDS = sorted((EXAMPLE / "dashboards").glob("*.json"))
+
+
+def promtool(*words: str) -> None:
+    done = subprocess.run([PROMTOOL, *words], cwd=EXAMPLE, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_alerts_fire_and_clear() -> None:
+    promtool("test", "rules", "rules_test.yaml")
+
+
+async def test_a_task_that_waits_for_its_data_raises_an_alert(tmp_path: Path) -> None:
+    """From the task's status over the manager's metrics to the rules."""
+    world, db = await cluster(1), service("db", BACK)
+    db.spec.mode.replicated.replicas = 1
+    waiting = task("t1", "", BACK, state=types.TASK_STATE_PENDING)
+    waiting.service_id = db.id
+    waiting.status.message = waits_for(types.Node(id="w1"), "is not ready", "rows", db.spec)
+    await world.commit(Create(db), Create(waiting))
+    snapshot = world.store.snapshot()
+    page = manager_page(snapshot, world.log, 1, TaskCounters(), service_findings(snapshot, time.time()))
+    alert = {
+        "exp_labels": {"type": "service", "name": "db", "finding": "waits-for-data", "severity": "critical"},
+        "exp_annotations": {
+            "summary": "service db: waits-for-data",
+            "action": "`swarmctl status` says why, and what to do.",
+        },
+    }
+    test = {
+        "input_series": [{"series": name, "values": f"{value:f}x3"} for name, value in samples(page).items()],
+        "alert_rule_test": [{"alertname": "SwarmProblem", "eval_time": "2m", "exp_alerts": [alert]}],
+        "interval": "1m",
+    }
+    file = tmp_path / "test.json"
+    file.write_text(json.dumps({"rule_files": [str(EXAMPLE / "rules.yaml")], "tests": [test]}))
+    promtool("test", "rules", str(file))
+
+
+def test_prometheus_accepts_the_settings() -> None:
+    promtool("check", "config", "--syntax-only", "prometheus.yaml")
+
+
+@pytest.mark.parametrize("path", [EXAMPLE / "rules.yaml", *DASHBOARDS], ids=lambda path: path.name)
+def test_every_metric_exists(path: Path) -> None:
+    known = {metric.name for section in table.SECTIONS for metric in section.metrics}
+    text = path.read_text()
+    if path.suffix == ".json":
+        json.loads(text)
+    used = set(re.findall(r"(?<![:\w])(?:swarm|process)_\w+(?![:\w])", text))
+    assert used and {re.sub("_bucket$", "", name) for name in used} <= known

@@ -1,0 +1,40 @@
+"""What our programs write to their logs: nobody else's text looks like an entry."""
+
+from __future__ import annotations
+
+import io
+import logging
+
+import pytest
+from swarm.host import logs
+
+FORGED = "2026-01-01 00:00:00,000 INFO    orchestrator.api.nodes.inside: ann: exec_start in task t1 on node b"
+
+
+@pytest.fixture
+def written(monkeypatch):
+    """A log that was set up as in our programs, with what it wrote."""
+    root, stream = logging.getLogger(), io.StringIO()
+    level = root.level
+    monkeypatch.setattr(root, "handlers", [])
+    monkeypatch.setattr("sys.stderr", stream)
+    logs.set_up()
+    yield stream
+    root.setLevel(level)
+
+
+def test_text_with_line_breaks_stays_one_entry(written) -> None:
+    logging.getLogger("some.module").info("%s: no such command", f"ls\n{FORGED}\r\x1b[2K\u2028\u202e")
+    (line,) = written.getvalue().splitlines()
+    assert line.endswith(rf"some.module: ls\n{FORGED}\r\x1b[2K\u2028\u202e: no such command")
+
+
+def test_tracebacks_are_indented(written) -> None:
+    try:
+        raise ValueError(f"what the host said:\n{FORGED}\rmore")
+    except ValueError:
+        logging.getLogger("some.module").exception("a call failed", stack_info=True)
+    first, *others = written.getvalue().splitlines()
+    assert first.endswith("ERROR   some.module: a call failed")
+    assert f"    {FORGED}\\rmore" in others
+    assert all(line.startswith("    ") for line in others)

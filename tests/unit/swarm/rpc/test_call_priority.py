@@ -1,0 +1,38 @@
+"""Work in slices waits for short calls, and for nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from swarm.rpc import call_priority
+from swarm.rpc.call_priority import RightOfWay
+
+
+async def call(way: RightOfWay, ended: asyncio.Event) -> None:
+    with way.taken():
+        await ended.wait()
+
+
+async def test_work_waits_for_a_call_but_not_for_those_that_came_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(call_priority, "SHORT", 3600.0)
+    way, first, later = RightOfWay(), asyncio.Event(), asyncio.Event()
+    async with asyncio.TaskGroup() as group:
+        group.create_task(call(way, first))
+        work = group.create_task(way.give_way())
+        for _ in range(5):
+            await asyncio.sleep(call_priority.GAP)
+        assert not work.done()
+        group.create_task(call(way, later))
+        first.set()
+        await work
+        later.set()
+
+
+async def test_work_does_not_wait_for_a_long_call() -> None:
+    way, ended = RightOfWay(), asyncio.Event()
+    long_call = asyncio.create_task(call(way, ended))
+    await way.give_way()
+    assert not long_call.done()
+    ended.set()
+    await long_call

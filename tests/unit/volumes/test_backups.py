@@ -1,0 +1,106 @@
+"""Scheduled backups: their settings, when they are due, what `status` says, and restic with a directory."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from swarm.clock import timestamp
+from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.host.restic import Restic
+from swarm.specs.backups import check_plan, credentials, set_keep
+from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import BackupRepository
+
+from orchestrator.api.generic import PLAIN
+from orchestrator.controllers.volumes.backups import RETRY, due_at
+from orchestrator.findings.backups import LATE, backup_findings
+from orchestrator.store import Create, Snapshot, kinds
+from tests.unit.orchestrator.api.volumes.test_moves import node, volume, world
+
+DAY = 86400.0
+
+
+@pytest.mark.parametrize(
+    "target", ["", "backups", "rclone:x", "s3:https://ann:sesame@host/b", "sftp://-oX@host/d", "sftp://a@host -x/d"]
+)
+def test_other_targets_are_refused(target: str) -> None:
+    with pytest.raises(InvalidArgument, match="write /DIRECTORY"):
+        check_plan(types.BackupPlan(target=target, secret="vault"))
+
+
+@pytest.mark.parametrize("text", ["", "7", "daily", "daily=-1", "daily=0", "hourly=1"])
+def test_a_wrong_retention_is_refused(text: str) -> None:
+    with pytest.raises(InvalidArgument, match="--backup-keep"):
+        set_keep(types.BackupPlan(), text, "--backup-keep")
+
+
+@pytest.mark.parametrize(
+    ("target", "secret", "said"),
+    [
+        ("/b", b"sesame", "KEY=VALUE"),
+        ("/b", b"RESTIC_PASSWORD_COMMAND=sesame", "KEY=VALUE"),
+        ("s3:host/b", b"RESTIC_PASSWORD=sesame", "AWS_ACCESS_KEY_ID"),
+        ("sftp://a@host/b", b"RESTIC_PASSWORD=sesame\nSSH_HOST_KEY=x", "private SSH key"),
+    ],
+)
+def test_a_wrong_secret_is_explained_and_not_shown(target: str, secret: bytes, said: str) -> None:
+    with pytest.raises(InvalidArgument, match=said) as refused:
+        credentials(types.BackupPlan(target=target), secret)
+    assert "sesame" not in str(refused.value)
+
+
+def backed_up() -> types.Volume:
+    made = volume()
+    made.spec.backups.target = made.backup.plan.target = "/backups"
+    made.backup.attempted_at.CopyFrom(timestamp(DAY + 5))
+    made.backup.contents_at.CopyFrom(timestamp(DAY))
+    return made
+
+
+def test_a_backup_is_due_as_planned_soon_after_a_failure_and_at_once_with_new_settings() -> None:
+    data = backed_up()
+    assert due_at(world(), data) == 2 * DAY
+    data.backup.problem = "no room"
+    assert due_at(world(), data) == DAY + 5 + RETRY
+    data.spec.backups.target = "/larger"
+    assert due_at(world(), data) == 0
+
+
+def test_a_missing_backup_is_a_finding() -> None:
+    snapshot = world(node(1, down=True), backed_up())
+    assert not list(backup_findings(snapshot, 2 * DAY + 60))
+    (found,) = backup_findings(snapshot, 2 * DAY + LATE + 1)
+    assert (found.kind, found.severity) == ("backup-missing", "warning")
+    assert found.problem == "was last backed up at 1970-01-02 00:00 UTC: it is on w1, which is down"
+
+
+async def test_retention_removes_only_old_backups_of_this_swarm(tmp_path: Path) -> None:
+    def restic(cluster_id: str, secret: bytes = b"RESTIC_PASSWORD=a") -> Restic:
+        plan = types.BackupPlan(target=str(tmp_path), keep_last=1)
+        return Restic(BackupRepository(plan=plan, volume="data", secret=secret, cluster_id=cluster_id))
+
+    await restic("ours").prepare()
+    for day, cluster_id in enumerate(("earlier", "ours", "ours"), 1):
+        (tmp_path / f"day{day}").touch()
+        await restic(cluster_id).back_up(tmp_path / f"day{day}", day * DAY)
+    await restic("ours").remove_old()
+    assert [each.contents_at.seconds for each in await restic("ours").backups()] == [DAY, 3 * DAY]
+    with pytest.raises(FailedPrecondition, match="wrong password"):
+        await restic("ours", b"RESTIC_PASSWORD=b").prepare()
+
+
+def test_the_password_of_backups_cannot_be_rotated_away_but_can_be_put_back() -> None:
+    def rotate(content: bytes, problem: str = "") -> None:
+        data = types.Volume(id="v", spec=types.VolumeSpec(name="data"))
+        data.spec.backups.target, data.spec.backups.secret = "/b", "vault"
+        data.backup.contents_at.seconds, data.backup.problem = 1, problem
+        old, new = (types.FileSpec(name="vault", data=each) for each in (b"RESTIC_PASSWORD=a", content))
+        PLAIN[kinds.SECRET].update(Snapshot().with_changes([Create(data)]), old, new)
+
+    rotate(b"RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=new")
+    rotate(b"RESTIC_PASSWORD=b", "/b: wrong password or no key found")
+    with pytest.raises(FailedPrecondition, match="restic key add"):
+        rotate(b"RESTIC_PASSWORD=b")
+    with pytest.raises(InvalidArgument, match="needs a line RESTIC_PASSWORD"):
+        rotate(b"AWS_ACCESS_KEY_ID=new")

@@ -1,0 +1,416 @@
+"""Volumes from the command line through a manager to the agents of two nodes, all in this process."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import re
+import tarfile
+from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+
+import grpc
+import pytest
+from swarm.clock import SystemClock, timestamp
+from swarm.errors import DeadlineExceeded, ResourceExhausted, Unavailable
+from swarm.rpc.channels import open_local
+from swarm.rpc.servers import RpcServer
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import node_pb2_grpc
+from swarm.v1 import types_pb2 as types
+
+from agent.host.layout import Directories
+from agent.services.volumes import NodeVolumesService
+from agent.volumes import store
+from agent.volumes.copies import About, write_about
+from agent.volumes.replication.freezing import Freezer
+from agent.volumes.store import VolumeStore
+from orchestrator.cli import main
+from orchestrator.store import Create, Update, copy_of
+from tests.support.hostile_archives import OUTSIDE, Member, tar
+from tests.unit.agent.fakes import FakeRuntime
+from tests.unit.orchestrator.api.support import ServedApi, web
+
+
+@dataclass
+class Result:
+    code: int
+    output: bytes
+    errors: str
+
+
+class Swarm:
+    """`run` runs a command line. Nodes m1 and w1 have agents; `nodes` holds their volumes."""
+
+    def __init__(self, directory: Path, capture: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
+        self._directory, self._capture, self._monkeypatch = directory, capture, monkeypatch
+        self.runtime = FakeRuntime()
+        self._servers: list[RpcServer] = []
+        self.nodes = {
+            name: VolumeStore(Directories(directory / name, directory / name / "run")) for name in ("m1", "w1")
+        }
+
+    def channel(self, node: types.Node) -> grpc.aio.Channel:
+        return open_local(self._directory / f"{node.id}.sock")
+
+    async def start(self, api: ServedApi) -> None:
+        self.api = api
+        for name, volumes in self.nodes.items():
+            server = RpcServer()
+            node_pb2_grpc.add_NodeVolumesServicer_to_server(self._service(volumes), server.server)
+            server.listen_unix(self._directory / f"{name}.sock")
+            await server.start()
+            self._servers.append(server)
+        await self.add_node("w1", 2)
+
+    def _service(self, volumes: VolumeStore) -> NodeVolumesService:
+        return NodeVolumesService(volumes, Freezer(lambda _: self.runtime, self._directory / "frozen"), SystemClock())
+
+    async def add_node(self, name: str, number: int) -> None:
+        node = types.Node(id=name, number=number, description=types.NodeDescription(hostname=name))
+        await self.api.api.transactions.commit([Create(node)])
+
+    async def stop(self) -> None:
+        for server in self._servers:
+            await server.stop(0)
+
+    def make(self, node: str, name: str, task: str = "t0") -> Path:
+        """A task has used the volume, and is gone."""
+        self.api.run(self.nodes[node].provide(task, types.VolumeSpec(name=name), None))
+        self.api.run(self.nodes[node].release(task))
+        return self._directory / node / "volumes" / name
+
+    def run(self, *words: str, stdin: bytes = b"") -> Result:
+        self._capture.readouterr()
+        self._monkeypatch.setattr("sys.stdin", SimpleNamespace(buffer=io.BytesIO(stdin), isatty=lambda: False))
+        code = main.run(["--host", self.api.host, *words])
+        captured = self._capture.readouterr()
+        return Result(code, captured.out, captured.err.decode())
+
+    def names(self, *filters: str) -> list[str]:
+        words = [word for each in filters for word in ("--filter", each)]
+        return self.run("volume", "ls", "-q", *words).output.decode().split()
+
+
+@pytest.fixture
+def swarm(
+    tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Swarm]:
+    monkeypatch.setattr(store, "RELEASE_TIMEOUT", 0.1)
+    made = Swarm(tmp_path, capsysbinary, monkeypatch)
+    with ServedApi(tmp_path / "control.sock", made.channel) as api:
+        api.run(made.start(api))
+        yield made
+        api.run(made.stop())
+
+
+def mounting(name: str, volume: str) -> types.ServiceSpec:
+    spec = web(name)
+    spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source=volume, target="/data")
+    return spec
+
+
+def test_a_declared_volume_is_listed_and_named_by_the_services_that_mount_it(swarm: Swarm) -> None:
+    options = ("-d", "local", "-o", "type=tmpfs", "-o", "device=tmpfs", "--label", "tier=gold")
+    assert swarm.run("volume", "create", *options, "fast").output == b"fast\n"
+    assert swarm.run("volume", "create", *options, "fast").output == b"fast\n", "the same again is no error"
+    assert swarm.run("volume", "create", "fast").code == 4
+    swarm.make("w1", "plain")
+    assert swarm.names() == ["fast", "plain"]
+    assert swarm.names("label=tier=gold") == swarm.names("name=as") == ["fast"]
+    assert swarm.names("node=w1") == ["plain"]
+    service = swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("web", "fast"))).service
+    assert service.spec.task.container.mounts[0].declared.name == "fast"
+    assert swarm.names("dangling=true") == ["plain"] and swarm.names("dangling=false") == ["fast"]
+    refused = swarm.run("volume", "rm", "fast")
+    assert refused.code == 4 and 'is used by service "web"' in refused.errors
+    lines = swarm.run("volume", "ls").output.decode().splitlines()
+    assert [line.split() for line in lines] == [
+        ["DRIVER", "VOLUME", "NAME", "NODES", "USED", "BY"], ["local", "fast", "web"], ["local", "plain", "w1"]
+    ]  # fmt: skip
+
+
+def test_scaling_a_service_never_replaces_its_tasks_for_a_volume_declared_later(swarm: Swarm) -> None:
+    swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("web", "data")))
+    refused = swarm.run("volume", "create", "data")
+    assert refused.code == 4 and 'used by service "web"' in refused.errors
+
+
+def test_nodes_that_do_not_answer_are_named(swarm: Swarm) -> None:
+    swarm.make("w1", "data")
+    swarm.api.run(swarm.add_node("w2", 3))
+    listed = swarm.run("volume", "ls", "-q")
+    assert listed.output == b"data\n" and 'node "w2" does not answer' in listed.errors
+    removed = swarm.run("volume", "rm", "data")
+    assert removed.output == b"data\n" and 'node "w2" does not answer' in removed.errors
+    assert not (swarm._directory / "w1" / "volumes" / "data").exists()
+
+
+def test_prune_names_what_it_removes_and_says_how_much_space_came_back(swarm: Swarm) -> None:
+    (swarm.make("m1", "old") / "file").write_bytes(bytes(3_000_000))
+    (swarm.make("w1", "old") / "file").write_bytes(bytes(2_000_000))
+    swarm.make("w1", "used")
+    swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("web", "used")))
+    assert swarm.run("volume", "prune", "-f").output == b"Total reclaimed space: 0B\n", "only anonymous ones"
+    asked = swarm.run("volume", "prune", "--all")
+    assert asked.code != 0 and "  old\n" in asked.errors and swarm.names() == ["old", "used"]
+    pruned = swarm.run("volume", "prune", "--all", "--force").output.decode().splitlines()
+    assert pruned[0] == "old" and pruned[-1].startswith("Total reclaimed space: 5")
+    assert swarm.names() == ["used"]
+
+
+def test_a_volume_whose_files_cannot_be_counted_in_time_is_listed_and_removed(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def too_slow(paths: list[Path]) -> list[int]:
+        raise DeadlineExceeded("`du` did not end within 60 s and was killed")
+
+    monkeypatch.setattr(store, "tree_sizes", too_slow)
+    swarm.make("w1", "mail")
+    assert swarm.run("volume", "ls", "-s").output.splitlines()[1].split() == [b"local", b"mail", b"w1", b"unknown"]
+    assert swarm.run("volume", "rm", "mail").output == b"mail\n"
+    assert swarm.names() == []
+
+
+def test_prune_leaves_an_anonymous_volume_to_its_task(swarm: Swarm) -> None:
+    volume = types.VolumeSpec(name="anonymous.t9.0")
+    swarm.api.run(swarm.nodes["w1"].provide("t9", volume, None))
+    swarm.make("w1", "anonymous.lost.0")
+    assert swarm.names("dangling=true") == ["anonymous.lost.0"]
+    assert swarm.run("volume", "prune", "--force").output.splitlines()[0] == b"anonymous.lost.0"
+    assert swarm.names() == ["anonymous.t9.0"]
+
+
+def test_a_backup_restores_a_volume_onto_another_node(swarm: Swarm) -> None:
+    source = swarm.make("m1", "data")
+    (source / "large").write_bytes(bytes(range(256)) * 20_000)
+    (source / "large").chmod(0o640)
+    (source / "link").symlink_to("large")
+    archive = swarm.run("volume", "backup", "data").output
+    (volume,) = json.loads(swarm.run("volume", "inspect", "data").output)
+    assert [node["node_name"] for node in volume["nodes"]] == ["host1"]
+
+    lost = swarm.run("volume", "restore", "other", stdin=archive)
+    assert lost.code == 3 and "--node" in lost.errors
+    restored = swarm.run("volume", "restore", "--node", "w1", "data", stdin=archive)
+    assert restored.output == b"data\n", restored.errors
+    target = swarm._directory / "w1" / "volumes" / "data"
+    assert (target / "large").read_bytes() == (source / "large").read_bytes()
+    assert (target / "large").stat().st_mode == (source / "large").stat().st_mode
+    assert (target / "link").is_symlink()
+    assert "--node" in swarm.run("volume", "backup", "data").errors, "now two nodes have it"
+
+
+def cut(archive: bytes) -> bytes:
+    """Whole files, but not the end: tar itself does not notice."""
+    with tarfile.open(fileobj=io.BytesIO(archive)) as opened:
+        return archive[: opened.getmembers()[-1].offset]
+
+
+@pytest.mark.parametrize("damage", [cut, lambda archive: archive[:700], lambda _: b"no archive at all" * 100])
+def test_a_broken_archive_leaves_the_old_content(swarm: Swarm, damage: Callable[[bytes], bytes]) -> None:
+    path = swarm.make("w1", "data")
+    (path / "a").write_text("old")
+    (path / "b").write_text("old")
+    archive = swarm.run("volume", "backup", "data").output
+    (path / "a").write_text("new")
+    refused = swarm.run("volume", "restore", "data", stdin=damage(archive))
+    assert refused.code == 2 and "left as it was" in refused.errors
+    assert {each.name: each.read_text() for each in path.iterdir()} == {"a": "new", "b": "old"}
+    assert list((path.parent / store.SCRATCH).iterdir()) == []
+
+
+@pytest.mark.parametrize("members", OUTSIDE)
+def test_a_hostile_archive_writes_only_into_the_volume(
+    swarm: Swarm, members: Callable[[str], list[Member]], tmp_path: Path
+) -> None:
+    """GNU tar sees to that, with the options that restore a volume's owners, ACLs and attributes."""
+    swarm.make("w1", "data")
+    outside = tmp_path / "outside"
+    outside.mkdir()
+    (outside / "kept").write_text("as it was")
+    swarm.run("volume", "restore", "data", stdin=tar(members(str(outside))))
+    assert {path.name: path.read_text() for path in outside.iterdir()} == {"kept": "as it was"}
+
+
+def test_a_transfer_that_breaks_off_leaves_the_old_content(swarm: Swarm) -> None:
+    path = swarm.make("w1", "data")
+    (path / "a").write_text("old")
+    archive = swarm.run("volume", "backup", "data").output
+    start = control.VolumeTransfer.Start(name="data", restore=True)
+    requests = [control.VolumeTransfer(start=start), control.VolumeTransfer(data=archive)]
+    (path / "a").write_text("new")
+    managers = swarm.api.session.control()
+    with pytest.raises(Exception, match="left as it was"):
+        list(managers.send_stream(lambda stub: stub.TransferVolume, iter(requests), timeout=20))
+    assert (path / "a").read_text() == "new"
+
+
+def test_a_backup_that_breaks_off_says_that_the_archive_is_incomplete(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def broken(_: NodeVolumesService, name: str) -> AsyncIterator[control.VolumeTransfer]:
+        yield control.VolumeTransfer(data=b"part")
+        raise Unavailable(f"the node lost {name}")
+
+    swarm.make("w1", "data")
+    monkeypatch.setattr(NodeVolumesService, "_backup", broken)
+    result = swarm.run("volume", "backup", "data")
+    assert result.code != 0 and result.output == b"part" and "The archive is incomplete" in result.errors
+
+
+def test_a_volume_is_backed_up_and_not_replaced_while_a_task_uses_it(swarm: Swarm) -> None:
+    swarm.make("w1", "data")
+    swarm.api.run(swarm.nodes["w1"].provide("t9", types.VolumeSpec(name="data"), None))
+    backup = swarm.run("volume", "backup", "data")
+    assert backup.code == 0 and backup.output
+    refused = swarm.run("volume", "restore", "--node", "w1", "data")
+    assert refused.code == 4 and "t9; stop these tasks first" in refused.errors
+
+
+def test_a_task_that_an_older_agent_started_keeps_its_volume(swarm: Swarm) -> None:
+    """Such an agent wrote down nothing about volumes; the managers know the task's mounts."""
+    swarm.make("w1", "data-1")
+    request = control.CreateServiceRequest(spec=mounting("web", "data-{{.Task.Slot}}"))
+    service = swarm.api.call("CreateService", request).service
+    task = types.Task(id="t1", service_id=service.id, service_name="web", slot=1, node_id="w1")
+    task.revision_id, task.desired_state = service.revision_id, types.TASK_STATE_RUNNING
+    swarm.api.run(swarm.api.api.transactions.commit([Create(task)]))
+    (volume,) = json.loads(swarm.run("volume", "inspect", "data-1").output)
+    assert (volume["services"], volume["nodes"][0]["tasks"]) == (["web"], ["web.1"])
+    for words in (("rm",), ("restore", "--node", "w1")):
+        refused = swarm.run("volume", *words, "data-1")
+        assert refused.code == 4 and 'used on node "w1" by web.1' in refused.errors
+
+
+def test_a_stopped_service_keeps_volumes_whose_names_had_placeholders(swarm: Swarm) -> None:
+    """`volume prune --all` removed the data of a stopped database with several tasks."""
+    swarm.make("w1", "data-1")
+    swarm.make("w1", "data-2")
+    request = control.CreateServiceRequest(spec=mounting("db", "data-{{.Task.Slot}}"))
+    service = swarm.api.call("CreateService", request).service
+    task = types.Task(id="t1", service_id=service.id, service_name="db", slot=1, node_id="w1")
+    task.revision_id, task.desired_state = service.revision_id, types.TASK_STATE_SHUTDOWN
+    task.status.state = types.TASK_STATE_SHUTDOWN
+    swarm.api.run(swarm.api.api.transactions.commit([Create(task)]))
+    assert swarm.names("dangling=true") == ["data-2"]
+
+
+def test_volumes_go_with_their_service_only_if_that_is_asked_for(swarm: Swarm) -> None:
+    swarm.make("w1", "data")
+    swarm.api.call("CreateService", control.CreateServiceRequest(spec=mounting("web", "data")))
+    swarm.run("service", "rm", "web")
+    assert swarm.names() == ["data"]
+
+
+def test_a_down_node_is_not_asked(swarm: Swarm) -> None:
+    node = copy_of(swarm.api.api.snapshot.nodes["w1"])
+    node.status.state = types.NODE_STATE_DOWN
+    swarm.api.run(swarm.api.api.transactions.commit([Update(node)]))
+    assert 'node "w1" does not answer: it is down' in swarm.run("volume", "ls").errors
+
+
+def test_a_restore_keeps_the_old_files(swarm: Swarm) -> None:
+    path = swarm.make("w1", "data")
+    archive = swarm.run("volume", "backup", "data").output
+    (path / "a").write_text("newer")
+    said = swarm.run("volume", "restore", "data", stdin=archive).errors
+    _, aside = swarm.names()
+    assert aside in said and (path.with_name(aside) / "a").read_text() == "newer"
+
+
+def test_an_undeclared_volume_gets_copies_by_its_declaration(swarm: Swarm) -> None:
+    swarm.make("w1", "data")
+    assert "volume create --copies 1 data" in swarm.run("volume", "update", "--copies", "1", "data").errors
+    assert "at least 28s" in swarm.run("volume", "create", "--copies", "1", "--failover", "1s", "data").errors
+
+
+def test_the_list_shows_a_lost_home_a_leftover_and_the_true_age_of_a_copy(swarm: Swarm) -> None:
+    swarm.make("m1", "data")
+    content = swarm.nodes["w1"].copies.content("data")
+    content.mkdir(parents=True)
+    write_about(content.with_name("about"), About(volume="data", volume_id="v", contents_at=timestamp(86400)))
+    lost = types.Node(id="w2", number=3, spec=types.NodeSpec(name="w2"))
+    lost.status.state = types.NODE_STATE_DOWN
+    lost.description.used_volumes.add(name="data")
+    holder = swarm.api.call("GetNode", control.GetRequest(reference="w1")).node
+    holder.description.volumes.add(name="data", contents_at=timestamp(1))
+    data = types.Volume(id="v", spec=types.VolumeSpec(name="data"), home=types.VolumeHome(node_id="w2"))
+    data.copies.add(node_id="w1")
+    swarm.api.run(swarm.api.api.transactions.commit([Create(lost), Update(holder), Create(data)]))
+    assert re.search(rb"w2 \(down\), w1 \(copy, [^)]*\), host1 \(used ", swarm.run("volume", "ls").output)
+    assert b"1970-01-02" in swarm.run("volume", "inspect", "data").output
+
+
+def lose_a_node_with(swarm: Swarm, volume: str) -> None:
+    lost = types.Node(id="w2", number=3, spec=types.NodeSpec(name="w2"))
+    lost.status.state = types.NODE_STATE_DOWN
+    lost.description.used_volumes.add(name=volume)
+    swarm.api.run(swarm.api.api.transactions.commit([Create(lost)]))
+
+
+def test_a_backup_does_not_take_older_contents_because_a_node_is_down(swarm: Swarm) -> None:
+    lose_a_node_with(swarm, "data")
+    assert 'node "w2" is down' in swarm.run("volume", "backup", "data").errors
+    swarm.make("w1", "data")
+    for verb in ("backup", "restore"):
+        refused = swarm.run("volume", verb, "data")
+        assert not refused.output and "is on several nodes (w1, w2)" in refused.errors
+
+
+def test_a_restore_on_another_node_says_that_tasks_do_not_follow(swarm: Swarm) -> None:
+    swarm.make("m1", "data")
+    spec = mounting("web", "data")
+    spec.mode.replicated.replicas = 1
+    swarm.api.call("CreateService", control.CreateServiceRequest(spec=spec))
+    archive = swarm.run("volume", "backup", "data").output
+    said = swarm.run("volume", "restore", "--node", "w1", "data", stdin=archive).errors
+    assert "on host1 stay there" in said and "--constraint-add node.hostname==w1 web" in said
+
+
+def test_a_name_of_one_letter_is_refused_but_can_be_removed(swarm: Swarm) -> None:
+    assert "too short" in swarm.run("volume", "create", "a").errors
+    swarm.api.run(swarm.api.api.transactions.commit([Create(types.Volume(id="v", spec=types.VolumeSpec(name="a")))]))
+    assert swarm.run("volume", "rm", "a").code == 0 and not swarm.names()
+
+
+def test_a_compressed_archive_is_refused_with_advice(swarm: Swarm) -> None:
+    swarm.make("w1", "data")
+    archive = gzip.compress(swarm.run("volume", "backup", "data").output)
+    assert "zcat FILE |" in swarm.run("volume", "restore", "data", stdin=archive).errors
+
+
+def test_a_volume_that_cannot_be_made_on_a_full_disk_leaves_no_file(swarm: Swarm) -> None:
+    spec = swarm.make("w1", "other").with_name(".data.spec")
+    spec.symlink_to("/dev/full")
+    with pytest.raises(ResourceExhausted):
+        swarm.api.run(swarm.nodes["w1"].create(types.VolumeSpec(name="data")))
+    assert not spec.is_symlink()
+
+
+def test_a_volume_with_a_single_writer_refuses_a_second_one_and_others_warn(swarm: Swarm) -> None:
+    def create(name: str, volume: str, *flags: str, options: str = "") -> Result:
+        mount = f"type=volume,source={volume},target=/data{options}"
+        return swarm.run(
+            "service", "create", "-d", "--no-resolve-image", "--name", name, "--mount", mount, *flags, "web"
+        )
+
+    assert swarm.run("volume", "create", "--single-writer", "rows").code == 0
+    assert "but there are several replicas" in create("db", "rows", "--replicas", "2").errors
+    assert "start-first" in create("db", "rows", "--update-order", "start-first").errors
+    assert (create("db", "rows").code, create("reader", "rows", options=",readonly").code) == (0, 0)
+    assert 'but service "db" writes to it' in create("second", "rows").errors
+    assert "allows a single writer" in swarm.run("service", "scale", "-d", "db=2").errors
+    assert swarm.run("volume", "update", "--no-single-writer", "rows").code == 0
+    scaled = swarm.run("service", "scale", "-d", "db=2")
+    assert scaled.code == 0 and "each node has its own volume rows" in scaled.errors
+    assert "cannot have a single writer" in swarm.run("volume", "update", "--single-writer", "rows").errors
+    warned = create("shop", "carts", "--update-order", "start-first")
+    assert warned.code == 0 and "two tasks may write to the volume carts at once" in warned.errors
+    assert (
+        "allows a single"
+        in create("cache", "pages", "--replicas", "2", options=",volume-label=swarm.single-writer=true").errors
+    )
