@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable
 
 from swarm.clock import Clock, timestamp
 from swarm.ids import IdSource
+from swarm.pulse import Pulse
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -26,7 +27,6 @@ from orchestrator.consensus import Leadership
 from orchestrator.dispatcher.assignments.large_services import Threshold
 from orchestrator.dispatcher.assignments.tracker import MirrorDiff, Mirrors
 from orchestrator.dispatcher.liveness import LEADERLESS_CHECKS, LeaderContact
-from orchestrator.dispatcher.pulse import Pulse
 from orchestrator.dispatcher.sessions.outbox import Outbox
 from orchestrator.dispatcher.sessions.session import NO_MANAGER, Session, wanted_of
 from orchestrator.dispatcher.sessions.settings import SettingsSource, period_of

@@ -1,0 +1,36 @@
+"""Wakes all tasks that wait for a change of shared state.
+
+Unlike `asyncio.Condition` it has no lock, so synchronous code can notify. Unlike `asyncio.Event` it is never reset.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+
+class Pulse:
+    """Code that changes the state calls `beat`. Waiting code then checks its condition again."""
+
+    def __init__(self) -> None:
+        self._beat = asyncio.Event()
+
+    def beat(self) -> None:
+        self._beat.set()
+        self._beat = asyncio.Event()
+
+    async def wait(self) -> None:
+        """Returns at the next beat. It misses a beat that comes before it is awaited; `wait_until` does not."""
+        await self._beat.wait()
+
+    async def wait_until(self, condition: Callable[[], object], timeout: float | None = None) -> bool:
+        """Whether `condition` became true within `timeout` seconds. Without a timeout, it waits until then."""
+        if condition():
+            return True
+        try:
+            async with asyncio.timeout(timeout):
+                while not condition():
+                    await self.wait()
+        except TimeoutError:
+            return bool(condition())
+        return True
