@@ -14,7 +14,7 @@ from swarm.v1 import inside_pb2 as inside
 from orchestrator.cli import terminal
 from orchestrator.cli.container_host import ContainerHost, check_running
 from orchestrator.cli.exec_client import PATIENCE, RECONNECT_PAUSE, Client
-from orchestrator.docker import detach_keys
+from orchestrator.client import detach_keys
 
 KEYS = "ctrl-p,ctrl-q"
 ANSWER_TIMEOUT = (

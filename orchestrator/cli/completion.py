@@ -12,7 +12,7 @@ from swarm.visible import is_word
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from orchestrator.cli.session import Session
+    from orchestrator.client.session import Session
 
 PATIENCE = 1.0  # seconds; short, because the user waits after pressing the tab key
 
@@ -28,13 +28,13 @@ def names_of(kind: str) -> Callable[[typer.Context, str], list[str]]:
 
 def contexts(incomplete: str) -> list[str]:
     """The names of the user's contexts."""
-    from orchestrator.cli.contexts import names
+    from orchestrator.client.contexts import names
 
     return [name for name in names() if name.startswith(incomplete)]
 
 
 def labs(incomplete: str) -> list[str]:
-    from orchestrator.cli import target
+    from orchestrator.client import target
     from orchestrator.client.labs import described
 
     return [name for name in described(target.LAB_DIRECTORY) if name.startswith(incomplete)]
@@ -42,7 +42,7 @@ def labs(incomplete: str) -> list[str]:
 
 def hosts(ctx: typer.Context, incomplete: str) -> list[str]:
     """The hosts of the lab that the command line names so far, or of the default lab."""
-    from orchestrator.cli import target
+    from orchestrator.client import target
     from orchestrator.client.labs import implied, read_hosts
 
     try:
@@ -137,8 +137,8 @@ def _names(ctx: typer.Context, incomplete: str, fetch: Callable[[Any], list[str]
 
 
 def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], list[str]]) -> list[str]:
-    from orchestrator.cli.session import Session
-    from orchestrator.cli.target import Target
+    from orchestrator.client.session import Session
+    from orchestrator.client.target import Target
 
     try:
         chosen = ctx.find_root().params

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from swarm.v1.inside_pb2_grpc import InsideStub
     from swarm.v1.node_pb2_grpc import ImagesStub
 
-    from orchestrator.cli.caller import Caller
-    from orchestrator.cli.session import Session
+    from orchestrator.client.caller import Caller
+    from orchestrator.client.session import Session
 
 SHORT_ID = 12  # characters; so many do not match the name of a service by chance
 

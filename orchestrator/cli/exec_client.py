@@ -26,12 +26,12 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.visible import visible
 
 from orchestrator.cli import terminal
-from orchestrator.docker.detach_keys import DetachKeys
+from orchestrator.client.detach_keys import DetachKeys
 
 if TYPE_CHECKING:
     from swarm.v1.inside_pb2_grpc import InsideStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 PATIENCE = 50.0  # seconds to reconnect to a session; its node keeps it for 60
 RECONNECT_PAUSE = 0.3  # seconds

@@ -10,7 +10,7 @@ import typer
 from swarm.host.footprint import postponed
 
 from orchestrator.cli import RARELY_USED, completion
-from orchestrator.cli.target import Target
+from orchestrator.client.target import Target
 
 if TYPE_CHECKING:
     import grpc
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from swarm.v1.control_pb2 import Filter, ListRequest, Replica
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
-    from orchestrator.cli.session import Session
+    from orchestrator.client.caller import Caller
+    from orchestrator.client.session import Session
 
 ALL_NODES_TIMEOUT = 60.0  # seconds for a call that makes the manager ask all nodes; 3,000 take about ten
 
@@ -64,7 +64,7 @@ def session(context: typer.Context) -> Session:
 def new_session(context: typer.Context) -> Session:
     """As `session`, but the caller closes it."""
     with postponed(*RARELY_USED):
-        from orchestrator.cli.session import Session
+        from orchestrator.client.session import Session
 
     target = context.find_root().obj
     return Session((target if isinstance(target, Target) else Target()).find())

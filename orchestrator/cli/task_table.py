@@ -23,7 +23,7 @@ from orchestrator.cli.invocation import PAGE_SIZE, pages_ahead
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 COLUMNS = ("ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS")
 MAX_ERROR = 240  # characters of an error in a table; --no-trunc shows the whole error

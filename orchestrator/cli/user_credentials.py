@@ -20,8 +20,8 @@ from orchestrator.cli.formatting import output
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
-    from orchestrator.cli.session import Session
+    from orchestrator.client.caller import Caller
+    from orchestrator.client.session import Session
 
 
 def own_login(registry: str) -> LoginSpec | None:

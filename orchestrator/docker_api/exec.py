@@ -16,7 +16,7 @@ from swarm.identity.authorization import Action, allowed
 from swarm.ids import container_id
 from swarm.v1 import inside_pb2 as inside
 
-from orchestrator.docker import detach_keys
+from orchestrator.client import detach_keys
 from orchestrator.docker.parts import Json, refuse_unknown, understood
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec_client import CommandSession, Connect

@@ -19,7 +19,7 @@ from swarm.rpc.cancellation import cancelled
 from swarm.rpc.conversation import MAX_CONTENT, Conversation, Frame
 from swarm.v1 import inside_pb2 as inside
 
-from orchestrator.docker.detach_keys import DetachKeys
+from orchestrator.client.detach_keys import DetachKeys
 
 PATIENCE = 50.0  # seconds to connect again; the node keeps the command for 60
 PAUSE = 0.3  # seconds between two attempts

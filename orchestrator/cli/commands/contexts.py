@@ -9,13 +9,14 @@ from typing import Annotated, Any
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 
-from orchestrator.cli import completion, contexts
-from orchestrator.cli.contexts import Context
+from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.output import Cell, ListOptions
 from orchestrator.cli.invocation import for_each, inspect_each
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.target import Target
+from orchestrator.client import contexts
+from orchestrator.client.contexts import Context
+from orchestrator.client.target import Target
 
 Name = Annotated[str, typer.Argument(metavar="CONTEXT", help="Its name", autocompletion=completion.contexts)]
 Host = Annotated[
@@ -67,7 +68,7 @@ def _checked(context: Context) -> Context:
     """The context with a path that holds in every directory. Opens no connection. Raises SwarmError."""
     from swarm.identity.peers import TlsFiles
 
-    from orchestrator.cli import ssh
+    from orchestrator.client import ssh
 
     if bool(context.host) == bool(context.lab):
         raise InvalidArgument("a context needs either --host or --lab, as in --host ssh://ann@shop.example.com")

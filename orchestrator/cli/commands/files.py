@@ -26,7 +26,7 @@ from orchestrator.cli.task_table import TaskListOptions, print_tasks
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 MAX_BYTES = 1 << 20  # more than the managers accept
 

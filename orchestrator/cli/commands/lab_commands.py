@@ -11,10 +11,9 @@ from typing import Annotated, Any, TypeVar
 import typer
 from swarm.errors import InvalidArgument
 
-from orchestrator.cli import contexts
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import for_each
-from orchestrator.client import labs
+from orchestrator.client import contexts, labs
 from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.lab.layout import LabHost, LabLayout, load
 

@@ -37,7 +37,7 @@ from orchestrator.cli.task_table import TaskListOptions, print_tasks
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 T = TypeVar("T")
 

@@ -21,7 +21,7 @@ from orchestrator.differences import differences
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 Form = Mapping[str, str]
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
     from swarm.v1.system_pb2_grpc import SystemStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 VOLUMES_PERIOD = 30.0  # seconds; all nodes are asked
 DISK_PERIOD = 600.0  # seconds; the nodes look at every file

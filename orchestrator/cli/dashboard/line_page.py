@@ -17,7 +17,7 @@ from orchestrator.cli.dashboard.live import Line
 from orchestrator.cli.dashboard.markup import Markup, Page, tag
 
 if TYPE_CHECKING:
-    from orchestrator.cli.session import Session
+    from orchestrator.client.session import Session
 
 TAIL = 200  # lines of each task that are shown at first
 MAX_TAIL = 1000  # lines of each task that are sent after a lost connection

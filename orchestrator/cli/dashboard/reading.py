@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
     from swarm.v1.overview_pb2_grpc import OverviewStub
 
-    from orchestrator.cli.caller import Caller
-    from orchestrator.cli.session import Session
+    from orchestrator.client.caller import Caller
+    from orchestrator.client.session import Session
 
 Points = Sequence[control.HealthPoint]
 CURVES_PERIOD = 60  # seconds; the managers add a point to each curve at most once a minute

@@ -43,7 +43,7 @@ from orchestrator.cli.dashboard.usage import PERIOD as USAGE_PERIOD
 from orchestrator.cli.dashboard.usage import Usage, measure
 
 if TYPE_CHECKING:
-    from orchestrator.cli.session import Session
+    from orchestrator.client.session import Session
 
 THREADS = 64  # calls that wait for managers at the same time; an open page needs one
 MAX_LOADED = 16

@@ -17,7 +17,7 @@ from orchestrator.cli.invocation import ALL_NODES_TIMEOUT
 if TYPE_CHECKING:
     from swarm.v1.inside_pb2_grpc import InsideStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 PERIOD = 30.0  # seconds between two measurements while a page is open
 MEASURED = 2.0  # seconds in which the use of processors is measured

@@ -19,12 +19,12 @@ from swarm.specs.modes import is_job
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.caller import Caller
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.invocation import PAGE_SIZE, pages
 from orchestrator.cli.progress.display import display
 from orchestrator.cli.progress.level1_managers import with_outcome
 from orchestrator.cli.progress.tracker import Tracker
+from orchestrator.client.caller import Caller
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

@@ -13,8 +13,8 @@ from orchestrator.cli.commands.nodes import manager_statuses, name_of, node_row
 from orchestrator.cli.commands.service.listing import service_row
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.output import Cell
-from orchestrator.cli.session import Session
 from orchestrator.cli.task_table import in_order, task_row
+from orchestrator.client.session import Session
 
 MAX_ROWS = 1000  # one page of the managers' lists
 TIMEOUT = 5.0  # seconds for an answer

@@ -20,9 +20,9 @@ from swarm.http.messages import Document, Pairs
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
 
-from orchestrator.docker import detach_keys
+from orchestrator.client import detach_keys
+from orchestrator.client.detach_keys import DetachKeys
 from orchestrator.docker.containers import is_up
-from orchestrator.docker.detach_keys import DetachKeys
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node.logs import lines_before
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream

@@ -23,8 +23,8 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.cli.dashboard.inventory import KNOWN
 from orchestrator.cli.dashboard.reading import Managers
 from orchestrator.cli.dashboard.site import Shared, page_at
-from orchestrator.cli.session import Session
-from orchestrator.cli.target import Target
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
 from orchestrator.store import Update, copy_of
 from tests import ROOT
 from tests.unit.orchestrator.api.support import CONTEXT

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from swarm.v1 import inside_pb2 as inside
     from swarm.v1.inside_pb2_grpc import InsideStub
 
-    from orchestrator.cli.caller import Caller
-    from orchestrator.cli.session import Session
+    from orchestrator.client.caller import Caller
+    from orchestrator.client.session import Session
 
 Target = Annotated[
     str,
@@ -138,7 +138,7 @@ def converse(
 
     from orchestrator.cli import terminal
     from orchestrator.cli.exec_client import Client
-    from orchestrator.docker import detach_keys
+    from orchestrator.client import detach_keys
 
     if tty:
         rows, columns = terminal.size()

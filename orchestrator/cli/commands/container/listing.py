@@ -20,7 +20,7 @@ from orchestrator.cli.formatting.output import Cell, ListOptions
 from orchestrator.cli.invocation import FilterFlag, filters, inspect_each, session
 from orchestrator.cli.invocation import listed as listed_objects
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.session import Session
+from orchestrator.client.session import Session
 from orchestrator.docker.containers import FILTERS, chosen, inspected, listed
 
 COLUMNS = ("CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES")

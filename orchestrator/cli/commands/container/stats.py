@@ -21,11 +21,11 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.templates import Record
 from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.target import THIS_HOST
+from orchestrator.client.target import THIS_HOST
 from orchestrator.docker.containers import is_up
 
 if TYPE_CHECKING:
-    from orchestrator.cli.session import Session
+    from orchestrator.client.session import Session
 
 PERIOD = 1.0  # seconds between two measurements
 _CLEAR = "\033[H\033[J"

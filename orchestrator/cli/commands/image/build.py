@@ -33,7 +33,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.ignore import Ignored
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.session import Session
+from orchestrator.client.session import Session
 
 IGNORE_FILES = (".containerignore", ".dockerignore")
 BUILD_FILES = ("Containerfile", "Dockerfile")

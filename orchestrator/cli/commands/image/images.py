@@ -22,7 +22,7 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import Cell, ListOptions
 from orchestrator.cli.invocation import for_each, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.session import Session
+from orchestrator.client.session import Session
 
 TRANSFER_TIMEOUT = 3600.0  # seconds; long enough to transfer or build a very large image
 PRUNE_TIMEOUT = 600.0

@@ -28,7 +28,7 @@ from orchestrator.cli.progress.flags import CHECK_TIMEOUT
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 LOGINS = PlainCommands("login")
 

@@ -19,7 +19,7 @@ from orchestrator.cli import completion
 from orchestrator.cli.commands.container.lifecycle import TIMEOUT, Container
 from orchestrator.cli.container_host import ContainerHost, OnNode
 from orchestrator.cli.invocation import session
-from orchestrator.cli.session import Session
+from orchestrator.client.session import Session
 from orchestrator.docker.networks import is_wanted
 
 BRIDGE, OVERLAY = "bridge", "overlay"

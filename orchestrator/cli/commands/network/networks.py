@@ -32,7 +32,7 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.session import Session
+from orchestrator.client.session import Session
 
 T = TypeVar("T")
 LOCAL_ID_LENGTH = 64

@@ -15,7 +15,7 @@ from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, WaitFlags, show_war
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 DRY_RUN = "Show what would change and which tasks would be replaced, and change nothing"
 

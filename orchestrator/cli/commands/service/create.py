@@ -23,7 +23,7 @@ from orchestrator.cli.user_credentials import service_login
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 
 @takes(ChangeFlags, flags(new=True))

@@ -32,7 +32,7 @@ from orchestrator.cli.task_table import MAX_ERROR, TaskListOptions, print_tasks
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 COLUMNS = ("ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS")
 _PAUSED = {types.UPDATE_STATE_PAUSED: "update", types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback"}

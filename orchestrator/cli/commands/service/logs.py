@@ -28,7 +28,7 @@ from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 
 if TYPE_CHECKING:
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours; each task gets the next one
 

@@ -30,7 +30,7 @@ from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 PAUSE = 0.5  # seconds between two looks at a volume
 MIN_RATE = 64 << 10  # bytes per second

@@ -23,7 +23,7 @@ from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_secon
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 
 @takes(WaitFlags)

@@ -26,7 +26,7 @@ from orchestrator.compose.handover import in_turn, interim, interims, uses
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 LEAVING_TIMEOUT = 60.0  # seconds for tasks to leave a network, besides draining and their stop grace period
 LEAVING_PERIOD = 0.25  # seconds between attempts to remove it

@@ -25,7 +25,7 @@ from orchestrator.compose.handover import held_by_leftovers, in_turn, interim, i
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 CHECKS_STACKS = 4  # the feature level since which managers can check a stack
 CHECK_TIMEOUT = 30.0  # seconds; the managers ask the nodes about published ports

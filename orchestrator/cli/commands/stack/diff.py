@@ -27,7 +27,7 @@ from orchestrator.compose.nodes import Problems
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 
 @takes(FileFlags)

@@ -17,14 +17,14 @@ from orchestrator.cli.commands.image.build import build_image
 from orchestrator.cli.commands.image.images import has_own_registry
 from orchestrator.cli.formatting import output
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
-from orchestrator.cli.session import Session
 from orchestrator.cli.text_files import read_text_if_there
+from orchestrator.client.session import Session
 from orchestrator.compose.converting import Build, Stack
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 BUILT = "com.docker.stack.built"  # label with the id of an image that is in no registry
 

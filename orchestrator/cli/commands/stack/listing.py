@@ -32,7 +32,7 @@ from orchestrator.compose.project_files import MAX_FILES, Files
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 StackName = Annotated[str, typer.Argument(metavar="STACK", help="Name of the stack")]
 

@@ -20,7 +20,7 @@ from orchestrator.cli.invocation import for_each, listed, session
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 
 def rm(

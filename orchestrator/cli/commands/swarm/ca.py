@@ -19,7 +19,7 @@ from orchestrator.cli.text_files import read_text
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 LOOK_PERIOD = 0.5  # seconds between two checks of a rotation's progress
 _END = "-----END CERTIFICATE-----\n"

@@ -27,7 +27,7 @@ from orchestrator.cli.lazy import takes
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 ROLES = ("admin", "viewer", "server")
 COLUMNS = ("SERIAL", "NAME", "ROLE", "ISSUED", "EXPIRES", "STATUS")

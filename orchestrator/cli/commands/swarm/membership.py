@@ -24,7 +24,7 @@ from orchestrator.client.reminders import Reminders
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 # Seconds. Both are longer than swarmd's own timeouts, so that swarmd can report its error.
 MEMBERSHIP_TIMEOUT = 900.0  # for `init` and `join` on a slow host

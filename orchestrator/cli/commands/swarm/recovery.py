@@ -11,7 +11,7 @@ from swarm.v1 import node_pb2 as node
 from orchestrator.cli.commands.swarm.unlock import ask_for_key
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
-from orchestrator.cli.session import Session
+from orchestrator.client.session import Session
 
 RECOVERY_TIMEOUT = 420.0  # seconds for the manager to read the whole log and serve again
 

@@ -12,7 +12,7 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
-from orchestrator.cli.session import Session
+from orchestrator.client.session import Session
 
 START_TIMEOUT = 30.0  # seconds for an unlocked manager to start serving
 

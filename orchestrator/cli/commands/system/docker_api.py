@@ -18,7 +18,7 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import new_session
-from orchestrator.cli.target import Target
+from orchestrator.client.target import Target
 from orchestrator.docker_api.apis import LIMITS, api_of_swarm
 from orchestrator.docker_api.remote import Endpoint, Managers
 

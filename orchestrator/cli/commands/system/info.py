@@ -15,7 +15,7 @@ from orchestrator.cli.commands.nodes import name_of
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.invocation import listed, session
-from orchestrator.cli.session import Session
+from orchestrator.client.session import Session
 
 Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json|TEMPLATE", help="How to print")]
 

@@ -18,8 +18,8 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import Cell
 from orchestrator.cli.formatting.words import about, plural, wrapped
 from orchestrator.cli.invocation import Service, session
-from orchestrator.cli.session import Session
-from orchestrator.cli.target import Target
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
 
 EXIT_PROBLEMS = 1
 PATIENCE = 1.0  # seconds to find a leader after a manager said that there is none

@@ -15,8 +15,8 @@ from swarm.errors import InvalidArgument
 from swarm.host.python import python
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.session import Session
-from orchestrator.cli.target import Target
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
 
 PATIENCE = 3.0  # seconds to find a working manager before the screen says that there is none
 AT_ONCE = 5.0  # seconds

@@ -34,7 +34,7 @@ from orchestrator.cli.progress import wait
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 TRANSFER_TIMEOUT = 7 * 86400.0  # seconds
 LIST_TIMEOUT = 150.0

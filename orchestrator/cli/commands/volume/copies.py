@@ -30,7 +30,7 @@ from orchestrator.cli.lazy import takes
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 NONE = "none"  # as a value of --failover
 PAUSE = 0.5  # seconds between two looks at the volume

@@ -37,7 +37,7 @@ from orchestrator.cli.lazy import takes
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-    from orchestrator.cli.caller import Caller
+    from orchestrator.client.caller import Caller
 
 COLUMNS = ("DRIVER", "VOLUME NAME", "NODES", "USED BY")
 SIZES_TIMEOUT = 300.0

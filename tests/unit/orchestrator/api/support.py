@@ -24,8 +24,8 @@ from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.system import SystemService
 from orchestrator.api.overview import OverviewService
-from orchestrator.cli.session import Session
-from orchestrator.cli.target import Target
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
 from orchestrator.findings.observer import Observer
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.identity.membership import bootstrap_objects

@@ -137,8 +137,8 @@ def _no_surroundings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for name in ("SWARM_HOST", "SWARM_TLS", "SWARM_LAB", "SWARM_NODE", "SWARM_CONTEXT", "SWARMCTL_DEBUG"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "configuration"))
-    monkeypatch.setattr("orchestrator.cli.target.RUN_DIRECTORY", tmp_path / "no-run")
-    monkeypatch.setattr("orchestrator.cli.target.LAB_DIRECTORY", tmp_path / "no-lab")
+    monkeypatch.setattr("orchestrator.client.target.RUN_DIRECTORY", tmp_path / "no-run")
+    monkeypatch.setattr("orchestrator.client.target.LAB_DIRECTORY", tmp_path / "no-lab")
 
 
 @pytest.fixture

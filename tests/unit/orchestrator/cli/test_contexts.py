@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.cli import main, ssh
-from orchestrator.cli.target import Target
+from orchestrator.cli import main
+from orchestrator.client import ssh
+from orchestrator.client.target import Target
 from tests.unit.orchestrator.cli.conftest import Result
 
 Run = Callable[[str], Result]

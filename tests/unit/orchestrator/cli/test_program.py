@@ -175,7 +175,7 @@ def test_a_defect_is_a_sentence_and_a_traceback_on_request(
     def broken(self: Any, **_: Any) -> None:
         raise RuntimeError("boom")
 
-    monkeypatch.setattr("orchestrator.cli.target.Target.find", broken)
+    monkeypatch.setattr("orchestrator.client.target.Target.find", broken)
     assert program.run(["service", "ls"]) == 1
     error = capsys.readouterr().err
     assert error.startswith("Error: swarmctl failed unexpectedly (RuntimeError: boom)")
@@ -189,7 +189,7 @@ def test_ctrl_c_is_130(monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupted(self: Any, **_: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("orchestrator.cli.target.Target.find", interrupted)
+    monkeypatch.setattr("orchestrator.client.target.Target.find", interrupted)
     assert program.run(["service", "ls"]) == 130
 
 
@@ -286,7 +286,7 @@ def test_completion_of_words_that_a_flag_takes() -> None:
 
 
 def test_completion_of_labs_and_their_hosts(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr("orchestrator.cli.target.LAB_DIRECTORY", tmp_path)
+    monkeypatch.setattr("orchestrator.client.target.LAB_DIRECTORY", tmp_path)
     for lab, names in (("one", ("m1", "w1", "w2")), ("two", ("m1", "w9"))):
         (tmp_path / lab).mkdir()
         nodes = [{"name": name, "role": "worker", "run_dir": str(tmp_path / lab / name)} for name in names]

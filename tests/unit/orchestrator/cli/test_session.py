@@ -29,10 +29,10 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
-from orchestrator.cli.caller import Caller, Shell
 from orchestrator.cli.formatting import output
-from orchestrator.cli.session import Session
-from orchestrator.cli.target import Endpoint, Places, Target
+from orchestrator.client.caller import Caller, Shell
+from orchestrator.client.session import Session
+from orchestrator.client.target import Endpoint, Places, Target
 from tests.unit.orchestrator.cli.conftest import Script, Served
 from tests.unit.orchestrator.identity.certificates import TestAuthority
 
@@ -157,7 +157,7 @@ def test_a_silent_manager_is_named(serve: Serve, place: str, sentence: str) -> N
 
 
 def test_the_only_manager_gets_more_time_than_one_of_several(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.cli.caller.ATTEMPT_TIMEOUT", 0.1)
+    monkeypatch.setattr("orchestrator.client.caller.ATTEMPT_TIMEOUT", 0.1)
 
     def slow(_: Any) -> Any:
         time.sleep(0.5)

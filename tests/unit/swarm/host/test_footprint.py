@@ -64,7 +64,7 @@ from orchestrator.cli.lazy import Entry, load
 load("create", Entry(".service.create:create", ""))
 from types import SimpleNamespace
 from orchestrator.cli.invocation import new_session
-from orchestrator.cli.target import Target
+from orchestrator.client.target import Target
 new_session(SimpleNamespace(find_root=lambda: SimpleNamespace(obj=Target(host="unix:///nowhere/control.sock"))))
 assert is_loaded("google.protobuf") and is_loaded("grpc")
 heavy = ("ssl", "rich", "pydantic", "cryptography", "prometheus_client", "asyncio", "grpc.aio")

@@ -45,7 +45,7 @@ def machine(
     monkeypatch.setattr(labs, "RUN_ROOT", tmp_path)
     monkeypatch.setattr(layout, "RUN_ROOT", tmp_path)
     monkeypatch.setattr(layout, "STATE_ROOT", tmp_path_factory.mktemp("state"))
-    monkeypatch.setattr("orchestrator.cli.target.LAB_DIRECTORY", tmp_path)
+    monkeypatch.setattr("orchestrator.client.target.LAB_DIRECTORY", tmp_path)
     with ExitStack() as stack:
         yield Machine(tmp_path, stack)
 

@@ -18,8 +18,8 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.cli.dashboard.guard import Guard
 from orchestrator.cli.dashboard.layout import PAGES
 from orchestrator.cli.dashboard.site import Site
-from orchestrator.cli.session import Session
-from orchestrator.cli.target import Places, Target
+from orchestrator.client.session import Session
+from orchestrator.client.target import Places, Target
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 HOST = "127.0.0.1:8080"

@@ -38,9 +38,9 @@ from orchestrator.cli.commands.container import cp
 from orchestrator.cli.commands.container.port_forward import forward_connection, ports_of
 from orchestrator.cli.commands.container.stats import records, rows
 from orchestrator.cli.formatting.templates import Template
-from orchestrator.cli.target import Target
 from orchestrator.cli.terminal import raw
-from orchestrator.docker.detach_keys import DetachKeys, keys
+from orchestrator.client.detach_keys import DetachKeys, keys
+from orchestrator.client.target import Target
 from orchestrator.store import Create
 from tests.unit.agent.fakes import FakeRuntime
 from tests.unit.orchestrator.api.support import Api, web

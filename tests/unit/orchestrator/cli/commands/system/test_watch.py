@@ -13,11 +13,11 @@ from swarm.v1 import types_pb2 as types
 from textual.pilot import Pilot
 from textual.widgets import DataTable, Input, Log, Static
 
-from orchestrator.cli.session import Session
-from orchestrator.cli.target import Target
 from orchestrator.cli.watching.app import WatchApp, natural
 from orchestrator.cli.watching.logs import LogScreen
 from orchestrator.cli.watching.source import Swarm
+from orchestrator.client.session import Session
+from orchestrator.client.target import Target
 from orchestrator.store import Create
 from tests.unit.orchestrator.api.support import ServedApi, web
 

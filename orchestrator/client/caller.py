@@ -42,7 +42,7 @@ from swarm.rpc.retry import Backoff
 from swarm.since import FIRST, check_managers, needed_level
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.target import THIS_HOST, Endpoint
+from orchestrator.client.target import THIS_HOST, Endpoint
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2 import Replica

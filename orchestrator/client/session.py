@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable
 
-from orchestrator.cli.caller import PATIENCE, Caller, Shell, StubT
-from orchestrator.cli.target import Endpoint, Places
 from orchestrator.client import labs
+from orchestrator.client.caller import PATIENCE, Caller, Shell, StubT
+from orchestrator.client.target import Endpoint, Places
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub

@@ -64,7 +64,7 @@ class Target:
     @property
     def context_name(self) -> str:
         """The context that counts. A host or a lab overrides the one in use."""
-        from orchestrator.cli import contexts
+        from orchestrator.client import contexts
 
         return self.context or (contexts.DEFAULT if self.host or self.lab else contexts.current())
 
@@ -74,7 +74,7 @@ class Target:
         run_directory = run_directory or RUN_DIRECTORY
         lab_directory = lab_directory or LAB_DIRECTORY
         if not self.host and not self.lab:
-            from orchestrator.cli import contexts
+            from orchestrator.client import contexts
 
             named = contexts.read(self.context_name)
             if named.host and self.node:
@@ -103,7 +103,7 @@ class Target:
 
 def _named(host: str, tls: str | None) -> Places:
     if host.startswith("ssh://"):
-        from orchestrator.cli.ssh import sockets_of
+        from orchestrator.client.ssh import sockets_of
 
         found = {name: (Endpoint(host, str(path)),) for name, path in sockets_of(host).items()}
         return Places(found.get(CONTROL_SOCKET, ()), found.get(NODE_SOCKET, ()))
