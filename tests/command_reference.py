@@ -24,9 +24,9 @@ from orchestrator.api import credentials, generic
 from orchestrator.cli import text_files
 from orchestrator.cli.lazy import load
 from orchestrator.cli.main import app
-from orchestrator.compose import interpolation, nodes, project_files, shapes
 from orchestrator.controllers import reaper, runs
 from orchestrator.identity import certificates
+from orchestrator.stacks.compose import interpolation, nodes, project_files, shapes
 from orchestrator.store import history
 from orchestrator.validation import clusters, files, networks
 

@@ -15,8 +15,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.commands.nodes import change_node, name_of
 from orchestrator.cli.commands.service.changes import Changed, change_service, roll_back
 from orchestrator.cli.dashboard.paths import node_path, service_path
-from orchestrator.cli.service_differences import effects
-from orchestrator.differences import differences
+from orchestrator.cli.formatting.spec_diff import differences, effects
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

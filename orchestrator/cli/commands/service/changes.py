@@ -73,7 +73,7 @@ def finish(managers: Caller[ControlStub], name: str, changed: Changed, options: 
     """Prints the result of a dry run. Otherwise waits until the change has ended, unless the flags say not to."""
     if dry_run:
         from orchestrator.cli.commands.service.listing import network_names
-        from orchestrator.cli.service_differences import print_preview
+        from orchestrator.cli.formatting.spec_diff import print_preview
 
         print_preview(changed.before.spec, changed.answer, network_names(managers))
         return

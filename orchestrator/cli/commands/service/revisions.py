@@ -13,10 +13,9 @@ from orchestrator.cli.commands.service.listing import network_names
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
+from orchestrator.cli.formatting.spec_diff import differences, print_differences
 from orchestrator.cli.invocation import Service, reading, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.service_differences import print_differences
-from orchestrator.differences import differences
 
 COLUMNS = ("REVISION", "CREATED", "STATE", "IMAGE", "CHANGES")
 

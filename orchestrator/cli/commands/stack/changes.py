@@ -20,8 +20,8 @@ from orchestrator.cli.commands.stack.images import BUILT
 from orchestrator.cli.commands.stack.removal import files_of, remove_services
 from orchestrator.cli.formatting import output
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, show_warnings
-from orchestrator.compose.converting import Stack
-from orchestrator.compose.handover import in_turn, interim, interims, uses
+from orchestrator.stacks.compose.converting import Stack
+from orchestrator.stacks.handover import in_turn, interim, interims, uses
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

@@ -19,8 +19,8 @@ from orchestrator.cli.commands.service.listing import network_names
 from orchestrator.cli.commands.stack.removal import files_of, networks_of
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import listed
-from orchestrator.compose.converting import Stack
-from orchestrator.compose.handover import held_by_leftovers, in_turn, interim, interims, replaced_networks, uses
+from orchestrator.stacks.compose.converting import Stack
+from orchestrator.stacks.handover import held_by_leftovers, in_turn, interim, interims, replaced_networks, uses
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

@@ -27,8 +27,8 @@ from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress import wait as progress
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.user_credentials import service_login
-from orchestrator.compose.converting import converted
-from orchestrator.compose.nodes import Problems
+from orchestrator.stacks.compose.converting import converted
+from orchestrator.stacks.compose.nodes import Problems
 
 
 @dataclass

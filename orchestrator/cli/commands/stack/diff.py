@@ -18,11 +18,11 @@ from orchestrator.cli.commands.stack.checks import checked_stack, network_differ
 from orchestrator.cli.commands.stack.listing import LOCAL_FILES, FileFlags, StackName, read_project, services_of, tell
 from orchestrator.cli.commands.stack.removal import files_of, networks_of
 from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.spec_diff import shown_differences
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.service_differences import shown_differences
-from orchestrator.compose.converting import Stack, converted
-from orchestrator.compose.nodes import Problems
+from orchestrator.stacks.compose.converting import Stack, converted
+from orchestrator.stacks.compose.nodes import Problems
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

@@ -16,11 +16,11 @@ from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, Swa
 from orchestrator.cli.commands.stack.listing import as_compose_file
 from orchestrator.cli.formatting import output
 from orchestrator.cli.text_files import read_text_if_there
-from orchestrator.compose.converting import converted
-from orchestrator.compose.docker_swarm import DockerSwarm, StackFiles, stacks_of
-from orchestrator.compose.loading import Place, load
-from orchestrator.compose.nodes import Problems
-from orchestrator.compose.project_files import Files
+from orchestrator.stacks.compose.converting import converted
+from orchestrator.stacks.compose.docker_swarm import DockerSwarm, StackFiles, stacks_of
+from orchestrator.stacks.compose.loading import Place, load
+from orchestrator.stacks.compose.nodes import Problems
+from orchestrator.stacks.compose.project_files import Files
 
 API = "/v1.41"  # the first version with jobs; all later engines answer it too, up to those of 2026
 TIMEOUT = 30.0

@@ -19,7 +19,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
 from orchestrator.cli.text_files import read_text_if_there
 from orchestrator.client.session import Session
-from orchestrator.compose.converting import Build, Stack
+from orchestrator.stacks.compose.converting import Build, Stack
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

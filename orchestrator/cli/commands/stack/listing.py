@@ -25,9 +25,9 @@ from orchestrator.cli.invocation import FilterFlag, filters, listed, reading
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.text_files import read_text_if_there
-from orchestrator.compose.loading import Place, Project, load
-from orchestrator.compose.nodes import Problems, plain
-from orchestrator.compose.project_files import MAX_FILES, Files
+from orchestrator.stacks.compose.loading import Place, Project, load
+from orchestrator.stacks.compose.nodes import Problems, plain
+from orchestrator.stacks.compose.project_files import MAX_FILES, Files
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

@@ -13,11 +13,11 @@ from pathlib import Path
 
 from swarm.errors import InvalidArgument, NotFound
 
-from orchestrator.compose.finishing import finished
-from orchestrator.compose.interpolation import environment_file, interpolated, interpolated_tree
-from orchestrator.compose.keys import MODEL, SERVICE
-from orchestrator.compose.nodes import Node, Problems, parse
-from orchestrator.compose.shapes import Reading, without_tags
+from orchestrator.stacks.compose.finishing import finished
+from orchestrator.stacks.compose.interpolation import environment_file, interpolated, interpolated_tree
+from orchestrator.stacks.compose.keys import MODEL, SERVICE
+from orchestrator.stacks.compose.nodes import Node, Problems, parse
+from orchestrator.stacks.compose.shapes import Reading, without_tags
 
 FILE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 OVERRIDE_NAMES = tuple(name.replace(".", ".override.") for name in FILE_NAMES)  # any of them fits any of the others

@@ -1,18 +1,44 @@
-"""Shows the differences between two specs, and how a change would affect the tasks."""
+"""Shows the differences between two service specs, in the terms of `inspect --pretty`, and their effect on the tasks."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from swarm.names import and_more, task_name
+from swarm.specs.containers import CONTAINER
+from swarm.specs.services import SECTIONS
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
-from orchestrator.differences import differences
 
 MAX_NAMED = 20  # tasks that are listed by name
 _COLOURS = {"-": "\x1b[31m", "+": "\x1b[32m"}
+
+
+class Difference(NamedTuple):
+    """A setting that changed. `before` has only the old values, `after` only the new ones."""
+
+    title: str
+    before: list[str]
+    after: list[str]
+
+
+def differences(old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[str, str]) -> Iterator[Difference]:
+    """`names` maps the ids of the objects in the specs to their names."""
+    for section in SECTIONS:
+        for setting in section.settings:
+            if not setting.title:
+                continue
+            before, after = list(setting.show(old, names)), list(setting.show(new, names))
+            if before != after:
+                title = (
+                    f"{section.title}: {setting.title}" if section.title and section is not CONTAINER else setting.title
+                )
+                gone = [text for text in before if text not in after]
+                fresh = [text for text in after if text not in before]
+                yield Difference(title, gone, fresh) if gone or fresh else Difference(title, before, after)
 
 
 def print_differences(old: types.ServiceSpec, new: types.ServiceSpec, names: Mapping[str, str]) -> None:

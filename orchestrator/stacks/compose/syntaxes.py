@@ -14,8 +14,8 @@ from swarm.errors import InvalidArgument
 from swarm.specs.ports import host_ip
 from swarm.specs.quantities import truth
 
-from orchestrator.compose.nodes import Node
-from orchestrator.compose.shapes import Names, Reading, Record, Text
+from orchestrator.stacks.compose.nodes import Node
+from orchestrator.stacks.compose.shapes import Names, Reading, Record, Text
 
 _PORT = re.compile(
     r"(?:(?:(?P<ip>\[[^\]]*\]|[^:\[\]]*):)?(?P<published>[0-9-]*):)?(?P<target>[0-9-]+)(?:/(?P<protocol>[a-z]+))?"

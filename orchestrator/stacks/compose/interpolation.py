@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 
 from swarm.errors import InvalidArgument, ResourceExhausted
 
-from orchestrator.compose.nodes import Node, Problems
+from orchestrator.stacks.compose.nodes import Node, Problems
 
 Unset = Callable[[str], None]  # gets the name of each variable that is used but not set
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from swarm.errors import InvalidArgument
 
-from orchestrator.compose.nodes import OVERRIDE, RESET, Node, Problems
+from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems
 
 MAX_SPLIT = 1 << 16  # ports that the ranges of one file name together
 MAX_SHOWN = 12  # a longer list of keys helps nobody

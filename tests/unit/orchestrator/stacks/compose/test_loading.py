@@ -11,8 +11,8 @@ import pytest
 import yaml
 from swarm.errors import InvalidArgument, ResourceExhausted
 
-from orchestrator.compose.loading import Place, load
-from orchestrator.compose.nodes import Problems, plain
+from orchestrator.stacks.compose.loading import Place, load
+from orchestrator.stacks.compose.nodes import Problems, plain
 
 
 def loaded(files: Mapping[str, str], *chosen: str, environment: Mapping[str, str] | None = None, **options: Any) -> Any:

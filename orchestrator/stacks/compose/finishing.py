@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from swarm.errors import InvalidArgument
 
-from orchestrator.compose.interpolation import environment_file
-from orchestrator.compose.nodes import Node, Problems
+from orchestrator.stacks.compose.interpolation import environment_file
+from orchestrator.stacks.compose.nodes import Node, Problems
 
 NAMED = ("networks", "volumes", "secrets", "configs")
 ReadText = Callable[[str], str | None]

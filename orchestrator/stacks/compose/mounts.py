@@ -8,10 +8,10 @@ from typing import Any
 from swarm.errors import InvalidArgument
 from swarm.names import STACK_LABEL
 
-from orchestrator.compose.loading import Project
-from orchestrator.compose.nodes import Node, Problems
-from orchestrator.compose.project_files import ProjectFiles
-from orchestrator.compose.syntaxes import joined
+from orchestrator.stacks.compose.loading import Project
+from orchestrator.stacks.compose.nodes import Node, Problems
+from orchestrator.stacks.compose.project_files import ProjectFiles
+from orchestrator.stacks.compose.syntaxes import joined
 
 
 class Mounts:

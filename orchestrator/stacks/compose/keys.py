@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from swarm.specs import quantities
 
-from orchestrator.compose import syntaxes
-from orchestrator.compose.shapes import (
+from orchestrator.stacks.compose import syntaxes
+from orchestrator.stacks.compose.shapes import (
     Boolean,
     Command,
     File,

@@ -19,13 +19,13 @@ from swarm.specs.setting import Field, Surroundings
 from swarm.specs.volumes import DRIVER, check_volume_spec, failover_warning
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.compose.finishing import dependencies, in_order
-from orchestrator.compose.keys import MODEL, SERVICE
-from orchestrator.compose.loading import Project
-from orchestrator.compose.mounts import Mounts
-from orchestrator.compose.nodes import Node, Problems, plain
-from orchestrator.compose.project_files import Files, ProjectFiles
-from orchestrator.compose.shapes import Items, Names, Record, Shape, Table
+from orchestrator.stacks.compose.finishing import dependencies, in_order
+from orchestrator.stacks.compose.keys import MODEL, SERVICE
+from orchestrator.stacks.compose.loading import Project
+from orchestrator.stacks.compose.mounts import Mounts
+from orchestrator.stacks.compose.nodes import Node, Problems, plain
+from orchestrator.stacks.compose.project_files import Files, ProjectFiles
+from orchestrator.stacks.compose.shapes import Items, Names, Record, Shape, Table
 
 IMAGE = "com.docker.stack.image"
 _RESTARTS = {"no": "none", "always": "any", "unless-stopped": "any", "on-failure": "on-failure"}

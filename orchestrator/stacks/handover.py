@@ -16,7 +16,7 @@ from swarm.specs.modes import mode_name
 from swarm.specs.ports import PortKey, port_key
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.compose.finishing import in_order
+from orchestrator.stacks.compose.finishing import in_order
 
 NO_NODE = "node.labels.stack-deploy==unfinished"  # a constraint that no node meets
 

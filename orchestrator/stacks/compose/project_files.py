@@ -19,8 +19,8 @@ from swarm.errors import InvalidArgument
 from swarm.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.compose.nodes import Node, Problems
-from orchestrator.compose.syntaxes import joined
+from orchestrator.stacks.compose.nodes import Node, Problems
+from orchestrator.stacks.compose.syntaxes import joined
 
 MAX_FILES = 100  # of one directory
 MAX_BYTES = 1000 << 10  # of one directory; the same as a single config may have
