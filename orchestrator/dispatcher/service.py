@@ -63,7 +63,7 @@ class DispatcherService:
             clock=clock,
             ids=ids,
         )
-        self._turnstile = Turnstile(transactions.right_of_way.give_way)
+        self._turnstile = Turnstile(transactions.call_priority.yield_to_calls)
         self._sessions = SessionServicer(self.hub, self._turnstile)
         self.shut_down = self._sessions.shut_down
         consensus.on_leadership(self.hub.leadership_changed)

@@ -189,9 +189,9 @@ class Manager:
             is_demoted=lambda peer: is_demoted(
                 self.store.snapshot(), peer, self._informed_until(), leading=self.consensus.leadership().ready
             ),
-            right_of_way=self._transactions.right_of_way,
+            call_priority=self._transactions.call_priority,
         )
-        enrolment, local = RpcServer(anonymous=True), RpcServer(right_of_way=self._transactions.right_of_way)
+        enrolment, local = RpcServer(anonymous=True), RpcServer(call_priority=self._transactions.call_priority)
         channels = self._channels
         forwarder = Forwarder(
             self.consensus,

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from swarm.clock import Clock, timestamp
 from swarm.errors import Conflict, ResourceExhausted, kind_named
-from swarm.rpc.call_priority import RightOfWay
+from swarm.rpc.call_priority import CallPriority
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import Event
 
@@ -52,7 +52,7 @@ class Transactions:
         self._store = store
         self._proposer = proposer
         self._clock = clock
-        self.right_of_way = RightOfWay()  # for the servers of this manager
+        self.call_priority = CallPriority()  # for the servers of this manager
 
     async def commit(
         self,
@@ -103,7 +103,7 @@ class Transactions:
         for part in split_changes(changes, SHORT_ENTRY_BYTES):
             await self._propose(part, (), "", DEFAULT_TIMEOUT)
             if len(part) >= MANY_CHANGES:
-                await self.right_of_way.give_way()
+                await self.call_priority.yield_to_calls()
 
     async def update(self, decide: Callable[[Snapshot], Sequence[Change]], *, request_id: str = "") -> Result:
         """Commits what `decide` returns for the newest snapshot. Calls `decide` again after a conflict.

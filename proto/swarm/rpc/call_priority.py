@@ -1,7 +1,7 @@
 """Lets short calls go ahead of work that comes in many slices, such as a large deployment.
 
-A call takes about ten turns of the event loop. If each turn also has a slice of 30 ms, the caller waits for ten slices. So the
-work gives way between two slices, and the call waits for one or two.
+A call takes about ten iterations of the event loop. If each also has a slice of 30 ms, the caller waits for ten slices. So the
+work yields between two slices, and the call waits for one or two.
 """
 
 from __future__ import annotations
@@ -10,17 +10,17 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
-SHORT = 0.2  # seconds; nobody gives way to a call that is older
+SHORT = 0.2  # seconds; work does not yield to older calls
 GAP = 0.001  # seconds in which a call that has just arrived shows up
 
 
-class RightOfWay:
+class CallPriority:
     def __init__(self) -> None:
         self._calls: dict[asyncio.Future[None], float] = {}  # the end of each call, and until when it counts
 
     @contextlib.contextmanager
-    def taken(self) -> Iterator[None]:
-        """Surrounds a call."""
+    def serving(self) -> Iterator[None]:
+        """Wraps the handling of one call."""
         loop = asyncio.get_running_loop()
         end: asyncio.Future[None] = loop.create_future()
         self._calls[end] = loop.time() + SHORT
@@ -30,7 +30,7 @@ class RightOfWay:
             del self._calls[end]
             end.set_result(None)
 
-    async def give_way(self) -> None:
+    async def yield_to_calls(self) -> None:
         """Waits for the short calls that are being served. It ignores later ones, so no flood of calls stops the work."""
         await asyncio.sleep(GAP)
         now = asyncio.get_running_loop().time()

@@ -53,7 +53,7 @@ from swarm.identity.peers import (
 )
 from swarm.identity.redaction import redacted
 from swarm.names import SOCKET_GROUP
-from swarm.rpc.call_priority import RightOfWay
+from swarm.rpc.call_priority import CallPriority
 from swarm.rpc.certificates import ServerCertificates
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 from swarm.rpc.keepalive import probe_callers
@@ -137,7 +137,7 @@ class RpcServer:
     """A gRPC server. Add services and listeners, then start it.
 
     `is_revoked` tells whether a peer with a valid certificate is no longer a member. `is_demoted` tells whether a peer
-    with a manager certificate is only a worker now. Calls with one answer take `right_of_way`.
+    with a manager certificate is only a worker now. Unary calls register with `call_priority`.
     """
 
     def __init__(
@@ -146,9 +146,9 @@ class RpcServer:
         anonymous: bool = False,
         is_revoked: Callable[[Peer], bool] = lambda _: False,
         is_demoted: Callable[[Peer], bool] = lambda _: False,
-        right_of_way: RightOfWay | None = None,
+        call_priority: CallPriority | None = None,
     ) -> None:
-        self._guard = _Guard(anonymous, is_revoked, is_demoted, right_of_way or RightOfWay())
+        self._guard = _Guard(anonymous, is_revoked, is_demoted, call_priority or CallPriority())
         options = _OPTIONS_FOR_STRANGERS if anonymous else _OPTIONS
         self._server = grpc.aio.server(interceptors=[self._guard], options=list(options.items()))
         self._sockets: list[Path] = []
@@ -218,9 +218,9 @@ class _Guard(grpc.aio.ServerInterceptor):
         anonymous: bool,
         is_revoked: Callable[[Peer], bool],
         is_demoted: Callable[[Peer], bool],
-        right_of_way: RightOfWay,
+        call_priority: CallPriority,
     ) -> None:
-        self._right_of_way = right_of_way
+        self._call_priority = call_priority
         self.anonymous = anonymous
         self._is_revoked = is_revoked
         self._is_demoted = is_demoted
@@ -317,7 +317,7 @@ class _Guard(grpc.aio.ServerInterceptor):
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
             async with _Fence(method, context):
-                with self._admitted(method, context) as peers, self._right_of_way.taken():
+                with self._admitted(method, context) as peers, self._call_priority.serving():
                     if handler.request_streaming:
                         answer = await handler.stream_unary(requests, context)
                     else:
