@@ -44,7 +44,7 @@ async def _run(options: Options) -> None:
     from swarm.identity.peers import TlsFiles
 
     from agent.host.layout import LOCAL_CGROUP, Directories
-    from agent.images.storage.eviction import keep_room
+    from agent.images.storage.eviction import evict_when_full
     from agent.images.store import BuildahImages
     from agent.network.plane import LinuxDataPlane
     from agent.node.daemon import Daemon
@@ -75,7 +75,7 @@ async def _run(options: Options) -> None:
         rng=random.Random(),
         use_registry=images.use_registry,
     )
-    room = asyncio.create_task(keep_room(images, options.image_high_threshold, options.image_low_threshold))
+    room = asyncio.create_task(evict_when_full(images, options.image_high_threshold, options.image_low_threshold))
     try:
         with stalls.reported(asyncio.get_running_loop()):
             await daemon.run()

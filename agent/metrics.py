@@ -42,10 +42,10 @@ class AgentMetrics:
             reference: str,
             digest: str = "",
             logins: OwnLogins = no_logins,
-            tell: Callable[[str], None] = lambda _: None,
+            on_stall: Callable[[str], None] = lambda _: None,
         ) -> Image:
             try:
-                image = await counted(reference, digest, logins, tell)
+                image = await counted(reference, digest, logins, on_stall)
             except SwarmError:
                 self._images["failed"] += 1
                 raise

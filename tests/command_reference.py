@@ -106,7 +106,7 @@ LIMITS = {
         ("archive for `image load` and `image import`", _size(archives.MAX_ARCHIVE_BYTES)),
         ("files in an archive for `image load`", image_archives.MAX_MEMBERS),
         ("build context", f"{contexts.MAX_MEMBERS:,} files, {_size(contexts.MAX_CONTEXT_BYTES)}"),
-        ("directories in one another in a build context", contexts.MAX_DEPTH),
+        ("levels of directories in a build context", contexts.MAX_DEPTH),
     ),
 }
 

@@ -35,7 +35,7 @@ def check_room(place: Path, coming: int = 0) -> None:
     """Raises ResourceExhausted if `coming` more bytes would use the reserve of the disk of `place`."""
     disk = os.statvfs(place)
     if disk.f_bavail * disk.f_frsize - coming < reserve(disk):
-        raise ResourceExhausted(f"there is not enough room on the disk of this node; {MAKE_ROOM}")
+        raise ResourceExhausted(f"there is not enough space on the disk of this node; {MAKE_ROOM}")
 
 
 def reserve(disk: os.statvfs_result) -> float:

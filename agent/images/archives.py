@@ -77,14 +77,14 @@ def names(archive: BinaryIO) -> list[list[str]] | None:
         return [list(image.get("RepoTags") or ()) for image in json.loads(content)]
     except tarfile.ReadError as error:
         if "unexpected end of data" in str(error):
-            raise _no_images("it is cut short") from error
+            raise _no_images("it is truncated") from error
         raise _no_images("it is not a tar file") from error
     except EOFError as error:
-        raise _no_images("it is cut short") from error
+        raise _no_images("it is truncated") from error
     except _DAMAGED as error:
         raise _no_images(f"it is damaged ({error})") from error
     except (ValueError, TypeError, AttributeError, RecursionError) as error:  # RecursionError: deeply nested JSON
-        raise _no_images(f"its {_LIST} is no list of images") from error
+        raise _no_images(f"its {_LIST} is not a list of images") from error
 
 
 def check_root(archive: BinaryIO) -> None:
@@ -98,18 +98,18 @@ def check_root(archive: BinaryIO) -> None:
                 return
         except (EOFError, *_DAMAGED):
             reason = "it is not a tar file"
-    raise InvalidArgument(f"what was sent to be imported is no root filesystem: {reason}; send one packed with tar")
+    raise InvalidArgument(f"the input is not a root filesystem: {reason}; send one packed with tar")
 
 
-def unreadable(subject: str, complaint: str) -> SwarmError:
+def unreadable(subject: str, stderr: str) -> SwarmError:
     """Returns the error for an archive that buildah failed to read."""
-    error = explain(subject, complaint)
+    error = explain(subject, stderr)
     return error if isinstance(error, ResourceExhausted) else _no_images(f"it is damaged ({error})")
 
 
 def _no_images(reason: str) -> InvalidArgument:
     return InvalidArgument(
-        f"what was sent to be loaded is no archive of images: {reason}; "
+        f"the input is not an image archive: {reason}; "
         "send one that `image save` (or docker save) wrote, with --input FILE or through a pipe"
     )
 

@@ -1,7 +1,7 @@
 """Reads untrusted archives in a sandboxed process.
 
-A malicious archive may try to write outside of its directory, to fill the memory or to keep a processor busy for hours.
-So each call starts an unprivileged process that sees only one directory and has limits for memory and processor time.
+A malicious archive may try to write outside of its directory, to fill the memory or to keep a CPU busy for hours.
+So each call starts an unprivileged process that sees only one directory and has limits for memory and CPU time.
 It returns its result as JSON.
 """
 
@@ -17,14 +17,13 @@ from swarm.errors import DeadlineExceeded, InvalidArgument
 from swarm.host.operations import Operations, Values, call, main
 from swarm.host.process import CommandFailed
 
-MAX_CONTEXT_BYTES = 4 << 30
 MEMORY_BYTES = 512 << 20
 TIMEOUT = 1800.0  # seconds
-# Limits of processor time. An archive of empty files takes 0.4 s per MiB on an ordinary host; slow hosts take up to 15
+# Limits of CPU time. An archive of empty files takes 0.4 s per MiB on an ordinary host; slow hosts take up to 15
 # times longer.
 CPU_SECONDS = 15
 CPU_SECONDS_PER_MIB = 8
-_CPU_SECONDS_TO_END = 5  # between the kernel's SIGXCPU and SIGKILL
+_CPU_GRACE_SECONDS = 5  # between the kernel's SIGXCPU and SIGKILL
 _NOBODY = 65534
 _CONTEXT = "context"
 
@@ -63,7 +62,7 @@ async def _read(operation: str, subject: str, archive: Path, directory: Path) ->
     except CommandFailed as error:
         if error.completed.exit_code == -signal.SIGXCPU:
             raise InvalidArgument(
-                f"{subject} takes more than {seconds} s of processor time to read: it is damaged or hostile; pack it again"
+                f"{subject} takes more than {seconds} s of CPU time to read: it is damaged or hostile; pack it again"
             ) from error
         raise
 
@@ -74,7 +73,7 @@ async def _read(operation: str, subject: str, archive: Path, directory: Path) ->
 def _confine(values: Values) -> None:
     """Irreversibly drops all privileges and restricts this process to one directory."""
     seconds, memory = values["cpu_seconds"], values["memory_bytes"]
-    resource.setrlimit(resource.RLIMIT_CPU, (seconds, seconds + _CPU_SECONDS_TO_END))
+    resource.setrlimit(resource.RLIMIT_CPU, (seconds, seconds + _CPU_GRACE_SECONDS))
     resource.setrlimit(resource.RLIMIT_AS, (memory, memory))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     os.chroot(values["directory"])
@@ -118,8 +117,8 @@ def _check_root(values: Values) -> Values:
 def _bounded(operation: Any) -> Any:
     def run(values: Values) -> Values:
         try:
-            answer: Values = operation(values)
-            return answer
+            result: Values = operation(values)
+            return result
         except MemoryError:
             raise InvalidArgument(
                 f"the archive needs more than {values['memory_bytes'] >> 20} MiB of memory to read: it is damaged or hostile"
@@ -136,7 +135,7 @@ OPERATIONS: Operations = {
 
 
 if __name__ == "__main__":
-    import bz2  # noqa: F401 – tarfile imports these when it meets them, and then it is too late
+    import bz2  # noqa: F401 – tarfile would import these on demand, which fails after the chroot
     import gzip  # noqa: F401
     import lzma  # noqa: F401
 

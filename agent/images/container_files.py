@@ -1,4 +1,4 @@
-"""What people do with the files of their containers: sizes, differences to the image, export, and images made of them.
+"""Operations on a container's root filesystem: size, `diff`, `export` and `commit`.
 
 A committed image shares the layers of the container's image and gets one more. buildah takes it from a directory in OCI's
 layout that contains only what is new, because it finds the other layers in the store.
@@ -28,16 +28,16 @@ from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.layers import NAMELESS
 
 COMPARISON_TIMEOUT = 600.0
-_PIECE = 1 << 18
+_CHUNK_BYTES = 1 << 18
 _MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
 _CONFIG = "application/vnd.docker.container.image.v1+json"
 _LAYER = "application/vnd.docker.image.rootfs.diff.tar"
-_JOINED = ("ExposedPorts", "Labels", "Volumes")  # both configurations count
+_JOINED = ("ExposedPorts", "Labels", "Volumes")  # merged from both configurations
 _REPLACED = ("Healthcheck", "OnBuild", "Shell", "StopSignal", "StopTimeout", "User", "WorkingDir")
 
 
 class ContainerFiles:
-    """The root filesystems of containers that people run by hand. `mount` mounts one of them if it is not mounted."""
+    """The root filesystems of standalone containers. `mount` mounts one if it is not mounted."""
 
     def __init__(self, storage: Storage, builds: Builds, mount: Callable[[str], Awaitable[Path]]) -> None:
         self._storage = storage
@@ -45,7 +45,7 @@ class ContainerFiles:
         self._mount = mount
 
     async def root_size(self, container_id: str) -> RootSize:
-        """See `ImageStore`. Directories count nothing, as in Docker."""
+        """See `ImageStore`. Directories are not counted, as in Docker."""
         merged = await self._mount(container_id)
         image = (await self.image_of(container_id)).image.size_bytes
         layers, _ = await self._storage.open()
@@ -91,7 +91,7 @@ class ContainerFiles:
         return layers.details(record)
 
     async def export(self, container_id: str) -> AsyncIterator[bytes]:
-        """See `ImageStore`. Names begin without a dot, as Docker has them."""
+        """See `ImageStore`. Names have no leading dot, as in Docker."""
         merged = await self._mount(container_id)
         names = "\0".join(sorted(path.name for path in merged.iterdir()))
         process = await asyncio.create_subprocess_exec(
@@ -100,15 +100,15 @@ class ContainerFiles:
             cwd=merged,
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
-            limit=4 * _PIECE,
+            limit=4 * _CHUNK_BYTES,
             start_new_session=True,
         )
         assert process.stdin is not None and process.stdout is not None
         try:
             process.stdin.write(names.encode(errors="surrogateescape"))
             process.stdin.close()
-            while piece := await process.stdout.read(_PIECE):
-                yield piece
+            while chunk := await process.stdout.read(_CHUNK_BYTES):
+                yield chunk
             if await process.wait() > 1:  # 1: a file changed while it was read
                 raise InternalError(f"the files of container {container_id} cannot be read completely")
         finally:
@@ -144,7 +144,7 @@ class ContainerFiles:
                 raise disk_error(error, made) from error
             subject = f"the image of container {container_id[:12]}"
             words = ["pull", *self._storage.buildah.policy_options(), f"oci:{made.relative_to(scratch)}"]
-            async for _ in self._storage.moving(words, subject, PULL_TIMEOUT, directory=scratch):
+            async for _ in self._storage.stream(words, subject, PULL_TIMEOUT, directory=scratch):
                 pass
             if changes:
                 return await self._changed(scratch, image_id, changes, reference)
@@ -220,10 +220,11 @@ def _command(config: Mapping[str, object]) -> str:
 
 
 def joined_config(below: Mapping[str, object], above: Mapping[str, object]) -> dict[str, object]:
-    """Joins two configurations in Docker's words, with Docker's rules. `above` counts more. It may have further keys."""
+    """Merges two configurations in Docker's format, with Docker's rules. `above` takes precedence. Its unknown keys are
+    ignored."""
     joined: dict[str, Any] = dict(below)
     for key in _JOINED:
-        both = {**_table(below.get(key)), **_table(above.get(key))}
+        both = {**_mapping(below.get(key)), **_mapping(above.get(key))}
         if both:
             joined[key] = both
     variables = {str(pair).partition("=")[0]: pair for part in (below, above) for pair in _list(part.get("Env"))}
@@ -237,7 +238,7 @@ def joined_config(below: Mapping[str, object], above: Mapping[str, object]) -> d
     return joined
 
 
-def _table(value: object) -> Mapping[str, object]:
+def _mapping(value: object) -> Mapping[str, object]:
     return value if isinstance(value, Mapping) else {}
 
 

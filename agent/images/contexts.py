@@ -18,7 +18,7 @@ from swarm.errors import InvalidArgument, ResourceExhausted, is_disk_full
 from swarm.host.unpacking import Unpacker, UnsafeArchive
 
 from agent.host.disk import check_room
-from agent.images.confined import MAX_CONTEXT_BYTES
+from agent.images.limits import MAX_CONTEXT_BYTES
 
 if sys.version_info >= (3, 14):
     import tarfile
@@ -41,14 +41,14 @@ def unpack(stream: BinaryIO, directory: Path) -> None:
         with tarfile.open(fileobj=stream) as tar, Unpacker(str(directory), owner=None) as unpacker:
             _extract(tar, directory, unpacker)
     except (tarfile.FilterError, UnsafeArchive) as error:
-        raise InvalidArgument(f"the build context holds what may not be unpacked: {error}") from error
+        raise InvalidArgument(f"the build context contains an unsafe entry: {error}") from error
     except tarfile.TarError as error:
-        reason = str(error).partition(":\n")[0]  # without what each kind of compression says
+        reason = str(error).partition(":\n")[0]  # without the error of each decompressor
         raise InvalidArgument(f"the build context is not a tar archive: {reason}") from error
     except (EOFError, zlib.error, lzma.LZMAError, ZstdError) as error:
-        raise InvalidArgument(f"the build context is cut short or damaged: {error}") from error
+        raise InvalidArgument(f"the build context is truncated or damaged: {error}") from error
     except (ValueError, OverflowError, RecursionError) as error:  # for example an invalid file name or time
-        raise InvalidArgument(f"the build context holds what cannot be unpacked: {error}") from error
+        raise InvalidArgument(f"the build context contains an invalid entry: {error}") from error
     except OSError as error:
         if is_disk_full(error):
             raise ResourceExhausted("the disk is full; free some space on this node") from error
@@ -63,11 +63,11 @@ def _extract(tar: tarfile.TarFile, directory: Path, unpacker: Unpacker) -> None:
         if members > MAX_MEMBERS or total > MAX_CONTEXT_BYTES:
             raise ResourceExhausted(
                 f"the build context has more than {MAX_MEMBERS} files or {MAX_CONTEXT_BYTES >> 20} MiB; "
-                "name what is not needed in .dockerignore"
+                "exclude unneeded files in .dockerignore"
             )
         check_room(directory, member.size)
         if member.name.count("/") > MAX_DEPTH:
-            raise InvalidArgument(f"the build context has more than {MAX_DEPTH} directories in one another")
+            raise InvalidArgument(f"the build context has more than {MAX_DEPTH} levels of directories")
         # The `data` filter accepts any link whose path exceeds the kernel's limit, because it cannot resolve it.
         if member.issym() and len(os.path.realpath(directory / member.name)) > MAX_LINK_PATH:
             raise InvalidArgument(f"the build context has links in paths of more than {MAX_LINK_PATH} characters")

@@ -1,9 +1,9 @@
-"""Compares a container's files with its image, in a process of its own: `differences changes|layer`.
+"""Compares a container's files with its image, in a separate process: `differences changes|layer`.
 
 An overlay keeps what the container wrote in the directory `upper`. A deleted file is a device with the number 0 there, and an
 "opaque" directory hides that of the image. The vfs driver has no such directory, so whole trees are compared.
 
-This process mounts the image in a mount namespace that ends with it.
+This process mounts the image in a private mount namespace.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from swarm.host.operations import Operations, Values, main
 from agent.host.mount_calls import enter_private_mounts, mount_layers
 from agent.images.changes import Change, ChangeKind
 
-# The OCI runtime makes these empty places to mount something there.
+# The OCI runtime creates these empty mount points.
 MOUNT_POINTS = frozenset(
     ("/dev", "/etc", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf", "/proc", "/sbin", "/sbin/docker-init", "/sys")
 )
@@ -95,7 +95,7 @@ def _attribute(path: str, name: str) -> bytes:
 
 
 class _Hashed:
-    """A file that knows the digest of what was written to it."""
+    """A file that computes the digest of the data written to it."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
@@ -112,7 +112,7 @@ class _Hashed:
 
 
 class _Padded:
-    """A file that has as many bytes as its reader wants. A program may shorten it meanwhile."""
+    """Pads short reads with zeros, because the container may truncate the file meanwhile."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file

@@ -40,7 +40,7 @@ class Image:
 
 
 class ResolvedImage(NamedTuple):
-    """What a registry says about an image."""
+    """The result of looking up an image in its registry."""
 
     reference: str  # fully qualified
     digest: str  # sha256:… of the manifest
@@ -94,14 +94,14 @@ class Pruned:
 
 @dataclass(frozen=True)
 class BuildInputs:
-    """What a client gives to a build beside the context."""
+    """The inputs of a build other than its context."""
 
     instructions: bytes = b""  # instead of a file in the context
     secrets: Mapping[str, bytes] = field(default_factory=dict)
     logins: Sequence[LoginSpec] = ()  # for base images
     filtered: bool = False  # the context has exactly the files that steps may copy
-    images: Mapping[str, str] = field(default_factory=dict)  # further names of images
-    network: Path | None = None  # the network namespace of the steps, or HOST_NETWORK; None: one of their own
+    images: Mapping[str, str] = field(default_factory=dict)  # named build contexts that are images
+    network: Path | None = None  # the network namespace of the steps, or HOST_NETWORK; None: a new one
 
 
 NO_INPUTS = BuildInputs()
@@ -129,11 +129,11 @@ class ImageStore(Protocol):
         reference: str,
         digest: str = "",
         logins: OwnLogins = no_logins,
-        tell: Callable[[str], None] = lambda _: None,
+        on_stall: Callable[[str], None] = lambda _: None,
     ) -> Image:
         """Returns the image and pulls it if it is missing. Concurrent calls share one pull.
 
-        With `digest`, the image must have exactly that manifest. `logins` precede those of the swarm. `tell` is
+        With `digest`, the image must have exactly that manifest. `logins` precede those of the swarm. `on_stall` is
         called with a message if the pull is stuck, for example "the registry has not answered yet", and with "" when it
         continues.
         """
@@ -163,7 +163,7 @@ class ImageStore(Protocol):
         """Returns the ids of the tasks that have a root filesystem here."""
         ...
 
-    # The next ones are for containers that people run by hand. They mount the root filesystem if it is not mounted.
+    # The next ones are for standalone containers. They mount the root filesystem if it is not mounted.
 
     async def image_of(self, container_id: str) -> ImageDetails:
         """The image below a container's root filesystem. Raises NotFound."""
@@ -191,9 +191,9 @@ class ImageStore(Protocol):
     ) -> str:
         """Makes an image of the container's files. Returns its id.
 
-        The image has the configuration of the container's image, then `configs` in their order, each in Docker's words (Cmd,
-        Env …), then `changes`, which are build instructions such as `CMD ["sh"]`. Pause the container if its files must fit
-        together."""
+        The image has the configuration of the container's image, then `configs` in their order, each in Docker's format (Cmd,
+        Env …), then `changes`, which are build instructions such as `CMD ["sh"]`. Pause the container to get a consistent
+        state."""
         ...
 
     async def resolve(self, reference: str, auth: str = "") -> ResolvedImage:
@@ -201,7 +201,7 @@ class ImageStore(Protocol):
         ...
 
     async def check_login(self, login: LoginSpec) -> None:
-        """Raises PermissionDenied if the registry refuses the login, and FailedPrecondition if it does not answer."""
+        """Raises PermissionDenied if the registry refuses the login, and FailedPrecondition if it does not respond."""
         ...
 
     # The last line of `build` and `pull` is the image's id. The last line of `push` is the digest in the registry.

@@ -1,8 +1,8 @@
-"""Shares pulls between callers and reports registries that do not answer.
+"""Shares pulls between callers and reports registries that do not respond.
 
 If several tasks need the same image, it is pulled only once.
 
-If a registry does not answer, buildah retries for minutes without any output. So `watched` reports the problem after a
+If a registry does not respond, buildah retries for minutes without any output. So `watched` reports the problem after a
 few seconds and tries to connect to the registry itself. If that fails too, it aborts the pull, unless a mirror or proxy
 could serve the image. It never aborts a pull because a registry is slow.
 """
@@ -23,87 +23,87 @@ from agent.images.messages import PULLED, explain
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.registry.sources import sources_of
 
-PATIENCE = 3.0  # seconds without output before we report that the registry has not answered
+STALL_TIMEOUT = 3.0  # seconds without output before we report that the registry has not answered
 CONNECT_TIMEOUT = 5.0  # seconds; TCP resends a lost packet after 1 and 3 seconds
 _RETRYING = re.compile(r"\bretrying in\b", re.IGNORECASE)
 
-Tell = Callable[[str], None]  # called with the problem of a pull, and with "" when it is solved
+OnStall = Callable[[str], None]  # called with the problem of a pull, and with "" when it is solved
 Probe = Callable[[], Awaitable[str]]  # returns why the registry accepts no connection; "" if it does
 
 
 @dataclass(frozen=True)
 class Step:
-    """A line of buildah's output, or a problem of the pull. An empty `trouble` means that the problem is solved."""
+    """A line of buildah's output, or a problem of the pull. An empty `problem` means that the problem is solved."""
 
     line: str = ""
-    trouble: str | None = None
+    problem: str | None = None
 
 
 @dataclass
 class _Pull:
     job: asyncio.Task[None]
-    listeners: list[Tell] = field(default_factory=list)
-    trouble: str = ""
+    listeners: list[OnStall] = field(default_factory=list)
+    problem: str = ""
 
 
 class Pulls:
-    """The running pulls. `pull` runs one pull to its end and reports its problems through `Tell`."""
+    """The running pulls. `pull` runs one pull to completion and reports its problems through `OnStall`."""
 
-    def __init__(self, pull: Callable[[Reference, str, Tell], Awaitable[None]]) -> None:
+    def __init__(self, pull: Callable[[Reference, str, OnStall], Awaitable[None]]) -> None:
         self._pull = pull
-        self._under_way: dict[tuple[str, str], _Pull] = {}
+        self._running: dict[tuple[str, str], _Pull] = {}
 
-    async def join(self, wanted: Reference, auth: str, tell: Tell) -> None:
+    async def join(self, wanted: Reference, auth: str, on_stall: OnStall) -> None:
         """Waits for the pull of an image, and starts it if necessary. A pull is cancelled if no caller waits for it."""
         key = (wanted.pullable, auth)
-        pull = self._under_way.get(key)
+        pull = self._running.get(key)
         if pull is None:
-            pull = self._under_way[key] = self._begin(key, wanted, auth)
-        elif pull.trouble:
-            tell(pull.trouble)
-        pull.listeners.append(tell)
+            pull = self._running[key] = self._start(key, wanted, auth)
+        elif pull.problem:
+            on_stall(pull.problem)
+        pull.listeners.append(on_stall)
         try:
             await asyncio.shield(pull.job)
         finally:
-            pull.listeners.remove(tell)
+            pull.listeners.remove(on_stall)
             if not pull.listeners and not pull.job.done():
                 self._forget(key, pull)
                 pull.job.cancel()
                 await asyncio.gather(pull.job, return_exceptions=True)
 
-    def _begin(self, key: tuple[str, str], wanted: Reference, auth: str) -> _Pull:
-        def spread(trouble: str) -> None:
-            pull.trouble = trouble
+    def _start(self, key: tuple[str, str], wanted: Reference, auth: str) -> _Pull:
+        def broadcast(problem: str) -> None:
+            pull.problem = problem
             for listener in pull.listeners:
-                listener(trouble)
+                listener(problem)
 
         async def run() -> None:
-            await self._pull(wanted, auth, spread)
+            await self._pull(wanted, auth, broadcast)
 
         pull = _Pull(asyncio.ensure_future(run()))
         pull.job.add_done_callback(lambda _: self._forget(key, pull))
         return pull
 
     def _forget(self, key: tuple[str, str], pull: _Pull) -> None:
-        if self._under_way.get(key) is pull:
-            del self._under_way[key]
+        if self._running.get(key) is pull:
+            del self._running[key]
 
 
 async def watched(
-    lines: AsyncGenerator[str, None], wanted: Reference, probe: Probe, *, patience: float = PATIENCE
+    lines: AsyncGenerator[str, None], wanted: Reference, probe: Probe, *, stall_timeout: float = STALL_TIMEOUT
 ) -> AsyncGenerator[Step, None]:
     """Yields the output of a pull and its problems. Raises Unavailable if `probe` cannot reach the registry."""
     subject = f"image {wanted}"
-    answered, trouble = False, ""
+    answered, problem = False, ""
     async with aclosing(lines):
         while True:
             upcoming = asyncio.ensure_future(_next(lines))
             try:
                 if not answered:
-                    await asyncio.wait({upcoming}, timeout=patience)
+                    await asyncio.wait({upcoming}, timeout=stall_timeout)
                 if not answered and not upcoming.done():
-                    trouble = f"{subject}: the registry {wanted.registry} has not answered yet"
-                    yield Step(trouble=trouble)
+                    problem = f"{subject}: the registry {wanted.registry} has not answered yet"
+                    yield Step(problem=problem)
                     reason = await _unless(upcoming, probe())
                     if reason:
                         raise Unavailable(f"{subject}: the registry cannot be reached: {reason}")
@@ -115,13 +115,13 @@ async def watched(
                 return
             yield Step(line=line)
             if _RETRYING.search(line):
-                trouble = f"{explain(subject, line)}; trying again"
-                yield Step(trouble=trouble)
+                problem = f"{explain(subject, line)}; trying again"
+                yield Step(problem=problem)
             elif line.startswith(PULLED):
                 answered = True
-                if trouble:
-                    trouble = ""
-                    yield Step(trouble="")
+                if problem:
+                    problem = ""
+                    yield Step(problem="")
 
 
 async def _next(lines: AsyncGenerator[str, None]) -> str | None:
@@ -165,7 +165,7 @@ async def unreachable(registry: str) -> str:
     return ""
 
 
-def goes_elsewhere(
+def uses_proxy_or_mirror(
     wanted: Reference, registries_files: Iterable[str], environment: Mapping[str, str] | None = None
 ) -> bool:
     """Whether a pull may go through a proxy or to another registry, such as a mirror.

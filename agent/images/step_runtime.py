@@ -1,12 +1,12 @@
 """Wraps the OCI runtime when buildah creates the container of a `RUN` step: `step_runtime.py CONFINEMENT WORD...`.
 
-buildah writes its own container configuration. This program replaces parts of it with the restrictions of tasks and
+buildah writes its own container configuration. This script replaces parts of it with the restrictions of tasks and
 then executes the real runtime. `steps` wrote the restrictions to the file CONFINEMENT.
 
 It also rejects mounts from outside the build. Up to version 1.35, buildah lets `RUN --mount=type=bind,source=LINK` and
 `id=../..` reach any directory of the host.
 
-This program runs for each step, without our packages, so it imports only the standard library.
+This script runs for each step, without our packages, so it imports only the standard library.
 """
 
 # ruff: noqa: PTH118, PTH123 – pathlib takes longer to import than all the rest

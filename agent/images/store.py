@@ -24,7 +24,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.host.process import run
 from swarm.identity.peers import TlsFiles
 from swarm.specs.platforms import also_runs
@@ -37,8 +37,8 @@ from agent.images.build.builder import Builds
 from agent.images.build.steps import Steps
 from agent.images.container_files import ContainerFiles
 from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, StoredImage
-from agent.images.messages import NO_VARIANT, explain_login
-from agent.images.pulls import Pulls, Step, Tell, goes_elsewhere, unreachable, watched
+from agent.images.messages import NoVariant, explain_login
+from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import Reference
 from agent.images.registry.credentials import OwnLogins, auth_of, check_auth, no_logins
 from agent.images.registry.sources import sources_of
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-_BARE_ID = re.compile(r"[0-9a-f]{64}")  # buildah ends its output with it
+_BARE_ID = re.compile(r"[0-9a-f]{64}")  # the last line of buildah's output
 
 
 class BuildahImages:
@@ -65,7 +65,7 @@ class BuildahImages:
 
     `default_registry` is HOST[:PORT], or "", or a function that returns one of these. `use_registry` changes it.
 
-    Builds run in control groups below `cgroup_parent`, and with `apparmor_profile` if it is not empty.
+    Builds run in cgroups below `cgroup_parent`, and with `apparmor_profile` if it is not empty.
     """
 
     def __init__(
@@ -90,13 +90,13 @@ class BuildahImages:
         self.root_size, self.changes, self.image_of = files.root_size, files.changes, files.image_of
         self.export, self.commit = files.export, files.commit
         self._pulls = Pulls(self._pull)
-        # Held while an image is chosen and mounted for a container, so that nobody removes it in between.
-        self._standing = asyncio.Lock()
+        # Held while an image is chosen and mounted for a container, so that it is not removed in between.
+        self._in_use_lock = asyncio.Lock()
 
     # ------------------------------------------------------------------------------------------------- for containers
 
     async def ensure(
-        self, reference: str, digest: str = "", logins: OwnLogins = no_logins, tell: Tell = lambda _: None
+        self, reference: str, digest: str = "", logins: OwnLogins = no_logins, on_stall: OnStall = lambda _: None
     ) -> Image:
         """See `ImageStore`. Does not ask the registry if the image is stored here."""
         wanted = self.storage.reference(reference)
@@ -104,31 +104,31 @@ class BuildahImages:
         layers, _ = await self.storage.open()
         record = lookup.by_reference(layers, wanted)
         if record is None:
-            await self._pulls.join(wanted, auth_of(await logins(), wanted.registry), tell)
+            await self._pulls.join(wanted, auth_of(await logins(), wanted.registry), on_stall)
             record = lookup.by_reference(layers, wanted)
         if record is None:
             raise NotFound(f"image {wanted} was pulled, but is not in the store; another command may have removed it")
         return layers.image(record, str(wanted), wanted.digest)
 
-    async def _pull(self, wanted: Reference, auth: str, tell: Tell) -> None:
+    async def _pull(self, wanted: Reference, auth: str, on_stall: OnStall) -> None:
         async for step in self._pull_steps(wanted, auth):
-            if step.trouble is not None:
-                tell(step.trouble)
+            if step.problem is not None:
+                on_stall(step.problem)
 
     def holding(self) -> AbstractAsyncContextManager[None]:
         """See `ImageStore`."""
-        return self.storage.traffic.moving()
+        return self.storage.prune_lock.shared()
 
     async def mount(self, container_id: str, image: Image | None = None, *, brief: bool = False) -> Path:
         """See `ImageStore`. Raises NotFound if the image was removed, and ResourceExhausted if the disk is full."""
         layers, filesystems = await self.storage.open()
-        async with self._standing:
+        async with self._in_use_lock:
             image_id = image.id.removeprefix("sha256:") if image is not None else filesystems.image_of(container_id)
             record = layers.by_id(image_id)
             if record is None:
                 name = image.reference if image is not None else image_id[:12]
                 raise NotFound(f"image {name} is not on this node any more; it will be pulled again")
-            layers.note_use(record.id)
+            layers.record_use(record.id)
             return await filesystems.mount(container_id, record, brief=brief)
 
     async def unmount(self, container_id: str) -> None:
@@ -141,7 +141,7 @@ class BuildahImages:
         layers, filesystems = await self.storage.open()
         for image, users in filesystems.image_users().items():
             if container_id in users:
-                layers.note_use(image)
+                layers.record_use(image)
         await filesystems.remove(container_id)
         for record in layers.records():
             if record.names and not record.visible_names:
@@ -149,13 +149,13 @@ class BuildahImages:
 
     async def _remove_kept(self, layers: Layers, filesystems: RootFilesystems, record: Record) -> None:
         """Deletes an image that was removed while containers used it, if no container uses it any more."""
-        async with self._standing:
+        async with self._in_use_lock:
             try:
                 if filesystems.image_users().get(record.id) or layers.by_id(record.id) is None:
                     return
                 await self._buildah.run(layers.driver, ["rmi", "--force", record.id], f"image {record.id[:12]}")
             except SwarmError as error:
-                log.warning("a removed image stays on the disk: %s", error)
+                log.warning("cannot delete the layers of a removed image: %s", error)
 
     async def mounted(self) -> set[str]:
         _, filesystems = await self.storage.open()
@@ -193,15 +193,15 @@ class BuildahImages:
         if done.exit_code:
             raise explain_login(login.name, done.complaint)
 
-    # ------------------------------------------------------------------------------------------------------ for people
+    # ------------------------------------------------------------------------------------------------------- for users
 
     async def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]:
         """Pulls an image even if it is stored here. The last line is the image's id, `sha256:…`."""
         wanted = self.storage.reference(reference)
         layers, _ = await self.storage.open()
         async for step in self._pull_steps(wanted, auth):
-            if (step.line or step.trouble) and not _BARE_ID.fullmatch(step.line):
-                yield step.line or str(step.trouble)
+            if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
+                yield step.line or str(step.problem)
         record = lookup.by_reference(layers, wanted)
         if record is not None:
             yield f"sha256:{record.id}"
@@ -219,8 +219,8 @@ class BuildahImages:
                 if tried_host or not (auth := await self.logins.fallback(wanted.registry, auth)):
                     raise
                 tried_host = True
-            except FailedPrecondition as error:
-                if NO_VARIANT not in str(error) or architecture or not (architecture := also_runs(os.uname().machine)):
+            except NoVariant:
+                if architecture or not (architecture := also_runs(os.uname().machine)):
                     raise
 
     async def _pull_once(self, wanted: Reference, auth: str, architecture: str) -> AsyncGenerator[Step, None]:
@@ -228,8 +228,8 @@ class BuildahImages:
             words = ["pull", "--policy", "always", *RETRY_OPTIONS, *self._buildah.policy_options()]
             words += ["--arch", architecture] if architecture else []
             words += [*self._buildah.registry_options(wanted), *credentials, wanted.pullable]
-            said = self.storage.moving(words, f"image {wanted}", PULL_TIMEOUT)
-            async with aclosing(watched(said, wanted, partial(self._unreachable, wanted))) as steps:
+            output = self.storage.stream(words, f"image {wanted}", PULL_TIMEOUT)
+            async with aclosing(watched(output, wanted, partial(self._unreachable, wanted))) as steps:
                 async for step in steps:
                     yield step
 
@@ -240,7 +240,7 @@ class BuildahImages:
         return Registries()
 
     async def _unreachable(self, wanted: Reference) -> str:
-        if goes_elsewhere(wanted, self._buildah.host_registries()):
+        if uses_proxy_or_mirror(wanted, self._buildah.host_registries()):
             return ""
         return await unreachable(wanted.registry)
 
@@ -256,7 +256,7 @@ class BuildahImages:
                 words = ["push", "--digestfile", str(digest_file), *RETRY_OPTIONS, *self._buildah.policy_options()]
                 words += [*self._buildah.registry_options(wanted), *credentials, wanted.pullable]
                 words.append(f"docker://{wanted.pullable}")
-                async for line in self.storage.moving(words, f"image {wanted}", PULL_TIMEOUT):
+                async for line in self.storage.stream(words, f"image {wanted}", PULL_TIMEOUT):
                     yield line
             yield digest_file.read_text().strip()
         finally:
@@ -281,9 +281,9 @@ class BuildahImages:
         """See `ImageStore`."""
         wanted = self.storage.reference(target)
         if wanted.digest:
-            raise InvalidArgument(f"{target} names an image by its digest; a further name is NAME or NAME:TAG")
+            raise InvalidArgument(f"{target} names an image by its digest; a tag is NAME or NAME:TAG")
         layers, _ = await self.storage.open()
-        async with self._standing:
+        async with self._in_use_lock:
             record = lookup.by_text(layers, source, self.storage.reference)
             await self._buildah.run(layers.driver, ["tag", record.id, wanted.pullable], f"image {source}")
         return f"sha256:{record.id}", str(wanted)
@@ -296,7 +296,7 @@ class BuildahImages:
         image.
         """
         layers, filesystems = await self.storage.open()
-        async with self._standing:
+        async with self._in_use_lock:
             record, names = lookup.names_to_remove(layers, reference, self.storage.reference, force=force)
             users = filesystems.image_users().get(record.id, set())
             last = set(record.visible_names) <= set(names)
@@ -331,10 +331,10 @@ class BuildahImages:
 
         return await self._prune(choose)
 
-    async def make_room(self, is_enough: Callable[[], bool]) -> Pruned:
+    async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
         """Removes unused images that can be pulled again, least recently used first, until `is_enough()` is true.
 
-        Raises InUse if pulls, builds or pushes do not end in time.
+        Raises InUse if pulls, builds or pushes do not finish in time.
         """
         layers, _ = await self.storage.open()
         return await self._prune(
@@ -344,9 +344,9 @@ class BuildahImages:
     async def _prune(
         self, choose: Callable[[Collection[str]], list[Record]], is_enough: Callable[[], bool] = lambda: False
     ) -> Pruned:
-        """Removes the images that `choose` returns until there is enough room. `choose` gets the ids of used images."""
+        """Removes the images that `choose` returns until `is_enough()`. `choose` gets the ids of used images."""
         layers, filesystems = await self.storage.open()
-        async with self.storage.traffic.stopped(), self._standing:
+        async with self.storage.prune_lock.exclusive(), self._in_use_lock:
             before = layers.bytes_of_layers()
             stored = {image.id: image for image in layers.stored()}
             chosen = choose(filesystems.image_users().keys())
@@ -358,7 +358,7 @@ class BuildahImages:
                 try:
                     await self._buildah.run(layers.driver, ["rmi", "--force", record.id], f"image {record.id[:12]}")
                 except SwarmError as error:
-                    log.warning("an image that nobody needs stays: %s", error)
+                    log.warning("cannot remove an unused image: %s", error)
             gone = tuple(stored[f"sha256:{record.id}"] for record in chosen if layers.by_id(record.id) is None)
             return Pruned(gone, max(0, before - layers.bytes_of_layers()))
 
@@ -381,14 +381,14 @@ class BuildahImages:
             }
         loaded: list[str] = []
         layers, _ = await self.storage.open()
-        async with self.storage.traffic.moving():
+        async with self.storage.prune_lock.shared():
             for source, name in sources.items():
                 local = f"localhost/{name}"  # buildah's name for an image without a registry
                 owner = layers.by_name(local)
                 words = ["pull", *self._buildah.policy_options(), source]
                 subject = f"the archive {archive.name}"
                 printed = await self._buildah.run(
-                    layers.driver, words, subject, timeout=PULL_TIMEOUT, explained=archives.unreadable
+                    layers.driver, words, subject, timeout=PULL_TIMEOUT, to_error=archives.unreadable
                 )
                 record = layers.by_id(printed.strip().rpartition("\n")[2])
                 if name:
@@ -410,7 +410,7 @@ class BuildahImages:
         if not references:
             raise InvalidArgument("name at least one image to save")
         layers, _ = await self.storage.open()
-        async with self.storage.traffic.moving():
+        async with self.storage.prune_lock.shared():
             await self._save(layers, references, archive)
 
     async def _save(self, layers: Layers, references: list[str], archive: Path) -> None:

@@ -21,8 +21,8 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
 from agent.images import confined
-from agent.images.confined import MAX_CONTEXT_BYTES
 from agent.images.interface import BuildInputs, ErrorLine, ImageStore, StoredImage
+from agent.images.limits import MAX_CONTEXT_BYTES
 from agent.images.reference import is_image_id
 from agent.services import archives
 

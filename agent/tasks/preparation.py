@@ -166,7 +166,7 @@ async def _rootfs(
     progress(message, "")
     async with host.images.holding():
         image = await host.images.ensure(
-            container.image, container.image_digest, logins, tell=lambda trouble: progress(message, trouble)
+            container.image, container.image_digest, logins, on_stall=lambda problem: progress(message, problem)
         )
         async with host.starts:
             return image, await host.images.mount(task.id, image)

@@ -199,9 +199,9 @@ async def test_short_names_in_instructions_mean_the_clusters_registry(
 async def test_a_build_says_each_thing_once(base: Path, authority: Authority, registry: Registry) -> None:
     images = store(base, "a", authority, registry)
     image_id = await build(images, context(base), "web:1")
-    said = await lines(images.build(context(base), tags=["web:2"], file="", build_args={}, target="", no_cache=False))
-    assert [line for line in said if "tagged" in line] == [f"Successfully tagged {registry.address}/web:2"]
-    assert [line for line in said if image_id.removeprefix("sha256:") in line and "cache" not in line] == [image_id]
+    output = await lines(images.build(context(base), tags=["web:2"], file="", build_args={}, target="", no_cache=False))
+    assert [line for line in output if "tagged" in line] == [f"Successfully tagged {registry.address}/web:2"]
+    assert [line for line in output if image_id.removeprefix("sha256:") in line and "cache" not in line] == [image_id]
     await lines(images.push("web:1"))
     assert [line for line in await lines(images.pull("web:1")) if image_id[7:] in line][1:] == [image_id]
 
@@ -263,8 +263,10 @@ async def test_a_step_may_mount_what_belongs_to_its_build(base: Path, authority:
     steps = "\n".join(f'RUN --mount={mount},target=/x ["/bin/busybox", "ls", "/x"]' for mount in mounts)
     text = f"FROM scratch AS first\nCOPY busybox /bin/busybox\nVOLUME /data\nFROM first\n{steps}\n"
     directory = context(base, text)
-    said = await lines(images.build(directory, tags=["localhost/x"], file="", build_args={}, target="", no_cache=False))
-    assert said.count("busybox") == 2 and "Dockerfile" in said
+    output = await lines(
+        images.build(directory, tags=["localhost/x"], file="", build_args={}, target="", no_cache=False)
+    )
+    assert output.count("busybox") == 2 and "Dockerfile" in output
 
 
 async def test_layers_under_a_container_are_never_removed(base: Path, authority: Authority) -> None:
@@ -418,8 +420,8 @@ async def test_an_archive_that_is_damaged_is_no_fault_of_a_registry(base: Path, 
                 lacking.addfile(member, whole.extractfile(member))
     (base / "empty.tar").touch()
     (base / "cut.tar").write_bytes((base / "whole.tar").read_bytes()[:100_000])
-    for name, reason in (("lacking", "damaged"), ("empty", "empty"), ("cut", "cut short")):
-        with pytest.raises(InvalidArgument, match=f"no archive of images: it is {reason}"):
+    for name, reason in (("lacking", "damaged"), ("empty", "empty"), ("cut", "truncated")):
+        with pytest.raises(InvalidArgument, match=f"not an image archive: it is {reason}"):
             await images.load(base / f"{name}.tar")
     assert await images.load(base / "whole.tar") == ["localhost/web:1"]
 
@@ -605,7 +607,7 @@ async def test_a_full_disk_says_which(base: Path, authority: Authority) -> None:
     shell(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(small)])
     try:
         images = BuildahImages(small / "state", base / "run", authority.issue(base / "tls"))
-        with pytest.raises(ResourceExhausted, match="not enough room"):
+        with pytest.raises(ResourceExhausted, match="not enough space"):
             await build(images, context(base), "localhost/x")
     finally:
         shell(["umount", "-l", str(small)])
@@ -630,12 +632,12 @@ async def test_a_small_archive_with_a_large_content_does_not_fill_the_disk(
         archive.write_bytes(gzip.compress(content.getvalue(), 1))
         await images.images()
         free = shutil.disk_usage(small).free
-        with pytest.raises(ResourceExhausted, match="not enough room"):
+        with pytest.raises(ResourceExhausted, match="not enough space"):
             await images.import_archive(archive, "localhost/x", [])
         assert not await images.images()
         assert shutil.disk_usage(small).free > free - (1 << 20)
         (small / "context").mkdir()
-        with pytest.raises(ResourceExhausted, match="not enough room"):
+        with pytest.raises(ResourceExhausted, match="not enough space"):
             await confined.unpack_context(archive, small / "context")
     finally:
         shell(["umount", "-l", str(small)])

@@ -18,7 +18,7 @@ from swarm.errors import InvalidArgument
 
 # Environment variables that change the behaviour of buildah, its libraries or git, which run as root on the host. Build
 # arguments with these names go on the command line instead. They hold no secrets.
-_STEERING = re.compile(
+_HOST_VARIABLES = re.compile(
     r"PATH|HOME|TMPDIR|LC_\w+|GNUPGHOME|HOSTALIASES|RES_OPTIONS|LOCALDOMAIN|ZONEINFO"
     r"|(LD|GLIBC|GCONV|MALLOC|SSL_CERT|OPENSSL|XDG|DBUS|LISTEN|NOTIFY|CNI)_\w+"
     r"|_?(BUILDAH|CONTAINERS?|STORAGE|REGISTRIES|REGISTRY_AUTH|NETAVARK)_\w+|DOCKER_CONFIG|SSH_AUTH_SOCK"
@@ -38,7 +38,7 @@ def build_arguments(arguments: Mapping[str, str]) -> tuple[list[str], dict[str, 
     for name, value in arguments.items():
         if not name or "=" in name or "\0" in name + value:
             raise InvalidArgument(f'"{name}" cannot be a build argument; give it as NAME=VALUE')
-        if _STEERING.fullmatch(name):
+        if _HOST_VARIABLES.fullmatch(name):
             words += ["--build-arg", f"{name}={value}"]
         else:
             words += ["--build-arg", name]
@@ -47,7 +47,7 @@ def build_arguments(arguments: Mapping[str, str]) -> tuple[list[str], dict[str, 
 
 
 def with_cache_keys(instructions: str, arguments: Mapping[str, str]) -> str:
-    """The instructions with one more name in each ARG, which depends on the values that the ARG gives."""
+    """The instructions with one more name in each ARG, which depends on the ARG's values."""
 
     def extended(found: re.Match[str]) -> str:
         text = found[0].rstrip().removesuffix("\\").rstrip()

@@ -1,4 +1,4 @@
-"""Builds images. The `RUN` steps have containers of their own (`steps`)."""
+"""Builds images. The `RUN` steps run in restricted containers (`steps`)."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ from agent.images.storage.layers import Layers
 
 log = logging.getLogger(__name__)
 
-_TAGGED = "Successfully tagged "  # buildah says so for all names of the image
-# buildah complains of arguments that it sets itself.
+_TAGGED = "Successfully tagged "  # buildah prints this for all names of the image
+# buildah warns about arguments that it sets itself.
 _SET = re.compile(r'missing "(TARGET|BUILD)(PLATFORM|OS|ARCH|VARIANT)" build argument\..*')
 
 
@@ -46,7 +46,7 @@ class Builds:
         self._storage = storage
         self._steps = steps
         self._running = 0
-        self._tidying = asyncio.Lock()  # no build may start while leftovers of builds are removed
+        self._cleanup_lock = asyncio.Lock()  # no build may start while leftovers of builds are removed
 
     async def build(
         self,
@@ -100,21 +100,21 @@ class Builds:
                 ignored = scratch / "ignored"
                 ignored.write_text(own_files(context, file))
             words += ["--ignorefile", str(ignored)] if ignored.is_file() else []
-            async with self._tidying:
+            async with self._cleanup_lock:
                 self._running += 1
             previous, stale = "", False
             try:
                 async with self._steps.contained(
                     scratch, context, self._storage.directory, layers.driver, inputs.network
                 ) as containers:
-                    said = self._storage.moving(
+                    output = self._storage.stream(
                         [*words, *logins, *secret_options, *containers, str(context)],
                         f"building {', '.join(names) or context.name}",
                         BUILD_TIMEOUT,
                         environment={**environment, **self._storage.buildah.short_names()},
-                        explained=explain_build,
+                        to_error=explain_build,
                     )
-                    async with aclosing(said) as lines:
+                    async with aclosing(output) as lines:
                         async for line in lines:
                             if not isinstance(line, ErrorLine):
                                 if stale := not no_cache and is_stale(previous, line):
@@ -138,11 +138,11 @@ class Builds:
 
     async def _remove_unfinished(self, layers: Layers) -> None:
         """Removes working containers and mounts that a killed build left. Does nothing while other builds run."""
-        async with self._tidying:
+        async with self._cleanup_lock:
             try:
                 if self._running or not layers.working_containers():
                     return
-                await self._storage.buildah.run(layers.driver, ["rm", "--all"], "what an unfinished build left")
+                await self._storage.buildah.run(layers.driver, ["rm", "--all"], "the containers of an unfinished build")
             except SwarmError as error:
                 log.warning("%s", error)
 
@@ -199,7 +199,7 @@ def _write_documents(files: list[File], directory: Path) -> list[str]:
 
 
 def _shown(line: str) -> str:
-    """buildah also reports its progress on standard error. That is no error output."""
+    """buildah also reports its progress on standard error. That is not error output."""
     is_error = isinstance(line, ErrorLine) and not line.startswith(("Trying to pull ", *PULLED))
     return (ErrorLine if is_error else str)(without_build_id(without_cache_keys(line)))
 
@@ -209,7 +209,7 @@ def find_instructions(context: Path, file: str) -> Path:
     for name in candidates:
         path = (context / name).resolve()
         if not path.is_relative_to(context.resolve()):
-            raise InvalidArgument(f"the file {name} lies outside of the build context; put it inside")
+            raise InvalidArgument(f"the file {name} is outside of the build context; put it inside")
         if path.is_file():
             return path
     raise InvalidArgument(f"the build context has no {' or '.join(candidates)}; name the file with --file")

@@ -1,7 +1,7 @@
-"""What must happen to build instructions before buildah gets them. Pure.
+"""Rewrites a Dockerfile into syntax that buildah supports. Pure.
 
-Many Dockerfiles use `COPY --link` and here-documents. Debian 12's buildah knows neither, so `for_buildah` writes them in an
-older way. Documents that must be files come from a further build context.
+Many Dockerfiles use `COPY --link` and here-documents. Debian 12's buildah knows neither, so `for_buildah` uses older
+syntax instead. Here-documents that must be files come from an additional build context.
 
 buildah's cache knows a step by its text and does not look into bind mounts. So a step with a bind mount gets a text that
 differs in every build.
@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from swarm.errors import InvalidArgument
 
-# What `commit --change` may say, as in Docker. These change the image's configuration and none of its files.
+# The instructions that `commit --change` accepts, as in Docker. These change the image's configuration and none of its files.
 _CHANGES = (
     "CMD",
     "ENTRYPOINT",
@@ -59,7 +59,7 @@ class File(NamedTuple):
 
     @property
     def path(self) -> str:
-        """Its place in the build context. It changes with the text, because buildah's cache does not look into mounts."""
+        """Its path in the build context. It changes with the text, because buildah's cache does not look into mounts."""
         return f"{sha256(repr(self).encode()).hexdigest()[:12]}/{self.name}"
 
 
@@ -114,7 +114,7 @@ class _Lines:
         self._lines = re.findall(r".*\n|.+", text)
         self._next = 0
         self._escape = "`" if _ESCAPE_DIRECTIVE.match(text) else "\\"
-        # The last position of each line, so that the search for the end of a document is never in vain.
+        # The last position of each line, so that the search for the end of a document never fails after a long scan.
         self._last = {
             (tabs, _bare(line, tabs)): position for position, line in enumerate(self._lines) for tabs in ("", "-")
         }
@@ -162,7 +162,7 @@ def _content(opening: re.Match[str], document: str) -> str:
 
 
 def _older_run(parts: re.Match[str], documents: list[str], build_id: str) -> tuple[str, list[File]]:
-    """The instruction in older words, and its files. Empty if it needs no change."""
+    """The instruction in older syntax, and its files. Empty if it needs no change."""
     name, flags, rest = parts["name"], parts["flags"], parts["rest"]
     if _BIND_MOUNT.search(flags):
         flags = f"{_UNIQUE_MOUNT}{build_id} {flags}"

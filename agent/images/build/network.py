@@ -144,7 +144,7 @@ class BuildNetworks:
         for number in range(MAX_NUMBER):
             if number not in self._open and bridge_name(number) not in interfaces:
                 return number
-        raise ResourceExhausted(f"{MAX_NUMBER} builds run on this host; wait until one has ended")
+        raise ResourceExhausted(f"{MAX_NUMBER} builds run on this host; wait until one has finished")
 
     async def clear(self) -> None:
         """Removes the networks that a killed daemon left behind."""

@@ -1,10 +1,10 @@
 """Runs the `RUN` steps of a build in containers with the same restrictions as tasks.
 
 buildah starts these containers, but instead of the OCI runtime it calls our script. For each new container the script
-runs `step_runtime`. That program replaces buildah's settings for namespaces, capabilities, system calls, devices and
-control groups with those of a task with default settings.
+runs `step_runtime`. It replaces buildah's settings for namespaces, capabilities, system calls, devices and
+cgroups with those of a task with default settings.
 
-When a build ends, all processes that its steps left running are killed.
+When a build finishes, all processes that its steps left running are killed.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from agent.runtime.users import Identity
 
 log = logging.getLogger(__name__)
 
-_GROUP_ATTEMPTS = 200
-_GROUP_WAIT = 0.02  # seconds
+_CGROUP_ATTEMPTS = 200
+_CGROUP_RETRY_DELAY = 0.02  # seconds
 # Settings of the process that the step itself decides.
-_OF_THE_STEP = ("args", "env", "cwd", "user", "terminal")
+_SET_BY_STEP = ("args", "env", "cwd", "user", "terminal")
 
 
 def confinement(facts: HostFacts, network_namespace: Path | None, cgroup_path: str) -> dict[str, Any]:
@@ -53,14 +53,14 @@ def confinement(facts: HostFacts, network_namespace: Path | None, cgroup_path: s
         log_path=Path("/"),
     )
     document = specification(settings, Identity(0, 0, (), "/"), facts, cgroup_path).document
-    process = {name: value for name, value in document["process"].items() if name not in _OF_THE_STEP}
+    process = {name: value for name, value in document["process"].items() if name not in _SET_BY_STEP}
     return {"process": process, "linux": document["linux"], "mounts": document["mounts"]}
 
 
 class Steps:
     """Prepares the containers for the build steps of one node.
 
-    `run_dir` holds the network namespaces of builds. Their control groups are created below `cgroup_parent`. The
+    `run_dir` holds the network namespaces of builds. Their cgroups are created below `cgroup_parent`. The
     AppArmor profile must already be loaded.
     """
 
@@ -100,25 +100,25 @@ class Steps:
                     *("--network", *joining),
                 ]
             finally:
-                await asyncio.shield(self._end(group))
+                await asyncio.shield(self._remove_cgroup(group))
 
     async def clear(self) -> None:
-        """Removes processes, control groups and networks that the builds of an earlier daemon left."""
+        """Removes processes, cgroups and networks that the builds of an earlier daemon left."""
         try:
             for namespace in self._directory.glob("*"):
-                await self._end(_group(namespace))
+                await self._remove_cgroup(_group(namespace))
             await self._networks.clear()
         except (SwarmError, OSError) as error:
-            log.warning("what an earlier build left cannot be removed: %s", error)
+            log.warning("cannot clean up after an earlier build: %s", error)
 
-    async def _end(self, group: str) -> None:
+    async def _remove_cgroup(self, group: str) -> None:
         hierarchies = cgroups.hierarchies()
-        for _ in range(_GROUP_ATTEMPTS):
+        for _ in range(_CGROUP_ATTEMPTS):
             cgroups.kill(hierarchies, self._cgroup_parent, group)
             if cgroups.remove(hierarchies, self._cgroup_parent, group):
                 return
-            await asyncio.sleep(_GROUP_WAIT)
-        raise InternalError(f"the control group {group} stays busy; processes of a build do not end")
+            await asyncio.sleep(_CGROUP_RETRY_DELAY)
+        raise InternalError(f"the cgroup {group} is still busy; processes of a build do not exit")
 
 
 def _group(namespace: Path) -> str:

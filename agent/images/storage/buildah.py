@@ -41,13 +41,13 @@ BUILD_TIMEOUT = 3600.0
 LOGIN_TIMEOUT = 20.0  # to ask a registry whether it accepts a login
 LOCAL_TIMEOUT = 120.0  # for commands that need no registry
 WRITING = ("build", "pull")  # commands that add images; `load` pulls from an archive
-ROOM_PERIOD = 0.1  # seconds between two checks of the disk; a hostile archive can unpack to a GiB in a second
+DISK_CHECK_INTERVAL = 0.1  # seconds between two checks of the disk; a hostile archive can unpack to a GiB in a second
 MAX_LINE = 64 * 1024
-_COMPLAINT_LINES = 12
+_STDERR_LINES = 12
 # If these lead to no file, buildah fails even without a registry. `Logins` reads the files and passes their logins on.
 _LOGIN_VARIABLES = ("DOCKER_CONFIG", "REGISTRY_AUTH_FILE")
 
-Explained = Callable[[str, str], SwarmError]  # (subject, buildah's error output) → the error to raise
+ToError = Callable[[str, str], SwarmError]  # (subject, buildah's error output) → the error to raise
 
 
 class Buildah:
@@ -170,11 +170,11 @@ class Buildah:
         subject: str,
         *,
         timeout: float = LOCAL_TIMEOUT,
-        explained: Explained = explain,
+        to_error: ToError = explain,
     ) -> str:
-        """Runs buildah to its end and returns its stdout. If it fails, raises the error from `explained`."""
-        said = self.lines(driver, words, subject, timeout=timeout, only_stdout=True, explained=explained)
-        return "\n".join([line async for line in said])
+        """Runs buildah to completion and returns its stdout. If it fails, raises the error from `to_error`."""
+        output = self.lines(driver, words, subject, timeout=timeout, only_stdout=True, to_error=to_error)
+        return "\n".join([line async for line in output])
 
     async def lines(
         self,
@@ -185,12 +185,12 @@ class Buildah:
         timeout: float,
         only_stdout: bool = False,
         environment: Mapping[str, str] | None = None,
-        explained: Explained = explain,
+        to_error: ToError = explain,
         directory: Path | None = None,
     ) -> AsyncGenerator[str, None]:
         """Runs buildah and yields its output line by line. Kills it with its children if the caller stops iterating.
 
-        `environment` is added to ours, and `directory` is the working directory. If buildah fails, `explained` gets
+        `environment` is added to ours, and `directory` is the working directory. If buildah fails, `to_error` gets
         `subject` and the last lines of stderr and returns the error to raise.
         """
         arguments = ["buildah", *self._global_options(driver), *words]
@@ -218,14 +218,14 @@ class Buildah:
                 raise ResourceExhausted(f"{subject}: the program `buildah` could not be started: {reason}") from error
             raise
         queue: asyncio.Queue[str | None] = asyncio.Queue(1000)
-        complaints: list[str] = []
+        stderr_lines: list[str] = []
 
         async def pump(stream: asyncio.StreamReader, show: bool) -> None:
             async for line in _lines(stream):
                 for part in separated(line) if stream is process.stderr else [line]:
                     if stream is process.stderr:
-                        complaints.append(part)
-                        del complaints[:-_COMPLAINT_LINES]
+                        stderr_lines.append(part)
+                        del stderr_lines[:-_STDERR_LINES]
                     shown = ErrorLine(progress_of(part)) if stream is process.stderr else part
                     if show and shown:
                         await queue.put(shown)
@@ -236,7 +236,7 @@ class Buildah:
             asyncio.ensure_future(pump(process.stdout, True)),
             asyncio.ensure_future(pump(process.stderr, not only_stdout)),
         ]
-        tasks = [*pumps, asyncio.ensure_future(self._keep_room(process, words[0], complaints))]
+        tasks = [*pumps, asyncio.ensure_future(self._watch_disk(process, words[0], stderr_lines))]
         # The timeout must not surround the `yield`, because it would interrupt the caller's code.
         deadline = asyncio.get_running_loop().time() + timeout
         try:
@@ -252,36 +252,36 @@ class Buildah:
                 code = await process.wait()
         except TimeoutError:
             raise DeadlineExceeded(
-                f"{subject}: `buildah {words[0]}` did not end within {timeout:g} s and was killed"
+                f"{subject}: `buildah {words[0]}` did not finish within {timeout:g} s and was killed"
             ) from None
         finally:
             for task in tasks:
                 task.cancel()
-            await asyncio.shield(_end(process))
+            await asyncio.shield(_kill(process))
             shutil.rmtree(temporary, ignore_errors=True)
         if code != 0:
-            raise await self._tidied(driver, words[0], explained(subject, "\n".join(complaints)))
+            raise await self._after_failure(driver, words[0], to_error(subject, "\n".join(stderr_lines)))
 
-    async def _keep_room(self, process: asyncio.subprocess.Process, command: str, complaints: list[str]) -> None:
-        """Kills buildah before it fills the disk, and adds the complaint that it would have had."""
+    async def _watch_disk(self, process: asyncio.subprocess.Process, command: str, stderr_lines: list[str]) -> None:
+        """Kills buildah before it fills the disk, and adds the error that it would have printed."""
         while command in WRITING:
             try:
                 check_room(self._root)
             except ResourceExhausted:
-                complaints.append(f"Error: {self._root}: no space left on device")
+                stderr_lines.append(f"Error: {self._root}: no space left on device")
                 await kill_group(process)
                 return
-            await asyncio.sleep(ROOM_PERIOD)
+            await asyncio.sleep(DISK_CHECK_INTERVAL)
 
-    async def _tidied(self, driver: str, command: str, error: SwarmError) -> SwarmError:
-        """Returns `error`. If the disk had no room, it first deletes the unfinished layer, as any command on the store does."""
+    async def _after_failure(self, driver: str, command: str, error: SwarmError) -> SwarmError:
+        """Returns `error`. If the disk was full, it first deletes the unfinished layer, as any command on the store does."""
         if command in WRITING and isinstance(error, ResourceExhausted):
             with contextlib.suppress(SwarmError):
                 await self.run(driver, ["images", "--quiet"], "the images")
         return error
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
+async def _kill(process: asyncio.subprocess.Process) -> None:
     """Kills buildah if it still runs, and the background processes that build steps started."""
     await kill_group(process)
     with contextlib.suppress(ProcessLookupError):

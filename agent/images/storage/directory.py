@@ -1,4 +1,4 @@
-"""The image store's directory, and buildah, which changes it. All operations on images share these."""
+"""The state that all image operations share: the store's directory, buildah, credentials and the prune lock."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from agent.host import disk
 from agent.images.messages import explain
 from agent.images.reference import Reference, parse
 from agent.images.registry.credentials import Logins
-from agent.images.storage.buildah import Buildah, Explained
+from agent.images.storage.buildah import Buildah, ToError
 from agent.images.storage.layers import Layers
-from agent.images.storage.pruning import Traffic
+from agent.images.storage.pruning import PruneLock
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
 
 
 class Storage:
-    """For one state directory. `prepare` is called once, before the first use.
+    """The image storage of one state directory. `prepare` is called once, before the first use.
 
     `default_registry` is HOST[:PORT], or "", or a function that returns one of these.
     """
@@ -39,9 +39,9 @@ class Storage:
         self.directory = state_dir / "images"
         self.buildah = Buildah(self.directory, run_dir / "images", tls)
         self.logins = Logins()
-        self.traffic = Traffic()
+        self.prune_lock = PruneLock()
         self._rootfs_directory = state_dir / "rootfs"
-        self._lasting_directory = state_dir / "engine" / "rootfs"
+        self._standalone_directory = state_dir / "engine" / "rootfs"
         self._default_registry = default_registry
         self._prepare = prepare
         self._store: tuple[Layers, RootFilesystems] | None = None
@@ -52,49 +52,49 @@ class Storage:
         self._default_registry = name
 
     def reference(self, text: str) -> Reference:
-        """The full name that `text` means."""
+        """Expands `text` to a fully qualified reference."""
         chosen = self._default_registry
         self.buildah.default_registry = chosen if isinstance(chosen, str) else chosen()
         return parse(text, self.buildah.default_registry)
 
     async def open(self) -> tuple[Layers, RootFilesystems]:
-        """What is stored. Creates the directories if they are not there."""
+        """Returns the layers and root filesystems. Creates missing directories."""
         async with self._opening:
             if self._store is None:
                 try:
                     self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-                    for directory in (self._rootfs_directory, self._lasting_directory):
+                    for directory in (self._rootfs_directory, self._standalone_directory):
                         directory.mkdir(parents=True, exist_ok=True, mode=0o711)
                 except OSError as error:
                     raise disk_error(error, self.directory) from error
                 self.buildah.forget_logins()
                 await self._prepare()
                 layers = Layers(self.directory, await choose_driver(self.directory, self._rootfs_directory))
-                self._store = layers, RootFilesystems(self._rootfs_directory, layers, self._lasting_directory)
+                self._store = layers, RootFilesystems(self._rootfs_directory, layers, self._standalone_directory)
             return self._store
 
-    async def moving(
+    async def stream(
         self,
         words: list[str],
         subject: str,
         timeout: float,
         *,
         environment: Mapping[str, str] | None = None,
-        explained: Explained = explain,
+        to_error: ToError = explain,
         directory: Path | None = None,
     ) -> AsyncGenerator[str, None]:
         """Runs a buildah command and yields its output. No images are pruned meanwhile."""
         layers, _ = await self.open()
-        said = self.buildah.lines(
+        output = self.buildah.lines(
             layers.driver,
             words,
             subject,
             timeout=timeout,
             environment=environment,
-            explained=explained,
+            to_error=to_error,
             directory=directory,
         )
-        async with self.traffic.moving(), aclosing(said) as lines:
+        async with self.prune_lock.shared(), aclosing(output) as lines:
             async for line in lines:
                 yield line
 

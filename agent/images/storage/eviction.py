@@ -25,24 +25,24 @@ log = logging.getLogger(__name__)
 class _Images(Protocol):
     directory: Path
 
-    async def make_room(self, is_enough: Callable[[], bool]) -> Pruned: ...
+    async def evict(self, is_enough: Callable[[], bool]) -> Pruned: ...
 
 
-async def keep_room(images: _Images, high: int, low: int) -> None:
+async def evict_when_full(images: _Images, high: int, low: int) -> None:
     """Checks the disk with the images until cancelled.
 
     If `high` percent are in use, removes images until at most `low` percent are."""
     while high < 100:
-        await make_room_once(images, lambda: used_percent(images.directory), high, low)
+        await evict_once(images, lambda: used_percent(images.directory), high, low)
         await asyncio.sleep(PERIOD)
 
 
-async def make_room_once(images: _Images, used: Callable[[], float], high: int, low: int) -> None:
+async def evict_once(images: _Images, used: Callable[[], float], high: int, low: int) -> None:
     before = used()
     if before < high:
         return
     try:
-        pruned = await images.make_room(lambda: used() <= low)
+        pruned = await images.evict(lambda: used() <= low)
     except SwarmError as error:
         log.warning("the disk is %.0f %% full, and images cannot be removed now: %s", before, error)
         return

@@ -29,7 +29,7 @@ from agent.images.interface import Image, ImageConfig, ImageDetails, StoredImage
 # An image that a user removed while containers use it is kept under a name with this prefix. Users do not see
 # these names.
 KEPT = "localhost/swarm-kept/"
-# buildah gives every image from a directory a name. Nobody sees names with this part below `localhost`.
+# buildah gives every image from a directory a name. Names with this part below `localhost` are hidden.
 NAMELESS = "swarm-nameless"
 
 
@@ -91,7 +91,7 @@ class Layers:
         except OSError:
             return 0.0
 
-    def note_use(self, image_id: str) -> None:
+    def record_use(self, image_id: str) -> None:
         """Records that the image was used now."""
         with suppress(OSError):
             os.utime(self._images_directory / image_id)
@@ -103,9 +103,9 @@ class Layers:
     def by_digest(self, digest: str) -> Record | None:
         return next((record for record in self.records() if record.has_digest(digest)), None)
 
-    def by_id(self, beginning: str) -> Record | None:
-        """Finds an image by its id or by a unique beginning of it."""
-        found = [record for record in self.records() if record.id.startswith(beginning)]
+    def by_id(self, prefix: str) -> Record | None:
+        """Finds an image by its id or by a unique prefix."""
+        found = [record for record in self.records() if record.id.startswith(prefix)]
         return found[0] if len(found) == 1 else None
 
     def image(self, record: Record, reference: str, digest: str = "") -> Image:
@@ -123,7 +123,7 @@ class Layers:
         try:
             return parse_configuration(self._document(image_id))
         except (TypeError, ValueError, AttributeError) as error:  # the configuration is untrusted
-            raise _damaged(image_id, f"its configuration cannot be understood: {error}") from error
+            raise _damaged(image_id, f"its configuration cannot be parsed: {error}") from error
 
     def _document(self, image_id: str) -> dict[str, Any]:
         key = base64.b64encode(f"sha256:{image_id}".encode()).decode()
@@ -133,7 +133,7 @@ class Layers:
         except (OSError, ValueError) as error:
             raise _damaged(image_id, error) from error
         if not isinstance(document, dict):
-            raise _damaged(image_id, "its configuration is no object")
+            raise _damaged(image_id, "its configuration is not an object")
         return document
 
     def details(self, record: Record) -> ImageDetails:
@@ -231,7 +231,7 @@ def chain(layer: str, sizes: Mapping[str, tuple[str, int]]) -> Iterator[str]:
 def _unreadable(path: Path, error: Exception) -> InternalError:
     if isinstance(error, OSError):
         return InternalError(f"the image store's file {path} cannot be read: {error.strerror}")
-    return InternalError(f"the image store's file {path} cannot be understood: {error!r}")
+    return InternalError(f"the image store's file {path} cannot be parsed: {error!r}")
 
 
 def _damaged(image_id: str, reason: object) -> InternalError:

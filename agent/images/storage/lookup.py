@@ -1,4 +1,4 @@
-"""Finds stored images by what users write: a name, a digest, an id or the beginning of an id.
+"""Finds stored images by what users write: a name, a digest, an id or an id prefix.
 
 `parse` turns a name into a full reference; it knows the default registry.
 """
@@ -27,7 +27,7 @@ def by_reference(layers: Layers, wanted: Reference) -> Record | None:
 
 
 def by_text(layers: Layers, text: str, parse: Parse) -> Record:
-    """Finds an image by its id, a unique beginning of its id, or a name. Raises NotFound."""
+    """Finds an image by its id, a unique id prefix, or a name. Raises NotFound."""
     return by_id_or_name(layers, text, parse)[0]
 
 
@@ -79,18 +79,18 @@ def by_id_or_name(layers: Layers, text: str, parse: Parse) -> tuple[Record, Refe
 
 
 def _by_id(layers: Layers, text: str) -> Record | None:
-    """Returns the image if `text` is its id or the beginning of its id, else None.
+    """Returns the image if `text` is its id or a prefix of its id, else None.
 
     Raises NotFound if no image matches and `text` cannot be a name.
     """
-    beginning = image_id(text)
-    record = layers.by_id(beginning) if beginning else None
+    prefix = image_id(text)
+    record = layers.by_id(prefix) if prefix else None
     if record is not None and (record.visible_names or not record.names):
         return record
-    if beginning and (text != beginning or len(beginning) == _ID_LENGTH):
-        raise NotFound(f"no image on this node has the id {text}; `swarmctl image ls` shows what is")
+    if prefix and (text != prefix or len(prefix) == _ID_LENGTH):
+        raise NotFound(f"no image on this node has the id {text}; `swarmctl image ls` lists the images")
     return None
 
 
 def _unknown(wanted: Reference) -> NotFound:
-    return NotFound(f"image {wanted} is not on this node; `swarmctl image ls` shows what is")
+    return NotFound(f"image {wanted} is not on this node; `swarmctl image ls` lists the images")

@@ -1,9 +1,9 @@
 """Chooses unused images, and makes sure that none is removed while it is needed.
 
-Images are pruned by `swarmctl image prune` and when the disk fills up (`room`). Two rules protect images:
+Images are pruned by `swarmctl image prune` and when the disk fills up (`eviction`). Two rules protect images:
 
 * Images that containers use are never chosen (`unneeded`).
-* Pruning and other image operations exclude each other (`Traffic`). Other operations are pulls, builds, loads, saves
+* Pruning and other image operations exclude each other (`PruneLock`). Other operations are pulls, builds, loads, saves
   and pushes, and the time between fetching an image for a container and mounting it.
 """
 
@@ -70,45 +70,45 @@ def _is_tag(name: str) -> bool:
     return "@" not in name and not name.startswith(KEPT)
 
 
-class Traffic:
+class PruneLock:
     """A lock between pruning and other image operations. The others can run concurrently, but not during pruning."""
 
     def __init__(self) -> None:
-        self._moving = 0
-        self._arrived = asyncio.Event()  # set while no other operation runs
-        self._arrived.set()
-        self._go = asyncio.Event()  # set while no pruning runs
-        self._go.set()
+        self._operations = 0
+        self._idle = asyncio.Event()  # set while no other operation runs
+        self._idle.set()
+        self._not_pruning = asyncio.Event()  # set while no pruning runs
+        self._not_pruning.set()
         self._pruning = asyncio.Lock()
 
     @asynccontextmanager
-    async def moving(self) -> AsyncIterator[None]:
-        """Surrounds an operation that needs images. Waits until pruning has ended. May be nested."""
-        while not self._go.is_set():
-            await self._go.wait()
-        self._moving += 1
-        self._arrived.clear()
+    async def shared(self) -> AsyncIterator[None]:
+        """Surrounds an operation that needs images. Waits until pruning has finished. May be nested."""
+        while not self._not_pruning.is_set():
+            await self._not_pruning.wait()
+        self._operations += 1
+        self._idle.clear()
         try:
             yield
         finally:
-            self._moving -= 1
-            if not self._moving:
-                self._arrived.set()
+            self._operations -= 1
+            if not self._operations:
+                self._idle.set()
 
     @asynccontextmanager
-    async def stopped(self, wait: float = WAIT) -> AsyncIterator[None]:
+    async def exclusive(self, wait: float = WAIT) -> AsyncIterator[None]:
         """Surrounds pruning. Waits until no other operation runs. Raises InUse after `wait` seconds."""
         async with self._pruning:
             try:
                 async with asyncio.timeout(wait):
-                    while self._moving:
-                        await self._arrived.wait()
+                    while self._operations:
+                        await self._idle.wait()
             except TimeoutError:
                 raise InUse(
-                    "images are being pulled, built or sent on this host, and none is removed meanwhile; try again later"
+                    "images are being pulled, built or pushed on this host, so none can be removed now; try again later"
                 ) from None
-            self._go.clear()
+            self._not_pruning.clear()
             try:
                 yield
             finally:
-                self._go.set()
+                self._not_pruning.set()

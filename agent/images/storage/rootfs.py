@@ -1,7 +1,7 @@
 """Creates a writable root filesystem for each container: an overlay mount over the layers of its image.
 
-Those of tasks exist once: after a restart of the host they are made anew. Those of containers that people run by hand keep
-what the container wrote, until they are removed.
+A task's root filesystem does not survive a reboot. That of a standalone container keeps what the container wrote until it
+is removed.
 
 STATE/rootfs/ID or STATE/engine/rootfs/ID contains:
 
@@ -145,7 +145,7 @@ class RootFilesystems:
                     continue  # this root filesystem is being created or removed
                 except OSError as error:
                     raise InternalError(
-                        f"which image the container {place.name} stands on cannot be read: {error.strerror}"
+                        f"cannot read which image container {place.name} uses: {error.strerror}"
                     ) from error
         return users
 

@@ -180,11 +180,11 @@ class FakeImages:
         reference: str,
         digest: str = "",
         logins: OwnLogins = no_logins,
-        tell: Callable[[str], None] = lambda _: None,
+        on_stall: Callable[[str], None] = lambda _: None,
     ) -> Image:
         self.calls.append(f"ensure {reference} {digest}".strip())
         for trouble in self.troubles:
-            tell(trouble)
+            on_stall(trouble)
         if self.pulling is not None:
             await self.pulling.wait()
         if self.error is not None:

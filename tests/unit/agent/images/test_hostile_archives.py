@@ -69,7 +69,7 @@ async def test_an_archive_that_stalls_its_reader_is_given_up(
             await confined.check_root(archive)
 
 
-@pytest.mark.parametrize(("made", "sentence"), [(large_file, "MiB; name what"), (deep, "directories in one another")])
+@pytest.mark.parametrize(("made", "sentence"), [(large_file, "MiB; exclude unneeded"), (deep, "levels of directories")])
 async def test_a_context_that_would_fill_the_disk_is_refused(
     made: Callable[[], bytes], sentence: str, tmp_path: Path
 ) -> None:

@@ -105,15 +105,19 @@ def test_sentences_that_were_run_together_are_separated() -> None:
         (
             'Error: building at STEP "RUN skopeo copy docker://r/x dir:x": exit status 1',
             InternalError,
-            "the step `RUN skopeo copy docker://r/x dir:x` failed: exit status 1 without a word on stderr (buildah loses",
+            "the step `RUN skopeo copy docker://r/x dir:x` failed: exit status 1 with no output on stderr (buildah sometimes",
         ),
         (
             'Error: building at STEP "COPY --from=r/x /a /b": initializing source docker://r/x:1: manifest unknown',
             NotFound,
             "the image r/x:1 that it starts from was not found",
         ),
-        ('cp: x: No space left on device\nError: building at STEP "RUN cp": exit status 1', ResourceExhausted, "room"),
-        ("", InternalError, "without a word"),
+        (
+            'cp: x: No space left on device\nError: building at STEP "RUN cp": exit status 1',
+            ResourceExhausted,
+            "not enough space",
+        ),
+        ("", InternalError, "without an error message"),
     ],
 )
 def test_a_failed_build_names_its_step_and_the_last_words(
@@ -124,5 +128,5 @@ def test_a_failed_build_names_its_step_and_the_last_words(
 
 
 def test_a_here_document_with_variables_gets_advice() -> None:
-    said = 'Error: building at STEP "COPY <<EOF /file": checking on sources under "/c": copier: stat: "/<<EOF": no such file'
-    assert "`RUN cat <<EOF > FILE`" in str(explain_build("the build failed", said))
+    output = 'Error: building at STEP "COPY <<EOF /file": checking on sources under "/c": copier: stat: "/<<EOF": no such file'
+    assert "`RUN cat <<EOF > FILE`" in str(explain_build("the build failed", output))

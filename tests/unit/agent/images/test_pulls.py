@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 import pytest
 from swarm.errors import NotFound, SwarmError, Unavailable
 
-from agent.images.pulls import Pulls, Step, Tell, address_of, goes_elsewhere, unreachable, watched
+from agent.images.pulls import OnStall, Pulls, Step, address_of, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import parse
 
 WANTED = parse("registry.test:5000/web:1", "")
@@ -49,11 +49,11 @@ class Registry:
         return self.reason
 
 
-async def steps(said: AsyncIterator[Step], buildah: Buildah, *, until: str = "") -> list[str]:
-    """What is heard, lines and `!trouble`; silence ends when `until` was heard."""
+async def steps(output: AsyncIterator[Step], buildah: Buildah, *, until: str = "") -> list[str]:
+    """What is heard, lines and `!problem`; silence ends when `until` was heard."""
     heard = []
-    async for step in said:
-        heard.append(step.line if step.trouble is None else f"!{step.trouble}")
+    async for step in output:
+        heard.append(step.line if step.problem is None else f"!{step.problem}")
         if until and heard[-1].startswith(until):
             buildah.go_on.set()
     return heard
@@ -61,7 +61,7 @@ async def steps(said: AsyncIterator[Step], buildah: Buildah, *, until: str = "")
 
 async def test_a_registry_that_answers_is_neither_tried_nor_complained_about() -> None:
     buildah, registry = Buildah("Trying to pull", "Getting image source signatures", None, "Copying blob"), Registry()
-    heard = steps(watched(buildah.lines(), WANTED, registry, patience=0), buildah)
+    heard = steps(watched(buildah.lines(), WANTED, registry, stall_timeout=0), buildah)
     listening = asyncio.ensure_future(heard)
     buildah.go_on.set()
     assert await listening == ["Trying to pull", "Getting image source signatures", "Copying blob"]
@@ -70,21 +70,21 @@ async def test_a_registry_that_answers_is_neither_tried_nor_complained_about() -
 
 async def test_silence_is_told_and_over_once_the_registry_answers() -> None:
     buildah, registry = Buildah("Trying to pull", None, "Getting image source signatures"), Registry()
-    heard = await steps(watched(buildah.lines(), WANTED, registry, patience=0.01), buildah, until="!")
+    heard = await steps(watched(buildah.lines(), WANTED, registry, stall_timeout=0.01), buildah, until="!")
     assert heard == ["Trying to pull", f"!{NOT_YET}", "Getting image source signatures", "!"]
 
 
 async def test_a_registry_that_cannot_be_reached_either_way_is_given_up_and_buildah_ended() -> None:
     buildah, registry = Buildah("Trying to pull", None), Registry("no route to host")
     with pytest.raises(Unavailable, match=r"registry\.test:5000/web:1: the registry cannot be reached: no route"):
-        await steps(watched(buildah.lines(), WANTED, registry, patience=0.01), buildah)
+        await steps(watched(buildah.lines(), WANTED, registry, stall_timeout=0.01), buildah)
     assert registry.tried == 1 and buildah.ended
 
 
 async def test_a_slow_registry_is_tried_once_and_then_waited_for() -> None:
     buildah, registry = Buildah("Trying to pull", None, "Copying blob"), Registry()
-    said = watched(buildah.lines(), WANTED, registry, patience=0.01)
-    listening = asyncio.ensure_future(steps(said, buildah))
+    output = watched(buildah.lines(), WANTED, registry, stall_timeout=0.01)
+    listening = asyncio.ensure_future(steps(output, buildah))
     await registry.asked.wait()
     for _ in range(20):
         await asyncio.sleep(0)
@@ -105,9 +105,9 @@ async def test_the_reason_of_each_attempt_is_told_while_the_next_is_made() -> No
 
 async def test_whoever_leaves_ends_buildah() -> None:
     buildah = Buildah("Trying to pull", None)
-    said = watched(buildah.lines(), WANTED, Registry(), patience=60)
-    assert (await anext(said)).line == "Trying to pull"
-    await said.aclose()
+    output = watched(buildah.lines(), WANTED, Registry(), stall_timeout=60)
+    assert (await anext(output)).line == "Trying to pull"
+    await output.aclose()
     assert buildah.ended
 
 
@@ -115,7 +115,7 @@ async def test_all_who_wait_for_one_pull_hear_its_trouble_also_those_who_came_la
     begun, finish = asyncio.Event(), asyncio.Event()
     pulls = 0
 
-    async def pull(wanted: object, auth: str, tell: Tell) -> None:
+    async def pull(wanted: object, auth: str, tell: OnStall) -> None:
         nonlocal pulls
         pulls += 1
         tell("slow")
@@ -138,7 +138,7 @@ async def test_all_who_wait_for_one_pull_hear_its_trouble_also_those_who_came_la
 async def test_a_pull_ends_with_the_last_who_waits_and_the_next_begins_anew() -> None:
     ended = 0
 
-    async def pull(wanted: object, auth: str, tell: Tell) -> None:
+    async def pull(wanted: object, auth: str, tell: OnStall) -> None:
         nonlocal ended
         try:
             await asyncio.Event().wait()
@@ -159,7 +159,7 @@ async def test_a_pull_ends_with_the_last_who_waits_and_the_next_begins_anew() ->
 
 
 async def test_a_failed_pull_fails_all_who_wait() -> None:
-    async def pull(wanted: object, auth: str, tell: Tell) -> None:
+    async def pull(wanted: object, auth: str, tell: OnStall) -> None:
         raise NotFound("gone")
 
     joined = Pulls(pull)
@@ -211,4 +211,4 @@ async def test_a_port_is_tried() -> None:
     ],
 )
 def test_when_the_registrys_own_address_says_nothing(text: str, environment: dict[str, str], elsewhere: bool) -> None:
-    assert goes_elsewhere(parse("a.lan/web:1"), [text], environment) is elsewhere
+    assert uses_proxy_or_mirror(parse("a.lan/web:1"), [text], environment) is elsewhere

@@ -168,7 +168,7 @@ async def test_what_is_no_archive_is_refused(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("context", "sentence"),
     [
-        (gzip.compress(tar_of(("run", bytes(range(256)) * 64)), 0)[:-9000], "cut short"),
+        (gzip.compress(tar_of(("run", bytes(range(256)) * 64)), 0)[:-9000], "truncated"),
         (tar_of(("run", b"x"), more={"path": "a\0b"}), "null byte"),
         (tar_of(("run", b"x"), more={"mtime": "1e400"}), "out of range"),
     ],
@@ -190,9 +190,9 @@ async def test_an_upload_leaves_room_for_the_daemons_of_its_host(
 ) -> None:
     monkeypatch.setattr(disk, "RESERVE", 1.0)
     monkeypatch.setattr(disk, "MAX_RESERVE", 1 << 60)
-    with pytest.raises(ResourceExhausted, match="not enough room on the disk"):
+    with pytest.raises(ResourceExhausted, match="not enough space on the disk"):
         await archives.receive(pieces(b"x"), tmp_path / "file", 1 << 30)
-    with pytest.raises(ResourceExhausted, match="not enough room on the disk"):
+    with pytest.raises(ResourceExhausted, match="not enough space on the disk"):
         contexts.unpack(io.BytesIO(tar_of(("run", b"x"))), tmp_path)
 
 

@@ -230,13 +230,13 @@ async def test_if_no_mirror_has_the_image_the_registry_says_why() -> None:
 
 
 @pytest.mark.parametrize(
-    "trouble", [Reply(500), Reply(body=b"{"), Reply(body=b"[" * 100_000), Reply(body=b" " * (5 << 20))]
+    "problem", [Reply(500), Reply(body=b"{"), Reply(body=b"[" * 100_000), Reply(body=b" " * (5 << 20))]
 )
-async def test_a_digest_without_platforms_is_still_a_digest(trouble: Reply) -> None:
+async def test_a_digest_without_platforms_is_still_a_digest(problem: Reply) -> None:
     digest = digest_of(INDEX)
 
     def answer(asked: Asked) -> Reply:
-        return trouble if asked.method == "GET" else Reply(headers=(("Docker-Content-Digest", digest),))
+        return problem if asked.method == "GET" else Reply(headers=(("Docker-Content-Digest", digest),))
 
     with site(answer) as hub:
         assert await look_up(f"{hub.address}/web:1") == Found(digest, ())

@@ -109,7 +109,7 @@ async def test_what_would_fill_the_disk_ends_and_what_frees_it_goes_on(
     program.write_text('#!/bin/sh\ncase "$*" in *pull*) sleep 5; echo unpacked ;; *) echo done ;; esac\n')
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{program.parent}:{os.environ['PATH']}")
-    with pytest.raises(ResourceExhausted, match=r"sent.tar: there is not enough room on the disk of .*/images; free"):
+    with pytest.raises(ResourceExhausted, match=r"sent.tar: there is not enough space on the disk of .*/images; free"):
         await buildah.run("vfs", ["pull", "docker-archive:sent.tar"], "the archive sent.tar")
     assert await buildah.run("vfs", ["rmi", "w"], "image w") == "done"
 

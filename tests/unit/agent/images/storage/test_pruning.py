@@ -12,9 +12,9 @@ from swarm.errors import InUse
 
 from agent.images.interface import Pruned
 from agent.images.storage import eviction
-from agent.images.storage.eviction import make_room_once
+from agent.images.storage.eviction import evict_once
 from agent.images.storage.layers import KEPT, Record
-from agent.images.storage.pruning import Traffic, nameless, replaceable, unneeded
+from agent.images.storage.pruning import PruneLock, nameless, replaceable, unneeded
 from agent.images.storage.usage import disk_usage
 from agent.images.store import BuildahImages
 
@@ -102,7 +102,7 @@ class FullDisk:
         self.used = used
         self.asked = 0
 
-    async def make_room(self, is_enough: Callable[[], bool]) -> Pruned:
+    async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
         self.asked += 1
         while not is_enough():
             self.used -= 5
@@ -112,7 +112,7 @@ class FullDisk:
 @pytest.mark.parametrize(("used", "left"), [(84, 84), (85, 80), (97, 77)])
 async def test_images_go_from_the_high_threshold_down_to_the_low_one(used: float, left: float) -> None:
     disk = FullDisk(used)
-    await make_room_once(disk, lambda: disk.used, 85, 80)
+    await evict_once(disk, lambda: disk.used, 85, 80)
     assert (disk.used, disk.asked) == (left, used != left)
 
 
@@ -127,24 +127,24 @@ async def test_the_disk_of_the_images_counts_also_if_it_is_not_that_of_the_state
     asked = list[Path]()
     monkeypatch.setattr(eviction, "used_percent", lambda directory: asked.append(directory) or 0.0)
     images = BuildahImages(tmp_path, tmp_path / "run", tmp_path)
-    watching = asyncio.create_task(eviction.keep_room(images, 85, 80))
+    watching = asyncio.create_task(eviction.evict_when_full(images, 85, 80))
     await settle()
     watching.cancel()
     assert asked == [tmp_path / "images"]
 
 
 async def test_pruning_waits_for_what_moves_and_what_would_move_waits_for_pruning() -> None:
-    traffic, order = Traffic(), list[str]()
+    prune_lock, order = PruneLock(), list[str]()
     arrive, finish = asyncio.Event(), asyncio.Event()
 
     async def move(name: str, until: asyncio.Event) -> None:
-        async with traffic.moving(), traffic.moving():
+        async with prune_lock.shared(), prune_lock.shared():
             order.append(f"{name} moves")
             await until.wait()
         order.append(f"{name} arrived")
 
     async def prune() -> None:
-        async with traffic.stopped():
+        async with prune_lock.exclusive():
             order.append("prunes")
             await finish.wait()
         order.append("pruned")
@@ -169,27 +169,27 @@ async def test_pruning_waits_for_what_moves_and_what_would_move_waits_for_prunin
 
 
 async def test_pruning_gives_up_where_images_keep_moving_and_can_be_repeated() -> None:
-    traffic = Traffic()
-    async with traffic.moving():
+    prune_lock = PruneLock()
+    async with prune_lock.shared():
         with pytest.raises(InUse, match="being pulled"):
-            async with traffic.stopped(wait=0):
+            async with prune_lock.exclusive(wait=0):
                 pytest.fail("pruned what moves")
-    async with traffic.stopped():
+    async with prune_lock.exclusive():
         pass
-    async with asyncio.timeout(20), traffic.moving():
+    async with asyncio.timeout(20), prune_lock.shared():
         pass
 
 
 async def test_whoever_is_interrupted_holds_nothing_up() -> None:
-    traffic = Traffic()
-    for held in (traffic.moving(), traffic.stopped()):
+    prune_lock = PruneLock()
+    for held in (prune_lock.shared(), prune_lock.exclusive()):
         with pytest.raises(OSError, match="broken"):
             async with held:
                 raise OSError("broken")
-    async with asyncio.timeout(20), traffic.stopped():
-        waiting = asyncio.ensure_future(traffic.moving().__aenter__())
+    async with asyncio.timeout(20), prune_lock.exclusive():
+        waiting = asyncio.ensure_future(prune_lock.shared().__aenter__())
         await settle()
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
-    async with asyncio.timeout(20), traffic.stopped():
+    async with asyncio.timeout(20), prune_lock.exclusive():
         pass

@@ -49,7 +49,7 @@ def test_a_container_whose_image_cannot_be_read_is_not_overlooked(
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr(Path, "read_text", refused)
-    with pytest.raises(InternalError, match="cannot be read: Too many open files"):
+    with pytest.raises(InternalError, match="uses: Too many open files"):
         filesystems.image_users()
 
 

@@ -29,7 +29,7 @@ from swarm.errors import (
 from agent.host import mounting
 from agent.images import archives
 from agent.images.build.builder import find_instructions
-from agent.images.messages import explain
+from agent.images.messages import NoVariant, explain
 from agent.images.registry.credentials import check_auth
 from agent.images.storage.layers import KEPT, Layers, parse_configuration
 from agent.images.storage.rootfs import RootFilesystems
@@ -204,7 +204,7 @@ def test_damage_is_told(tmp_path: Path) -> None:
     with pytest.raises(InternalError, match="damaged"):
         layers.lower_directories("top")
     (tmp_path / "overlay-images/images.json").write_text("{")
-    with pytest.raises(InternalError, match="cannot be understood"):
+    with pytest.raises(InternalError, match="cannot be parsed"):
         layers.records()
 
 
@@ -263,11 +263,11 @@ def test_an_empty_configuration_has_defaults() -> None:
         (
             "Error: write /v/images/tmp/x: no space left on device",
             ResourceExhausted,
-            "room on the disk of /v/images/tmp/x",
+            "space on the disk of /v/images/tmp/x",
         ),
-        ("Error: no image found in manifest list for architecture s390x", FailedPrecondition, "architecture"),
+        ("Error: no image found in manifest list for architecture s390x", NoVariant, "architecture"),
         ('time="x" level=warning msg="odd"\nError: something else', InternalError, "image w: something else"),
-        ("", InternalError, "without a word"),
+        ("", InternalError, "without an error message"),
     ],
 )
 def test_what_buildah_says_becomes_an_error(complaint: str, kind: type[SwarmError], sentence: str) -> None:
@@ -279,7 +279,7 @@ def test_a_name_is_not_taken_for_a_complaint() -> None:
     """`docker.io/acme/geofence` has no variant for this host: "the registry cannot be reached", of which the letters eof in the
     name were the only sign."""
     complaint = "Error: choosing image docker://acme/geofence: no image found in manifest list for architecture x"
-    assert type(explain("image w", complaint)) is FailedPrecondition
+    assert type(explain("image w", complaint)) is NoVariant
     for complaint in (
         'Error: pinging: Get "https://reg/v2/": EOF',
         "Error: reading blob sha256:1: unexpected EOF",
@@ -354,7 +354,7 @@ def test_archives_of_strangers_do_not_fill_the_memory(tmp_path: Path, monkeypatc
 )
 def test_what_is_no_archive_of_images_is_told(tmp_path: Path, data: bytes, reason: str) -> None:
     (tmp_path / "file").write_bytes(data)
-    with pytest.raises(InvalidArgument, match=rf"no archive of images: {reason}.*image save"):
+    with pytest.raises(InvalidArgument, match=rf"not an image archive: {reason}.*image save"):
         archives.names(opened(tmp_path / "file"))
 
 
@@ -364,11 +364,11 @@ def test_cut_off_and_foreign_tar_files_are_told(tmp_path: Path) -> None:
     whole = path.read_bytes()
     for cut in (whole[:20_000], gzip.compress(whole)[:20_000]):
         path.write_bytes(cut)
-        with pytest.raises(InvalidArgument, match="it is cut short"):
+        with pytest.raises(InvalidArgument, match="it is truncated"):
             archives.names(opened(path))
     for value in (1, [1], {"a": 1}, [{"RepoTags": 5}]):
         write_archive(path, {"manifest.json": json.dumps(value).encode()})
-        with pytest.raises(InvalidArgument, match="is no list of images"):
+        with pytest.raises(InvalidArgument, match="is not a list of images"):
             archives.names(opened(path))
     write_archive(path, {"etc/passwd": b""})
     with pytest.raises(InvalidArgument, match=r"neither manifest.json nor index.json; .*image import"):
@@ -378,14 +378,14 @@ def test_cut_off_and_foreign_tar_files_are_told(tmp_path: Path) -> None:
 def test_a_list_of_lists_of_lists_is_told(tmp_path: Path) -> None:
     """`image load` of such an archive: "the node daemon failed unexpectedly"."""
     write_archive(tmp_path / "tar", {"manifest.json": b"[" * 100_000})
-    with pytest.raises(InvalidArgument, match="is no list of images"):
+    with pytest.raises(InvalidArgument, match="is not a list of images"):
         archives.names(opened(tmp_path / "tar"))
 
 
 @pytest.mark.parametrize(("data", "reason"), [(b"", "it is empty"), (b"hello", "it is not a tar file")])
 def test_what_is_no_root_filesystem_becomes_no_image(tmp_path: Path, data: bytes, reason: str) -> None:
     (tmp_path / "root").write_bytes(data)
-    with pytest.raises(InvalidArgument, match=f"no root filesystem: {reason}"):
+    with pytest.raises(InvalidArgument, match=f"not a root filesystem: {reason}"):
         archives.check_root(opened(tmp_path / "root"))
 
 
