@@ -1,6 +1,7 @@
-"""Single containers as Docker's JSON has them. Pure.
+"""Containers in Docker's JSON: list, filters and inspect. Pure.
 
-Strict clients refuse a document if a field is missing or has another type. So every answer begins with the defaults below.
+The input is a `LocalContainer`, also for a task (`swarm.task_containers`). Strict clients refuse a document if a field is
+missing or has another type, so every response starts from the defaults below.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ FILTERS = (
     *("id", "name", "label", "label!", "status", "exited", "ancestor", "network", "volume", "health", "is-task"),
     *("before", "since", "expose", "publish", "until", "isolation"),
 )
+NODE_NAME = "com.docker.swarm.node.name"  # a label, for the filter `node`
 CONFIG: Json = {
     "Hostname": "", "Domainname": "", "User": "", "AttachStdin": False, "AttachStdout": False, "AttachStderr": False,
     "ExposedPorts": {}, "Tty": False, "OpenStdin": False, "StdinOnce": False, "Env": [], "Cmd": None, "Image": "",
@@ -57,6 +59,11 @@ HOST_CONFIG: Json = {
 }  # fmt: skip
 HOST_CONFIG_IF_SET = ("Mounts", "Tmpfs", "Sysctls", "StorageOpt", "Init", "Annotations")
 _UNADDRESSED: Json = {"IPv6Gateway": "", "GlobalIPv6Address": "", "GlobalIPv6PrefixLen": 0}
+
+
+def docker_id(each: containers.LocalContainer) -> str:
+    """The id that clients see."""
+    return container_id(each.task_id) if each.task_id else each.id
 
 
 def state_of(each: containers.LocalContainer) -> str:
@@ -104,7 +111,7 @@ def _image_config(each: containers.LocalContainer) -> Json:
 def listed(each: containers.LocalContainer, now: float, *, sizes: bool = False) -> Json:
     """As in `docker ps`."""
     return {
-        "Id": container_id(each.id),
+        "Id": docker_id(each),
         "Names": [f"/{each.name}"],
         "Image": each.spec.task.container.image,
         "ImageID": each.image_id,
@@ -172,6 +179,7 @@ def chosen(
     for state in filters.get("status", ()):
         if state not in STATES:
             raise InvalidArgument(f"invalid filter 'status={state[:80]}': write one of {', '.join(STATES)}")
+    has_name(filters)  # refuses a bad pattern even if there are no containers
     newest = sorted(found, key=lambda each: each.created_at.ToNanoseconds(), reverse=True)
     made = {name: each.created_at.ToNanoseconds() for each in newest for name in (each.name, each.id)}
     wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited", "before", "since"})
@@ -192,7 +200,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         return any(number in numbers and own == protocol for number, own in ports)
 
     fits = {
-        "id": container_id(each.id).startswith,
+        "id": docker_id(each).startswith,
         "status": lambda state: state == state_of(each),
         "exited": lambda code: not is_up(each) and each.HasField("finished_at") and code == str(each.exit_code),
         "ancestor": lambda name: (
@@ -204,6 +212,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         "volume": {place for mount in each.mounts for place in (mount.name, mount.source, mount.target)}.__contains__,
         "health": lambda health: health == (_health_word(each) or "none"),
         "is-task": lambda answer: is_true(answer) == ("com.docker.swarm.task.id" in labels),
+        "node": {labels.get(NODE_NAME), labels.get("com.docker.swarm.node.id")}.__contains__,
         "before": lambda reference: created < created_at(reference),
         "since": lambda reference: created > created_at(reference),
         "expose": lambda port: has_port(_exposed(each), port),
@@ -220,7 +229,7 @@ def inspected(each: containers.LocalContainer, *, sizes: bool = False) -> Json:
     document, state = sent_document(each.spec), state_of(each)
     path, *arguments = each.command or [""]
     return {
-        "Id": container_id(each.id),
+        "Id": docker_id(each),
         "Created": when(each.created_at),
         "Path": path,
         "Args": arguments,

@@ -13,10 +13,11 @@ from swarm.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound
 from swarm.http.connection import RawStream
 from swarm.http.messages import Document
 from swarm.identity.authorization import Action, allowed
-from swarm.ids import container_id
 from swarm.v1 import inside_pb2 as inside
+from swarm.v1.containers_pb2 import LocalContainer
 
 from orchestrator.client import detach_keys
+from orchestrator.docker.containers import docker_id
 from orchestrator.docker.parts import Json, refuse_unknown, understood
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec_client import CommandSession, Connect
@@ -49,6 +50,7 @@ class Command:
 
     opening: inside.Opening  # its reference is the container
     keys: str
+    container_id: str  # as clients see it
     session: CommandSession | None = None  # once it was started
     exit_code: int | None = None
 
@@ -78,9 +80,9 @@ class _Nobody:
 
 
 def exec_routes(
-    prepare: Callable[[Call, inside.Opening], Awaitable[None]], connect: Callable[[Call], Connect]
+    prepare: Callable[[Call, inside.Opening], Awaitable[LocalContainer]], connect: Callable[[Call], Connect]
 ) -> Routes:
-    """`prepare` replaces the container's name in `reference` by its id. It raises SwarmError if it does not run. `connect`
+    """`prepare` returns the request's container, and raises SwarmError if the command cannot run there. `connect`
     finds the service that runs the commands."""
     routes = Routes()
     known: dict[str, Command] = {}
@@ -92,12 +94,13 @@ def exec_routes(
 
     @routes.add("POST", "/containers/{name}/exec", status=201)
     async def create(call: Call) -> Json:
-        command = _read(call.name, await call.json())
-        await prepare(call, command.opening)
+        opening, keys = read_exec(await call.json())
+        container = await prepare(call, opening)
+        opening.reference = container.id
         while len(known) >= MAX_KNOWN:
             del known[next(iter(known))]
         id_ = secrets.token_hex(32)
-        known[id_] = command
+        known[id_] = Command(opening, keys, docker_id(container))
         return {"Id": id_}
 
     @routes.add("POST", "/exec/{name}/start")
@@ -149,11 +152,11 @@ def exec_routes(
     return routes
 
 
-def _read(container: str, body: Json) -> Command:
+def read_exec(body: Json) -> tuple[inside.Opening, str]:
+    """Returns the command and its detach keys. Raises InvalidArgument."""
     with understood("the command"):
         refuse_unknown(body, _KNOWN)
         opening = inside.Opening(
-            reference=container,
             stdin=bool(body.get("AttachStdin")),
             exec=inside.ExecCommand(
                 arguments=body.get("Cmd") or (),
@@ -169,14 +172,14 @@ def _read(container: str, body: Json) -> Command:
             opening.terminal.rows, opening.terminal.columns = body.get("ConsoleSize") or (24, 80)
     if not opening.exec.arguments:
         raise InvalidArgument("No exec command specified")
-    return Command(opening, keys)
+    return opening, keys
 
 
 def _shown(id_: str, command: Command) -> Json:
     words = list(command.opening.exec.arguments)
     return {
         "ID": id_,
-        "ContainerID": container_id(command.opening.reference),
+        "ContainerID": command.container_id,
         "Running": command.session is not None and command.exit_code is None,
         "ExitCode": command.exit_code,
         "OpenStdin": command.opening.stdin,

@@ -6,23 +6,17 @@ managers then replace it.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
-from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from swarm.errors import FailedPrecondition, NotFound
 from swarm.ids import container_id
-from swarm.names import NO_NETWORK, task_labels, task_name
-from swarm.specs.networks import target_of
-from swarm.specs.wording import enum_word
+from swarm.task_containers import as_container
 from swarm.v1 import containers_pb2 as containers
-from swarm.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
     from swarm.v1.containers_pb2_grpc import NodeContainersAsyncStub
-    from swarm.v1.node_pb2 import LocalTask
     from swarm.v1.node_pb2_grpc import LocalNodeAsyncStub
 
 
@@ -75,71 +69,8 @@ class ContainersWithTasks:
 
         found = await self._membership.ListTasks(ListLocalTasksRequest())
         networks = {network.id: network for network in found.networks}
-        return [as_container(each, networks) for each in found.tasks]
+        return [as_container(each.task, each.spec, networks, each.image_id, each.image_config) for each in found.tasks]
 
 
 _ENDS = {"Stop", "Restart", "Signal", "Remove"}
 _CHANGES = {"Start", "Pause", "Unpause", "Rename", "Update", "Changes", "Commit"}
-
-
-def _command(box: types.ContainerSpec, image: Mapping[str, Any]) -> list[str]:
-    if box.command:
-        return [*box.command, *box.args]
-    return [*(image.get("Entrypoint") or ()), *(box.args or image.get("Cmd") or ())]
-
-
-def as_container(each: LocalTask, networks: Mapping[str, types.Network]) -> containers.LocalContainer:
-    """A task in the words of a container that somebody runs by hand."""
-    task, box = each.task, each.spec.task.container
-    status, name = task.status, task_name(task.service_name, task.slot, task.node_id)
-    modes = chain((one.network_id for one in task.attachments), map(target_of, each.spec.task.networks))
-    made = containers.LocalContainer(
-        id=task.id,
-        name=f"{name}.{task.id}",
-        spec=containers.LocalContainerSpec(task=each.spec.task, network_mode=next(modes, NO_NETWORK)),
-        created_at=task.meta.created_at,
-        image_id=each.image_id,
-        image_config=each.image_config,
-        state=containers.LOCAL_CONTAINER_STATE_RUNNING,
-        pid=status.container.pid,
-        started_at=status.running_since if status.HasField("running_since") else status.at,
-        health=containers.LocalHealth(state=status.health),
-        command=_command(box, json.loads(each.image_config or b"{}")),
-        hostname=box.hostname,
-    )
-    made.spec.task.container.labels.update(task_labels(task))
-    if status.state > types.TASK_STATE_RUNNING:  # only its log is left
-        made.state, made.error = containers.LOCAL_CONTAINER_STATE_EXITED, status.error
-        made.exit_code, made.out_of_memory = status.container.exit_code, status.container.out_of_memory
-        made.finished_at.CopyFrom(status.at)
-        made.spec.network_mode = NO_NETWORK
-        return made
-    for port in task.host_ports:
-        made.ports.add(
-            protocol=enum_word(types.PortProtocol.DESCRIPTOR, port.protocol) or "tcp",
-            container_port=port.target_port,
-            host_port=port.published_port,
-            host_ip=port.host_ip,
-        )
-    for one in task.attachments:
-        address, _, prefix = one.address.partition("/")
-        network = networks.get(one.network_id, types.Network())
-        made.endpoints.add(
-            network_id=one.network_id,
-            network=network.spec.name or one.network_id,
-            address=address,
-            prefix_length=int(prefix or 32),
-            gateway=network.gateway,
-            mac=one.mac,
-            aliases=one.aliases,
-        )
-    for mount in box.mounts:
-        is_volume = mount.type == types.MOUNT_TYPE_VOLUME
-        made.mounts.add(
-            type=mount.type,
-            name=mount.source if is_volume else "",
-            source=mount.source,
-            target=mount.target,
-            read_only=mount.read_only,
-        )
-    return made

@@ -190,13 +190,13 @@ async def _waited(call: Call, request: containers.WaitContainerRequest) -> Async
 # --------------------------------------------------------------------------------------------------- commands in containers
 
 
-async def _prepare(call: Call, opening: inside.Opening) -> None:
-    found = await call.node.containers.Get(containers.ContainerRequest(reference=opening.reference))
+async def _prepare(call: Call, opening: inside.Opening) -> containers.LocalContainer:
+    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
     if state_of(found) == "paused":
         raise FailedPrecondition(f"Container {found.name} is paused, unpause the container before exec")
     if not is_up(found):
         raise FailedPrecondition(f"container {found.id} is not running")
-    opening.reference = found.id
+    return found
 
 
 commands = exec_routes(_prepare, lambda call: call.node.inside.Connect)

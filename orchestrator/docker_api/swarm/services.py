@@ -153,8 +153,8 @@ async def task(call: Call) -> Json:
 def _task(call: Call, each: types.Task, spec: types.ServiceSpec, networks: swarm_objects.Networks) -> Json:
     """With the id that its container has in this API's list of containers."""
     found = swarm_objects.task(each, spec, networks)
-    if call.host is not None:
-        found["Status"]["ContainerStatus"]["ContainerID"] = container_id(each.status.container.container_id)
+    if call.host is not None and each.status.container.container_id:
+        found["Status"]["ContainerStatus"]["ContainerID"] = container_id(each.id)
     return found
 
 

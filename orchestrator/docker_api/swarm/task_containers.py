@@ -8,28 +8,26 @@ import time
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 
-from swarm.clock import seconds_of, timestamp
 from swarm.errors import FailedPrecondition, NoSuchContainer, NotFound
-from swarm.filters import has_name
 from swarm.http.messages import Document, HttpError
+from swarm.task_containers import as_container
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import LocalContainer
 
-from orchestrator.docker import tasks
+from orchestrator.docker import usage
+from orchestrator.docker.containers import FILTERS, NODE_NAME, chosen, inspected, is_up, listed
 from orchestrator.docker.parts import Json
-from orchestrator.docker.tasks import Container
-from orchestrator.docker.times import when
+from orchestrator.docker.swarm_objects import Networks
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec import exec_routes
-from orchestrator.docker_api.remote import Managers
 from orchestrator.docker_api.router import Routes, streamed
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.logs import logs_of
 
 routes, elsewhere = Routes(), Routes()
 
-PERIOD = 1.0  # seconds between two measurements
 # Endpoints for a single host. The swarm has its own commands for these.
 _OF_ONE_HOST = {
     "containers": "services create, stop and replace its containers (`docker service`); `swarmctl cp` copies files",
@@ -41,30 +39,22 @@ _OF_ONE_HOST = {
 
 
 @routes.add("GET", "/containers/json")
-async def containers(call: Call) -> list[Json]:
-    filters = call.filters(tasks.FILTERS)
-    has_name(filters)  # refuses a bad pattern even if there are no containers
-    every = call.says("all") or call.says("limit") or filters.keys() & {"status", "exited"}
-    managers = call.managers
-    nodes = {
-        node.id: _name_of(node) async for page in lookup.pages(managers.control.ListNodes, {}) for node in page.nodes
-    }
+async def list_containers(call: Call) -> list[Json]:
+    managers, filters, now = call.managers, call.filters((*FILTERS, "node")), time.time()
+    nodes = {node.id: node async for page in lookup.pages(managers.control.ListNodes, {}) for node in page.nodes}
+    networks = lookup.by_id(await lookup.networks(managers))
     found = [
-        Container(task, spec, nodes.get(task.node_id, ""))
+        _container(task, spec, nodes.get(task.node_id, types.Node()), networks)
         async for task, spec in lookup.tasks_with_specs(managers, {})
         if task.status.container.container_id
     ]
-    networks = lookup.by_id(await lookup.networks(managers))
-    found = [each for each in found if (every or each.is_running) and tasks.is_wanted(each, filters, networks)]
-    found.sort(key=lambda each: seconds_of(each.task.meta.created_at), reverse=True)
-    now = time.time()
-    return [tasks.listed(each, networks, now) for each in found[: max(0, call.number("limit")) or None]]
+    wanted = chosen(found, filters, all_=call.says("all"), limit=call.number("limit"), now=now)
+    return [listed(each, now) for each in wanted]
 
 
 @routes.add("GET", "/containers/{name}/json")
-async def container(call: Call) -> Json:
-    found = await found_container(call.managers, call.name)
-    return tasks.inspected(found, lookup.by_id(await lookup.networks(call.managers)))
+async def inspect(call: Call) -> Json:
+    return inspected(await _find(call))
 
 
 @routes.add("GET", "/images/{image}/json")
@@ -78,13 +68,12 @@ async def not_here(call: Call) -> Json:
 
 @routes.add("GET", "/containers/{name}/top")
 async def top(call: Call) -> Json:
-    found = await running_container(call.managers, call.name)
-    return tasks.processes(await _look(call.managers, found, processes=True))
+    return usage.processes(await _sample(call, await _find_running(call), processes=True))
 
 
 @routes.add("GET", "/containers/{name}/logs")
 async def logs(call: Call) -> Document:
-    return await logs_of(call, (await found_container(call.managers, call.name)).task.id)
+    return await logs_of(call, (await _find(call)).id)
 
 
 @routes.add("GET", "/containers/{name}/stats")
@@ -93,60 +82,66 @@ async def stats(call: Call) -> Document:
 
 
 async def _stats(call: Call) -> AsyncGenerator[bytes, None]:
-    """Once a second, until the container ends. With `stream=0`, once."""
-    found = await running_container(call.managers, call.name)
-    before = None if call.says("one-shot") else await _look(call.managers, found)
+    """One sample a second, until the container exits. With `stream=0`, only one."""
+    found = await _find_running(call)
+    previous = None if call.says("one-shot") else await _sample(call, found)
     yield b""
     while True:
-        if before is not None:
-            await asyncio.sleep(PERIOD)
+        if previous is not None:
+            await asyncio.sleep(usage.PERIOD)
         try:
-            now = await _look(call.managers, found)
+            sample = await _sample(call, found)
         except FailedPrecondition:
             return
-        used = tasks.usage(now, before, found.name, when(timestamp(time.time())))
-        yield json.dumps(used).encode() + b"\n"
+        yield json.dumps(usage.stats(found, sample, previous, time.time())).encode() + b"\n"
         if not call.says("stream", default=True):
             return
-        before = now
+        previous = sample
 
 
-async def _look(managers: Managers, found: Container, *, processes: bool = False) -> inside.TaskUsage:
-    """Raises FailedPrecondition if the container has ended."""
-    answer = await managers.inside.Look(inside.LookRequest(references=[found.task.id], processes=processes))
-    if not answer.tasks:
-        raise FailedPrecondition(" ".join(answer.notices) or f"container {found.name} is not running")
-    return answer.tasks[0]
+async def _sample(call: Call, container: LocalContainer, *, processes: bool = False) -> inside.LookResponse:
+    """Raises FailedPrecondition if the container has exited."""
+    sample = await call.managers.inside.Look(inside.LookRequest(references=[container.id], processes=processes))
+    if not sample.tasks:
+        raise FailedPrecondition(" ".join(sample.notices) or f"container {container.name} is not running")
+    return sample
 
 
-async def running_container(managers: Managers, reference: str) -> Container:
-    """Raises NotFound, and FailedPrecondition if the container has ended."""
-    found = await found_container(managers, reference)
-    if not found.is_running:
+async def _find_running(call: Call) -> LocalContainer:
+    """Raises NotFound, and FailedPrecondition if the container does not run."""
+    found = await _find(call)
+    if not is_up(found):
         raise FailedPrecondition(f"container {found.name} is not running")
     return found
 
 
-async def found_container(managers: Managers, reference: str) -> Container:
-    """By its id, the beginning of its id, or its name: `web.1.ID` or `web.1`. Raises NotFound."""
-    for name in (reference, reference.rpartition(".")[2]):
+async def _find(call: Call) -> LocalContainer:
+    """Finds a container by its id, a prefix of its id, or its name: `web.1.ID` or `web.1`. Raises NotFound."""
+    managers = call.managers
+    for reference in (call.name, call.name.rpartition(".")[2]):
         with suppress(NotFound):
-            answer = await managers.control.GetTask(control.GetRequest(reference=name))
-            found = Container(answer.task, answer.revision.spec, "")
-            # The end of `web.3` could also begin the id of a task of another service.
-            if name == reference or found.name.startswith(reference):
-                node = await lookup.node(managers, found.task.node_id) if found.task.node_id else types.Node()
-                return found._replace(node=_name_of(node))
-    raise NoSuchContainer(f"No such container: {reference}")
+            response = await managers.control.GetTask(control.GetRequest(reference=reference))
+            task = response.task
+            node = await lookup.node(managers, task.node_id) if task.node_id else types.Node()
+            found = _container(task, response.revision.spec, node, lookup.by_id(await lookup.networks(managers)))
+            # The end of `web.3` could also be a prefix of the id of another service's task.
+            if reference == call.name or found.name.startswith(call.name):
+                return found
+    raise NoSuchContainer(f"No such container: {call.name}")
 
 
-def _name_of(node: types.Node) -> str:
-    return node.spec.name or node.description.hostname
+def _container(task: types.Task, spec: types.ServiceSpec, node: types.Node, networks: Networks) -> LocalContainer:
+    container = as_container(task, spec, networks, task.status.container.image_digest)
+    container.task_id = ""  # this API shows the task's own id, not one of 64 digits
+    container.spec.task.container.tty = False  # so that clients expect logs in frames
+    container.spec.task.container.labels[NODE_NAME] = node.spec.name or node.description.hostname
+    return container
 
 
-async def _prepare(call: Call, opening: inside.Opening) -> None:
-    opening.reference = (await running_container(call.managers, opening.reference)).task.id
+async def _prepare(call: Call, opening: inside.Opening) -> LocalContainer:
+    found = await _find_running(call)
     await call.managers.check(opening)
+    return found
 
 
 commands = exec_routes(_prepare, lambda call: call.managers.inside.Connect)

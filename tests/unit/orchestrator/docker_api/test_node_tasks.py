@@ -38,6 +38,7 @@ class Membership:
         one = found.tasks.add()
         one.task.id, one.task.service_name, one.task.service_id, one.task.slot = TASK, "web", "s", 1
         one.task.attachments.add(network_id="n", address="10.0.0.5/24")
+        one.task.status.state = types.TASK_STATE_RUNNING
         one.spec.task.container.image = "nginx:1"
         return found
 

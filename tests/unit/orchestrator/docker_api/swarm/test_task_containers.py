@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import LocalContainer
 
-from orchestrator.docker.tasks import usage
+from orchestrator.docker.usage import stats
 from orchestrator.docker_api.router import DockerApi
 from orchestrator.store import Create, Update
 from tests.unit.orchestrator.api.support import ServedApi, web
@@ -60,6 +61,7 @@ async def listed(api: DockerApi, **query: str) -> list[str]:
 async def test_the_list_has_what_runs_and_on_demand_what_ended(api: DockerApi) -> None:
     assert await listed(api) == ["up-task"]
     assert set(await listed(api, all="1")) == {"up-task", "down-task"}
+    assert await listed(api, limit="-1") == ["up-task"], "docker-py sends -1 for no limit"
     _, (up,) = await ask(api, "GET", "/containers/json")
     assert (up["Names"], up["State"], up["Status"][-9:]) == (["/web.1.up-task"], "running", "(healthy)")
 
@@ -136,10 +138,10 @@ async def test_a_command_is_known_before_it_starts(api: DockerApi) -> None:
     }  # fmt: skip
 
 
-def test_clients_calculate_the_share_of_one_processor() -> None:
+def test_clients_calculate_the_share_of_one_cpu() -> None:
     """As the docker CLI does it, from two measurements."""
     before, now = inside.TaskUsage(at=10, cpu_seconds=1), inside.TaskUsage(at=12, cpu_seconds=2)
-    shown = usage(now, before, "web.1", "now")
+    shown = stats(LocalContainer(), inside.LookResponse(tasks=[now]), inside.LookResponse(tasks=[before]), 0)
     used, earlier = shown["cpu_stats"], shown["precpu_stats"]
     share = (used["cpu_usage"]["total_usage"] - earlier["cpu_usage"]["total_usage"]) / (
         used["system_cpu_usage"] - earlier["system_cpu_usage"]
