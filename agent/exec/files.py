@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import InternalError, kind_named
+from swarm.escaping import as_text
 from swarm.host.process import kill_group
 from swarm.v1 import containers_pb2 as containers
-from swarm.visible import as_text
 
 from agent.runtime.interface import BindMount, TmpfsMount, own_program
 

@@ -36,7 +36,7 @@ from swarm.rpc.conversation import MAX_CONTENT, BrokenConversation, Conversation
 from agent.exec.attached import Attached
 from agent.exec.orders import LISTENER, MONITOR, Orders
 
-PATIENCE = 60.0  # seconds without a connection after which the command gets SIGHUP
+RECONNECT_TIMEOUT = 60.0  # seconds without a connection after which the command gets SIGHUP
 START_TIMEOUT = 60.0  # seconds for the OCI runtime
 AFTER_EXIT = 0.5  # seconds without output after the command's exit; background processes may keep its output open
 MAX_COMPLAINT = 4096  # bytes of the runtime's error message
@@ -149,7 +149,7 @@ class Holder:
             return self._exit_code is not None or (self._command.outlives_us and not self._talk.has_outgoing)
         if self._told and self._talk.settled:
             return True
-        return self._hung_up or (self._connection is None and time.monotonic() - self._lost_at > PATIENCE)
+        return self._hung_up or (self._connection is None and time.monotonic() - self._lost_at > RECONNECT_TIMEOUT)
 
     def _step(self) -> None:
         command, connection = self._command, self._connection
@@ -377,9 +377,9 @@ def tell_failure(listener: socket.socket, complaint: str) -> socket.socket:
     error = explain(complaint, "the command cannot be executed")
     conversation = Conversation()
     conversation.say(talk.EXIT, bytes([NOT_FOUND if isinstance(error, NotFound) else CANNOT_RUN]) + str(error).encode())
-    listener.settimeout(PATIENCE)
+    listener.settimeout(RECONNECT_TIMEOUT)
     connection, _ = listener.accept()
-    connection.settimeout(PATIENCE)
+    connection.settimeout(RECONNECT_TIMEOUT)
     conversation.connected()
     while not conversation.settled:
         connection.sendall(conversation.outgoing)

@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted, SwarmError, Unavailable
+from swarm.escaping import is_word
 from swarm.v1 import types_pb2 as types
-from swarm.visible import is_word
 
 from agent.network.wiring import Wiring
 

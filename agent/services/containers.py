@@ -11,12 +11,12 @@ from typing import Any
 
 from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition
+from swarm.escaping import as_text
 from swarm.rpc.servers import first_request
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import ContainerRequest, LocalContainer, LocalNetwork
 from swarm.v1.containers_pb2_grpc import NodeContainersServicer
-from swarm.visible import as_text
 
 from agent.engine import changes, copies
 from agent.engine.engine import Engine

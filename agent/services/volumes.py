@@ -8,7 +8,7 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
-from swarm import contents
+from swarm import volume_versions
 from swarm.clock import Clock
 from swarm.errors import Conflict, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from swarm.names import is_volume_name
@@ -96,14 +96,14 @@ class NodeVolumesService(NodeVolumesServicer):
 
         restic, name = Restic(request), _checked(request.volume)
         await restic.prepare()
-        volumes, latest = self._volumes, contents.of_latest(await restic.backups())
+        volumes, latest = self._volumes, volume_versions.of_latest(await restic.backups())
         volumes.local(name)
         label = await next_label(volumes, name, self._freezer)
-        if latest is not None and contents.is_rival(label, latest):
+        if latest is not None and volume_versions.is_rival(label, latest):
             volumes.history.fork(name)
             raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
         async with snapshot(volumes, name, self._freezer, self._clock) as path:
-            made = await restic.back_up(path, self._clock.wall(), [contents.as_tag(label)])
+            made = await restic.back_up(path, self._clock.wall(), [volume_versions.as_tag(label)])
         await restic.remove_old()
         return made
 
@@ -164,7 +164,7 @@ class NodeVolumesService(NodeVolumesServicer):
         volumes, aside = self._volumes, ""
         try:
             volumes.replace(name, content)
-            volumes.history.restored(name, contents.of_latest(backups[:1]), contents.of_latest(backups))
+            volumes.history.restored(name, volume_versions.of_latest(backups[:1]), volume_versions.of_latest(backups))
             if content.exists() and not is_empty(content):
                 aside = name_aside(volumes, name, self._clock.wall())
                 volumes.keep(aside, content)

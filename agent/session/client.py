@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 
 CONNECT_TIMEOUT = 3.0  # seconds for TCP and TLS to one manager
 PROBE_TIMEOUT = 1.0  # the last seconds of these also show whether its port is open
-PATIENCE = (
+BUSY_TIMEOUT_RANGE = (
     6.0,
     60.0,
 )  # further seconds for a manager that listens but is busy; doubles each time that it is not enough
@@ -123,7 +123,7 @@ class SessionClient:
         self._applied_index = 0
         self._awaited_index = math.inf  # the managers need no acknowledgement of later ones
         self._heartbeat = DEFAULT_HEARTBEAT
-        self._patience = PATIENCE[0]
+        self._patience = BUSY_TIMEOUT_RANGE[0]
         self._leaving = False
         self._reopen = False
         self._describe = False
@@ -240,7 +240,7 @@ class SessionClient:
         except _TooBusy as error:
             self.problem = str(error)
             log.info("%s", error)
-            self._patience = min(2 * self._patience, PATIENCE[1])
+            self._patience = min(2 * self._patience, BUSY_TIMEOUT_RANGE[1])
             return self._rng.uniform(0.0, self._patience * min(1.0, self.crowd() / CONNECTIONS_PER_SECOND))
         except (SwarmError, OSError) as error:  # OSError: this host is short of file descriptors or memory
             self.problem = str(error)
@@ -314,7 +314,7 @@ class SessionClient:
         self._take_settings(first.start.settings)
         self.connected_to, self.problem = address, ""
         self._strangers.clear()
-        self._patience = PATIENCE[0]
+        self._patience = BUSY_TIMEOUT_RANGE[0]
         self.started += 1
         log.info("session %s with manager %s", first.start.session_id, address)
 

@@ -6,9 +6,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
 
+from swarm.assignment_digests import MAX_WANTED
 from swarm.errors import SwarmError
 from swarm.rpc.cancellation import raise_if_cancelled
-from swarm.sections import MAX_WANTED
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.interface import DataPlane

@@ -16,10 +16,10 @@ from itertools import groupby, islice
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
+from swarm.assignment_digests import MAX_SECTIONS, MAX_WANTED, digest, peer_section
 from swarm.errors import SwarmError
 from swarm.limited_ports import joined, separated
 from swarm.packing import unpacked
-from swarm.sections import MAX_SECTIONS, MAX_WANTED, digest, peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -154,7 +154,7 @@ class Mirror:
         }
 
     def holdings(self) -> dispatcher.Holdings:
-        """Tells a manager which sections it need not send again (`swarm.sections`)."""
+        """Tells a manager which sections it need not send again (`swarm.assignment_digests`)."""
         tables = self._tables()
         sections: dict[str, list[bytes]] = {}
         for section, kind, key in self._shared():

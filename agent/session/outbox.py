@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 MAX_BATCH = 500  # statuses in one message; keeps it well below 4 MiB
 MAX_FLIGHTS = 3  # batches that may be unacknowledged
-PATIENCE = 1.0  # seconds that a status may be held back if it is not urgent
+BATCH_DELAY = 1.0  # seconds that a status may be held back if it is not urgent
 GATHER = 1.0  # further seconds, if the outbox is sparing
 
 
@@ -35,7 +35,7 @@ class Outbox:
         """Replaces the waiting status of the task."""
         self._waiting[task_id] = status
         (self._passing.discard if urgent else self._passing.add)(task_id)
-        self._due[task_id] = min(self._due.get(task_id, now + PATIENCE), now if urgent else now + PATIENCE)
+        self._due[task_id] = min(self._due.get(task_id, now + BATCH_DELAY), now if urgent else now + BATCH_DELAY)
 
     def drop(self, task_id: str) -> None:
         """Forgets the task because the managers no longer know it."""

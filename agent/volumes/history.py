@@ -1,4 +1,4 @@
-"""Records the version of each volume of this node (`swarm.contents`), in `.NAME.about` beside the volume.
+"""Records the version of each volume of this node (`swarm.volume_versions`), in `.NAME.about` beside the volume.
 
 A new version is on the disk before the writes that it stands for. Contents that never had a home are never copied, so their
 version does not advance. All methods read or write files; those that write raise OSError.
@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from swarm import contents
+from swarm import volume_versions
 from swarm.v1.types_pb2 import Contents, Term
 
 from agent.volumes.copies import About, read_about, write_about
@@ -43,9 +43,9 @@ class History:
 
     def reported(self, name: str, about: About, *, in_use: bool) -> Contents:
         """The contents for the managers. Reports are rare, so one of a volume in use must stay ahead of all its copies."""
-        report = contents.summary(name, about)
+        report = volume_versions.summary(name, about)
         if in_use and self._is_ours(name, about):
-            report.version.branches[-1].position = contents.OPEN
+            report.version.branches[-1].position = volume_versions.OPEN
         return report
 
     @contextmanager
@@ -62,7 +62,7 @@ class History:
     def ensure(self, name: str) -> None:
         """Gives a version to contents that have no note."""
         with self.changing(name) as about:
-            if not about.volume_id and not contents.has_version(about):
+            if not about.volume_id and not volume_versions.has_version(about):
                 self._advance(name, about)
 
     def before_writes(self, name: str) -> None:
@@ -88,18 +88,18 @@ class History:
         with self.changing(name) as about:
             self._ensure_term(about)
             if backup is not None:
-                about.version.CopyFrom(contents.merged(about.version, backup.version))
+                about.version.CopyFrom(volume_versions.merged(about.version, backup.version))
             if latest is not None:
-                about.version.CopyFrom(contents.superseding(about.version, [latest.version.term]))
+                about.version.CopyFrom(volume_versions.superseding(about.version, [latest.version.term]))
             self.fork(name)
             self._advance(name, about)
 
     def supersede(self, name: str, terms: Sequence[Term]) -> None:
         """Notes that a volume without a home replaces the contents of `terms`."""
         with self.changing(name) as about:
-            if not all(contents.supersedes(about.version, term) for term in terms):
+            if not all(volume_versions.supersedes(about.version, term) for term in terms):
                 own = Term(series=self._new_id(), number=1)
-                about.version.CopyFrom(contents.in_term(about.version, own, terms))
+                about.version.CopyFrom(volume_versions.in_term(about.version, own, terms))
 
     def fork(self, name: str) -> None:
         """The next position of the volume will be on a new branch."""
@@ -111,11 +111,13 @@ class History:
 
     def _advance(self, name: str, about: About) -> None:
         self._ensure_term(about)
-        about.version.CopyFrom(contents.advanced(about.version, 0 if self._is_ours(name, about) else self._new_id()))
+        about.version.CopyFrom(
+            volume_versions.advanced(about.version, 0 if self._is_ours(name, about) else self._new_id())
+        )
         self._tips[name] = about.version.branches[-1].id, about.version.branches[-1].position
 
     def _ensure_term(self, about: About) -> None:
-        if not contents.has_version(about):
+        if not volume_versions.has_version(about):
             about.version.term.CopyFrom(Term(series=self._new_id(), number=1))
 
     def _is_ours(self, name: str, about: About) -> bool:

@@ -21,7 +21,6 @@ from weakref import WeakValueDictionary
 
 from google.protobuf.message import DecodeError
 from swarm.clock import timestamp
-from swarm.contents import is_left_behind, summary
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
 from swarm.host.process import run
 from swarm.names import SINGLE_WRITER_LABEL
@@ -29,6 +28,7 @@ from swarm.specs.volumes import binds, is_single_writer
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.volume_versions import is_left_behind, summary
 
 from agent.host.disk import exchange, remove_tree, scratch, tree_sizes
 from agent.host.layout import Directories, is_local

@@ -30,7 +30,7 @@ from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.volumes.on_nodes import NodeVolumes
 from orchestrator.consensus import Consensus
 from orchestrator.store import Change, Snapshot, Store, StoreObject, Transactions
-from orchestrator.store.threads import aside
+from orchestrator.store.threads import in_thread
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 WRITE_TIMEOUT = 10.0  # seconds to commit
@@ -107,11 +107,11 @@ class Calls(ControlServicer):
 
         If the request accepts a stale answer, `show` gets the snapshot of this manager's replica."""
         if not request.stale:
-            return await aside(await self._read(), show)
+            return await in_thread(await self._read(), show)
         snapshot = self._store.snapshot()
         if snapshot.cluster is None:
             raise Unavailable("this manager has not received the cluster's state yet; ask another one")
-        answer = await aside(snapshot, show)
+        answer = await in_thread(snapshot, show)
         answer.replica.CopyFrom(views.replica(snapshot, self._consensus.leadership(), self._node_id))
         return answer
 

@@ -23,7 +23,7 @@ from swarm.v1 import control_pb2
 from orchestrator.api.listing import fitting
 from orchestrator.controllers.progress import TaskCounts
 from orchestrator.store import Snapshot, Store
-from orchestrator.store.threads import aside
+from orchestrator.store.threads import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -99,7 +99,7 @@ class HealthHistory:
         snapshot, watch = store.watch()
         with watch:
             while True:
-                self._note(await aside(snapshot, _health_of), clock.wall())
+                self._note(await in_thread(snapshot, _health_of), clock.wall())
                 await asyncio.sleep(PAUSE)
                 snapshot = (await watch.next()).snapshot
 

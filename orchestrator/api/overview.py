@@ -25,7 +25,7 @@ from orchestrator.consensus import Consensus, Member
 from orchestrator.findings.observer import Observer
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.store import Snapshot, Store, Transactions
-from orchestrator.store.threads import aside
+from orchestrator.store.threads import in_thread
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 RECORD_TIMEOUT = 5.0  # seconds for one attempt to record an event
@@ -67,7 +67,7 @@ class OverviewService(OverviewServicer):
         self, request: overview_pb2.GetStatusRequest, context: Context
     ) -> overview_pb2.GetStatusResponse:
         snapshot = self._store.snapshot() if request.stale else await self._read()
-        return await aside(snapshot, partial(status_of, observed=self._observer.observed(), now=self._clock.wall()))
+        return await in_thread(snapshot, partial(status_of, observed=self._observer.observed(), now=self._clock.wall()))
 
     async def Notify(self, request: overview_pb2.NotifyRequest, context: Context) -> overview_pb2.NotifyResponse:
         if request.off:

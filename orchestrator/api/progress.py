@@ -6,7 +6,7 @@ from swarm.clock import duration
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import fitting
-from orchestrator.controllers.progress import Progress, TaskCounts
+from orchestrator.controllers.progress import RolloutProgress, TaskCounts
 from orchestrator.store import Snapshot
 
 MAX_TASKS = 2000  # in one message; failed and pending tasks come first
@@ -19,7 +19,9 @@ def summarize(counts: TaskCounts, service: types_pb2.Service) -> control_pb2.Ser
     return control_pb2.ServiceSummary(service=service, problem=problem, **found._asdict())
 
 
-def shown_progress(snapshot: Snapshot, service: types_pb2.Service, progress: Progress) -> control_pb2.ServiceProgress:
+def shown_progress(
+    snapshot: Snapshot, service: types_pb2.Service, progress: RolloutProgress
+) -> control_pb2.ServiceProgress:
     """The message for callers of `WatchService`."""
     arrived = {task.id for task in progress.arrived}
     tasks = fitting([*progress.failed, *progress.pending, *progress.arrived], MAX_TASKS)

@@ -7,14 +7,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import typer
-from swarm.visible import is_word
+from swarm.escaping import is_word
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from orchestrator.client.session import Session
 
-PATIENCE = 1.0  # seconds; short, because the user waits after pressing the tab key
+COMPLETION_TIMEOUT = 1.0  # seconds; short, because the user waits after pressing the tab key
 
 
 def names_of(kind: str) -> Callable[[typer.Context, str], list[str]]:
@@ -62,7 +62,7 @@ def containers(ctx: typer.Context, incomplete: str) -> list[str]:
         from orchestrator.cli.container_host import ContainerHost
 
         host = ContainerHost(made, ctx.params.get("node") or "")
-        answer = host.containers.call(lambda stub: stub.List, ListContainersRequest(), timeout=PATIENCE)
+        answer = host.containers.call(lambda stub: stub.List, ListContainersRequest(), timeout=COMPLETION_TIMEOUT)
         return [each.name for each in answer.containers]
 
     return _found(ctx, incomplete, names)
@@ -75,14 +75,14 @@ def containers_and_services(ctx: typer.Context, incomplete: str) -> list[str]:
 def _service_names(control: Any) -> list[str]:
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=PATIENCE)
+    answer = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=COMPLETION_TIMEOUT)
     return [summary.service.spec.name for summary in answer.services]
 
 
 def _node_names(control: Any) -> list[str]:
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=PATIENCE)
+    answer = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=COMPLETION_TIMEOUT)
     return [node.spec.name or node.description.hostname or node.id for node in answer.nodes]
 
 
@@ -90,7 +90,7 @@ def _images(control: Any) -> list[str]:
     """The images of the cluster's services."""
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=PATIENCE)
+    answer = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=COMPLETION_TIMEOUT)
     return list({summary.service.spec.task.container.image for summary in answer.services})
 
 
@@ -98,7 +98,7 @@ def _constraints(control: Any) -> list[str]:
     """The constraints that at least one node meets now."""
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=PATIENCE)
+    answer = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=COMPLETION_TIMEOUT)
     found = {"node.role==manager", "node.role==worker"}
     for node in answer.nodes:
         found.add(f"node.hostname=={node.description.hostname}")
@@ -109,7 +109,7 @@ def _constraints(control: Any) -> list[str]:
 def _network_names(control: Any) -> list[str]:
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListNetworks, ListRequest(), timeout=PATIENCE)
+    answer = control.call(lambda stub: stub.ListNetworks, ListRequest(), timeout=COMPLETION_TIMEOUT)
     return [network.spec.name for network in answer.networks]
 
 
@@ -117,7 +117,7 @@ def _plain_names(control: Any, kind: str) -> list[str]:
     from swarm.packing import unpacked
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListObjects, ListRequest(kind=kind), timeout=PATIENCE)
+    answer = control.call(lambda stub: stub.ListObjects, ListRequest(kind=kind), timeout=COMPLETION_TIMEOUT)
     found: list[Any] = [unpacked(one) for one in answer.objects]
     return [obj.spec.name for obj in found]
 
@@ -145,7 +145,7 @@ def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], list[
         target = Target(
             **{name: chosen.get(name) for name in ("host", "tls", "lab", "node")}, context=chosen.get("named")
         )
-        made = Session(target.find(), patience=PATIENCE)
+        made = Session(target.find(), patience=COMPLETION_TIMEOUT)
         try:
             return sorted(name for name in fetch(made) if name.startswith(incomplete) and is_word(name))
         finally:

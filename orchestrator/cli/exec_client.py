@@ -20,10 +20,10 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any
 
 from swarm.errors import OutcomeUnknown, Unavailable
+from swarm.escaping import visible
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import MAX_CONTENT, Conversation, Frame
 from swarm.v1 import inside_pb2 as inside
-from swarm.visible import visible
 
 from orchestrator.cli import terminal
 from orchestrator.client.detach_keys import DetachKeys

@@ -35,11 +35,11 @@ from swarm.errors import (
     connection_reason,
     from_rpc,
 )
+from swarm.feature_levels import FIRST, check_managers, needed_level
 from swarm.ids import IdSource, id_source
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_blocking_channel, open_blocking_local
 from swarm.rpc.retry import Backoff
-from swarm.since import FIRST, check_managers, needed_level
 
 from orchestrator.cli.formatting import output
 from orchestrator.client.target import THIS_HOST, Endpoint
@@ -96,7 +96,7 @@ class Caller(Generic[StubT]):
     ) -> None:
         """With `final`, an answer from one endpoint counts even if it is an error about an unreachable host: no other
         endpoint knows better. With `stale`, reads accept the replica of whichever manager answers. `level` asks for the
-        swarm's feature level, because managers of a lower one would drop fields of newer requests (`swarm.since`)."""
+        swarm's feature level, because managers of a lower one would drop fields of newer requests (`swarm.feature_levels`)."""
         self._endpoints = list(endpoints)
         self._make_stub = make_stub
         self._what = what

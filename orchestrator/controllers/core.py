@@ -4,7 +4,7 @@ A round looks at all services and nodes that changed since the last round. It ru
 the scheduler. Each works on the state that the previous one would lead to (`Snapshot.with_changes`). So a single transaction
 can create a service's first tasks, give them addresses and assign them to nodes.
 
-The core remembers which slots (`agenda`) and nodes (`scheduler.Census`) changed, and when to look at each service again. So it
+The core remembers which slots (`agenda`) and nodes (`NodeCache`) changed, and when to look at each service again. So it
 must hear of every change (`touch`) before it decides on a snapshot that contains it.
 """
 
@@ -34,7 +34,7 @@ from orchestrator.controllers.moves import SETTLE, moves_by_themselves, rebalanc
 from orchestrator.controllers.nodes import orphan_tasks
 from orchestrator.controllers.reaper import reap_versions
 from orchestrator.controllers.services import reconcile_service
-from orchestrator.controllers.volumes.primaries import VolumeHomes
+from orchestrator.controllers.volumes.primaries import VolumePrimaries
 from orchestrator.scheduler.volumes.contents import may_conflict
 from orchestrator.store import (
     Change,
@@ -62,8 +62,8 @@ class ControlCore:
     new_id: Callable[[], str]
     rotation: allocator.Rotation = field(default_factory=allocator.Rotation)
     budget: ReplacementBudget = field(default_factory=ReplacementBudget)
-    volume_homes: VolumeHomes = field(default_factory=VolumeHomes)
-    _census: scheduler.Census = field(default_factory=scheduler.Census)
+    volume_primaries: VolumePrimaries = field(default_factory=VolumePrimaries)
+    _node_cache: scheduler.NodeCache = field(default_factory=scheduler.NodeCache)
     _agendas: dict[str, Agenda] = field(default_factory=dict)  # by service
     _services: set[str] = field(default_factory=set)  # the next round looks at these
     _nodes: set[str] = field(default_factory=set)
@@ -80,7 +80,7 @@ class ControlCore:
 
     def forget(self) -> None:
         """Drops all that only saves time. The next round decides the same without it."""
-        self._census, self._agendas = scheduler.Census(), {}
+        self._node_cache, self._agendas = scheduler.NodeCache(), {}
 
     def touch_all(self, snapshot: Snapshot) -> None:
         """Makes the next round look at everything. Needed for a new leader and after a resync of the watch."""
@@ -113,7 +113,7 @@ class ControlCore:
                 self._volumes_at = 0.0
                 self._touch_services(_users(snapshot, obj.spec.name))
             elif change.kind is kinds.NODE:
-                self._census.touch(change.id)
+                self._node_cache.touch(change.id)
                 self._attachments |= _attachments(change.old) != _attachments(change.new)
                 self._touch_contents(snapshot, change)
                 if _matters(change):
@@ -128,7 +128,7 @@ class ControlCore:
             self._services.add(task.service_id)
         else:
             self._touch_slot(task.service_id, slot_key(task))
-            self._census.touch(task.node_id)
+            self._node_cache.touch(task.node_id)
 
     def _touch_contents(self, snapshot: Snapshot, change: ObjectChange) -> None:
         """Touches the volumes of a changed node, and the services whose contents may have got a rival."""
@@ -184,8 +184,8 @@ class ControlCore:
 
         moved: Sequence[Change] = ()
         if self._volumes_at is not None and self._volumes_at <= now:
-            homes = self.volume_homes.step(snapshot, now, steady)
-            self._volumes_at, moved = homes.wake_at, homes.changes
+            primaries = self.volume_primaries.step(snapshot, now, steady)
+            self._volumes_at, moved = primaries.wake_at, primaries.changes
             if moved:
                 snapshot, effects = apply_changes(snapshot, moved, None)
                 self.touch(snapshot, effects)
@@ -216,8 +216,8 @@ class ControlCore:
         if provisional.tasks.unplaced_count():
             for kind, id_ in map(key_of_change, [each for each in changes if not isinstance(each, Create | Update)]):
                 if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
-                    self._census.touch(snapshot.tasks[id_].node_id)
-            changes += scheduler.step(provisional, now, self._census, pending).changes
+                    self._node_cache.touch(snapshot.tasks[id_].node_id)
+            changes += scheduler.step(provisional, now, self._node_cache, pending).changes
         merged = sorted(merge_changes([*moved, *changes]), key=_turn)
         return Decision(tuple(merged), self.wake_at())
 
@@ -225,7 +225,7 @@ class ControlCore:
         """Makes the next round repeat the last one, whose changes were not committed."""
         services, nodes, networks, versions = self._undecided
         self._touch_services(services)
-        self._census = scheduler.Census()
+        self._node_cache = scheduler.NodeCache()
         self._nodes |= nodes
         self._networks |= networks
         self._versions |= versions

@@ -134,7 +134,7 @@ def current_task(tasks: Sequence[Task]) -> Task:
 
 
 @dataclass
-class Progress:
+class RolloutProgress:
     """The progress of a service and the outcome of its last change. The lists contain the newest task of each slot."""
 
     outcome: Outcome.ValueType = OUTCOME_UNSPECIFIED
@@ -145,16 +145,16 @@ class Progress:
     stable_in: float | None = None  # seconds until the monitor period ends; None while tasks are pending
 
 
-def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> Progress:
+def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: float) -> RolloutProgress:
     """`before` is the service's update status right after the change. `now` is the wall-clock time."""
-    progress = Progress()
+    progress = RolloutProgress()
     revision = snapshot.revisions.get(service.revision_id)
     if service.removing or revision is None:
         return progress
     state, mode = ServiceState(snapshot, service, revision, now), mode_of(service)
     slots = mode.awaited(state, state.slots())
     if slots is None:
-        return Progress(OUTCOME_CONVERGED, f"service {service.spec.name} {_next_run(service, now)}")
+        return RolloutProgress(OUTCOME_CONVERGED, f"service {service.spec.name} {_next_run(service, now)}")
     for slot in slots:
         _list_for(state, mode, slot, progress).append(slot.newest)
     if service.stopped:
@@ -183,7 +183,7 @@ def _next_run(service: Service, now: float) -> str:
     return "never runs again" if at is None else f"runs next at {show_time(at, schedule.time_zone)}"
 
 
-def _list_for(state: ServiceState, mode: Mode, slot: Slot, progress: Progress) -> list[Task]:
+def _list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProgress) -> list[Task]:
     newest = slot.newest
     if is_paused(state.service) and any(map(mode.has_arrived, slot.current)):
         return progress.arrived  # a paused update does not replace the task
@@ -203,7 +203,7 @@ def _stable_in(service: Service, tasks: Sequence[Task], now: float) -> float:
     return max((min(period, max(0.0, period - age)) for age in ages), default=0.0)
 
 
-def _outcome(state: ServiceState, progress: Progress, before: UpdateStatus) -> tuple[Outcome.ValueType, str]:
+def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatus) -> tuple[Outcome.ValueType, str]:
     service = state.service
     name, status = service.spec.name, service.update_status
     asked_for = before.state == UPDATE_STATE_ROLLBACK_STARTED and status.state == UPDATE_STATE_ROLLBACK_COMPLETED
@@ -251,7 +251,7 @@ def _tasks(count: int) -> str:
     return f"{count} task" if count == 1 else f"{count} tasks"
 
 
-def _failure(state: ServiceState, progress: Progress) -> str:
+def _failure(state: ServiceState, progress: RolloutProgress) -> str:
     """Why the change has failed. Empty if it may still succeed."""
     restarting = [
         task for task in progress.pending if ended_by_itself(task) and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW

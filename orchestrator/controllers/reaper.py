@@ -72,8 +72,8 @@ def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], 
     if not any(map(is_wanted, tasks)) and not is_listed:
         # The service no longer has this slot. It may get it back, and then the slot's volume counts.
         binds = not tasks[0].run and any(local_volumes(snapshot, service.spec.task, with_fresh=False))
-        home = next((task for task in reversed(finished) if has_run(task)), None) if binds else None
-        return [task for task in finished if task is not home or task.node_id not in snapshot.nodes]
+        primary = next((task for task in reversed(finished) if has_run(task)), None) if binds else None
+        return [task for task in finished if task is not primary or task.node_id not in snapshot.nodes]
     keep = history_limit(snapshot)
     revision = snapshot.revisions.get(service.revision_id)
     if revision is not None:

@@ -36,7 +36,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.allocator.ports import has_ingress_ports, is_ingress
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.scheduler.volumes.contents import conflict_on
-from orchestrator.scheduler.volumes.placement import has_slot_volumes, volumes_with_home
+from orchestrator.scheduler.volumes.placement import has_slot_volumes, volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.store import Change, Create, SetDesiredState, Snapshot, copy_of
 from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
@@ -119,9 +119,9 @@ class ServiceState:
         spec = self.revision.spec.task
         if not spec.container.mounts:
             return {}
-        homes = [volume.home for volume in volumes_with_home(self.snapshot, spec, self.service.spec.name, slot)]
-        leaving = {home.node_id: False for home in homes if home.next_node_id}
-        return leaving | {home.node_id: True for home in homes if home.HasField("leaving_since")}
+        primaries = [volume.home for volume in volumes_with_primary(self.snapshot, spec, self.service.spec.name, slot)]
+        leaving = {primary.node_id: False for primary in primaries if primary.next_node_id}
+        return leaving | {primary.node_id: True for primary in primaries if primary.HasField("leaving_since")}
 
     def place(self, task: Task) -> Place:
         key = task.node_id, task.slot if self._has_slot_volumes else 0

@@ -40,7 +40,7 @@ from orchestrator.controllers.service_view import Place, ServiceState, ServiceVi
 from orchestrator.store import Change, Decision, SetDesiredState, earliest
 from orchestrator.store.states import finds_no_place, is_ended, is_healthy, is_live, is_paused, needs_old_address
 
-DRAIN_PATIENCE = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
+DRAIN_GRACE_PERIOD = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
 
 
 _NOTHING = Decision()
@@ -168,12 +168,12 @@ def _hurry_drained(view: ServiceView, newest: Task, older: list[Task], plan: _Pl
 
 
 def _patience_ends(view: ServiceView, drained: Task, newest: Task) -> float:
-    """When a task on a drained node has to stop: DRAIN_PATIENCE after its first successor was created.
+    """When a task on a drained node has to stop: DRAIN_GRACE_PERIOD after its first successor was created.
 
     After a retry the store may have forgotten the first successor. Then the time of the drain is used instead."""
     retried = newest.consecutive_failures > 0
     since = view.snapshot.nodes[drained.node_id].meta.updated_at if retried else newest.meta.created_at
-    return seconds_of(since) + DRAIN_PATIENCE
+    return seconds_of(since) + DRAIN_GRACE_PERIOD
 
 
 def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, turns: Turns) -> bool:

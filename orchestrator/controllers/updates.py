@@ -61,7 +61,7 @@ class UpdateDecision(Decision):
 
 
 @dataclass
-class _Progress:
+class _UpdateState:
     """The progress of an update."""
 
     dirty: list[Slot] = field(default_factory=list)
@@ -129,8 +129,8 @@ def end_rollback(status: UpdateStatus, now: float) -> None:
     status.completed_at.CopyFrom(timestamp(now))
 
 
-def _measure(view: ServiceView, service: Service, config: UpdateConfig, slots: Sequence[Slot]) -> _Progress:
-    progress = _Progress()
+def _measure(view: ServiceView, service: Service, config: UpdateConfig, slots: Sequence[Slot]) -> _UpdateState:
+    progress = _UpdateState()
     began = seconds_of(service.update_status.started_at)
     monitor = monitor_period(config)
     delay = seconds_of(config.delay)
@@ -188,12 +188,12 @@ def _failure(view: ServiceView, slot: Slot, began: float, monitor: float) -> Tas
     return None
 
 
-def _too_many_failed(progress: _Progress, config: UpdateConfig, slots: int) -> bool:
+def _too_many_failed(progress: _UpdateState, config: UpdateConfig, slots: int) -> bool:
     return bool(progress.failed) and len(progress.failed) / max(1, slots) > config.max_failure_ratio
 
 
 def _act_on_failure(
-    view: ServiceView, service: Service, config: UpdateConfig, progress: _Progress, slots: Sequence[Slot]
+    view: ServiceView, service: Service, config: UpdateConfig, progress: _UpdateState, slots: Sequence[Slot]
 ) -> Service | None:
     """The changed service after too many failures: paused or rolling back. None if the update continues."""
     if config.failure_action == FAILURE_ACTION_CONTINUE:

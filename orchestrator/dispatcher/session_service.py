@@ -35,7 +35,7 @@ from orchestrator.dispatcher.sessions.reports import check_description, check_he
 from orchestrator.dispatcher.sessions.session import NO_MANAGER, Session
 from orchestrator.dispatcher.sessions.turns import Turnstile
 from orchestrator.identity.membership import check_move
-from orchestrator.store.threads import aside
+from orchestrator.store.threads import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -104,7 +104,7 @@ class SessionServicer:
         if not self._hub.has_leader:
             raise Unavailable("this manager has no leader")
         users = partial(volume_users, node_id=current_peer().name, names=request.volumes)
-        return await aside(self._hub.store_snapshot(), users)
+        return await in_thread(self._hub.store_snapshot(), users)
 
     async def session(
         self,

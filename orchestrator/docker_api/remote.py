@@ -29,6 +29,7 @@ from swarm.errors import (
     Unavailable,
     from_rpc,
 )
+from swarm.feature_levels import FIRST, check_managers, needed_level
 from swarm.identity.authorization import Target, authorize
 from swarm.identity.peers import LOCAL_PEER, Peer, TlsFiles
 from swarm.identity.redaction import redacted
@@ -37,7 +38,6 @@ from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.channels import MAX_MESSAGE_BYTES, open_channel, open_local
 from swarm.rpc.retry import Backoff
-from swarm.since import FIRST, check_managers, needed_level
 
 if TYPE_CHECKING:
     from swarm.v1.containers_pb2_grpc import NodeContainersAsyncStub

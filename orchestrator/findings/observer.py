@@ -11,7 +11,7 @@ from orchestrator.consensus import Consensus
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.nodes import losses
 from orchestrator.store import Store
-from orchestrator.store.threads import aside
+from orchestrator.store.threads import in_thread
 
 
 class Observer:
@@ -29,6 +29,6 @@ class Observer:
 
     async def findings(self) -> list[Finding]:
         """The most urgent first."""
-        return await aside(
+        return await in_thread(
             self._store.snapshot(), partial(all_findings, observed=self.observed(), now=self._clock.wall())
         )

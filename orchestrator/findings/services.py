@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
-from swarm.since import level_of_node
+from swarm.feature_levels import level_of_node
 from swarm.specs.modes import is_job
 from swarm.specs.references import parse_image_reference
 from swarm.v1 import types_pb2 as types
@@ -59,8 +59,8 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             severity=severity,
             since=seconds_of(service.update_status.completed_at),
         )
-    elif homeless := next(filter(None, map(_lacks_data, unplaced)), None):
-        where, advice = homeless
+    elif data_lost := next(filter(None, map(_lacks_data, unplaced)), None):
+        where, advice = data_lost
         problem = f"waits for its data ({_running(found)}): {where}"
         yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
     elif failed := _crashing(tasks, now):
@@ -163,7 +163,7 @@ def _left_data(
     named = [name for name in local_volumes(snapshot, service.spec.task, with_fresh=False) if "{{" not in name]
     if (
         not named
-        or any(placement.volumes_with_home(snapshot, service.spec.task))
+        or any(placement.volumes_with_primary(snapshot, service.spec.task))
         or service.spec.mode.replicated.replicas != 1
         or is_job(service.spec)
     ):

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.clock import seconds_of
-from swarm.contents import Relation, compare
 from swarm.leases import TAKEN_AFTER
 from swarm.specs.schedules import show_time
-from swarm.specs.volumes import has_home
+from swarm.specs.volumes import has_primary
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
+from swarm.volume_versions import Relation, compare
 
 from orchestrator.controllers.volumes.copies import can_receive
 from orchestrator.controllers.volumes.primaries import successor_copy
@@ -57,13 +57,13 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
     """Says that tasks cannot use the volume, because its home is lost or its contents may not be the newest."""
-    name, home = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
+    name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     if volume.home.node_id and is_lost(snapshot, volume):
         return _lost(snapshot, volume)
-    if home is not None:
-        problem = str(conflict_on(snapshot, name, home) or "")
+    if primary is not None:
+        problem = str(conflict_on(snapshot, name, primary) or "")
     else:
-        problem = undecided(snapshot, volume) if has_home(volume) else ""
+        problem = undecided(snapshot, volume) if has_primary(volume) else ""
     if not problem:
         return None
     advice = f"choose its contents; the others are kept: {way_out(snapshot, volume)}"
@@ -71,12 +71,12 @@ def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | Non
 
 
 def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
-    home, copy = snapshot.nodes.get(volume.home.node_id), successor_copy(snapshot, volume)
+    primary, copy = snapshot.nodes.get(volume.home.node_id), successor_copy(snapshot, volume)
     where, gone = where_lost(snapshot, volume), is_gone(snapshot, volume)
-    back = "let its host join again" if home is None else f"bring the {'files' if gone else 'node'} back"
+    back = "let its host join again" if primary is None else f"bring the {'files' if gone else 'node'} back"
     advice = f"{back}. Or go on elsewhere: {way_out(snapshot, volume)}"
-    since = seconds_of(home.status.since) if home is not None and not gone else 0.0
-    is_leased = home is None or report_of(home, volume).leased
+    since = seconds_of(primary.status.since) if primary is not None and not gone else 0.0
+    is_leased = primary is None or report_of(primary, volume).leased
     goes_on = copy is not None and volume.spec.copies.HasField("failover") and is_leased
     if copy is not None and goes_on:
         where += f"; the copy on {_name(copy)} will take over"

@@ -73,7 +73,7 @@ def _offline(options: OfflineOptions) -> None:
 def _run(options: RunOptions) -> None:
     from orchestrator.manager.pidfile import locked
 
-    with locked(options.places.pid_file):
+    with locked(options.paths.pid_file):
         loop.run(_manager(options))
 
 
@@ -84,7 +84,7 @@ async def _manager(options: RunOptions) -> None:
     from orchestrator.manager.process import Manager
 
     with stalls.reported(asyncio.get_running_loop()):
-        keys, ready_fd = await opened(options.places, options.ready_fd)
+        keys, ready_fd = await opened(options.paths, options.ready_fd)
         await Manager(replace(options, ready_fd=ready_fd), keys).run()
 
 

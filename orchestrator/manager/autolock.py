@@ -27,7 +27,7 @@ from swarm.v1.control_pb2_grpc import ManagerLockServicer, add_ManagerLockServic
 
 from orchestrator.identity import unlock_key
 from orchestrator.manager.keys import ManagerKeys
-from orchestrator.manager.options import Places
+from orchestrator.manager.options import ManagerPaths
 from orchestrator.store import Store, kinds
 
 log = logging.getLogger(__name__)
@@ -122,18 +122,18 @@ class AutoLock:
 # ------------------------------------------------------------------------------------------------------------- a locked start
 
 
-async def opened(places: Places, ready_fd: int | None) -> tuple[ManagerKeys, int | None]:
+async def opened(paths: ManagerPaths, ready_fd: int | None) -> tuple[ManagerKeys, int | None]:
     """Waits until the keys of a starting manager are unlocked. Returns the keys and the remaining `ready_fd`.
 
     A manager that waits for the unlock key already reports that it is ready. `ready_fd` is then closed, and None is
     returned for it.
     """
-    if not places.certificates.locked_manager.exists():
-        return ManagerKeys(places), ready_fd
-    server, lock = RpcServer(), _Lock(places)
+    if not paths.certificates.locked_manager.exists():
+        return ManagerKeys(paths), ready_fd
+    server, lock = RpcServer(), _Lock(paths)
     add_ManagerLockServicer_to_server(lock, server.server)
     server.server.add_generic_rpc_handlers((_RefuseAll(),))
-    server.listen_unix(places.control_socket)
+    server.listen_unix(paths.control_socket)
     await server.start()
     log.warning("this manager is locked: `swarmctl swarm unlock` on this host unlocks it")
     if ready_fd is not None:
@@ -155,12 +155,12 @@ def announce_ready(descriptor: int) -> None:
 
 
 class _Lock(ManagerLockServicer):
-    def __init__(self, places: Places) -> None:
-        self._places = places
+    def __init__(self, paths: ManagerPaths) -> None:
+        self._paths = paths
         self.keys: asyncio.Future[ManagerKeys] = asyncio.get_running_loop().create_future()
 
     async def Unlock(self, request: control_pb2.UnlockRequest, context: Any) -> control_pb2.UnlockResponse:
-        keys = ManagerKeys(self._places, unlock_key.parse(request.unlock_key))
+        keys = ManagerKeys(self._paths, unlock_key.parse(request.unlock_key))
         if not self.keys.done():
             self.keys.set_result(keys)
         return control_pb2.UnlockResponse()

@@ -20,7 +20,7 @@ from swarm.identity.peers import write_atomically
 from swarm.ids import IdSource
 from swarm.v1 import store_pb2, types_pb2
 
-from orchestrator.manager.options import InitOptions, Places
+from orchestrator.manager.options import InitOptions, ManagerPaths
 from orchestrator.store import Change, Store, Transactions
 from orchestrator.store.changes import from_action, to_action
 
@@ -48,10 +48,10 @@ def initialise(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
     from orchestrator.identity.authority import RootAuthority
     from orchestrator.identity.membership import bootstrap_objects, join_host_port
 
-    places = options.places
-    if places.certificates.exists() or places.raft.exists():
+    paths = options.paths
+    if paths.certificates.exists() or paths.raft.exists():
         raise AlreadyExists(
-            f"{places.state} holds the state of a swarm already; leave that swarm first (`swarmctl swarm leave`)"
+            f"{paths.state} holds the state of a swarm already; leave that swarm first (`swarmctl swarm leave`)"
         )
     spec = _read_spec(options.spec)
     cluster_id, node_id = ids(), ids()
@@ -68,9 +68,9 @@ def initialise(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
     )
     keys = new_key_and_request(options.hostname)
     chain = authority.issue_node(keys.csr_pem, node_id, types_pb2.NODE_ROLE_MANAGER, now=clock.wall())
-    places.manager.mkdir(parents=True, exist_ok=True, mode=0o700)
-    write_bootstrap(places.bootstrap, changes)
-    places.certificates.write(keys.key_pem, chain, authority.certificate_pem)
+    paths.manager.mkdir(parents=True, exist_ok=True, mode=0o700)
+    write_bootstrap(paths.bootstrap, changes)
+    paths.certificates.write(keys.key_pem, chain, authority.certificate_pem)
     return {"node_id": node_id, "cluster_id": cluster_id}
 
 
@@ -100,24 +100,24 @@ def read_bootstrap(path: Path) -> list[Change] | None:
     return [from_action(action) for action in command.actions]
 
 
-async def commit_bootstrap(places: Places, store: Store, transactions: Transactions) -> None:
+async def commit_bootstrap(paths: ManagerPaths, store: Store, transactions: Transactions) -> None:
     """Commits the first transaction if the store is empty, then deletes its file. Runs on the leader.
 
     Raises ClusterLost if the store is empty and the file is missing, because the state directory was then lost.
     """
-    changes = read_bootstrap(places.bootstrap)
+    changes = read_bootstrap(paths.bootstrap)
     if store.snapshot().cluster is None:
         if changes is None:
             raise ClusterLost(
-                f"this manager leads an empty cluster and {places.bootstrap} is missing: the state directory was damaged; "
+                f"this manager leads an empty cluster and {paths.bootstrap} is missing: the state directory was damaged; "
                 "restore it from a backup, or let the host leave the swarm and join anew"
             )
         await transactions.commit(changes, request_id=BOOTSTRAP_REQUEST)
         log.info("the cluster begins")
     if changes is not None:
-        places.bootstrap.unlink(missing_ok=True)
+        paths.bootstrap.unlink(missing_ok=True)
 
 
-def is_founder(places: Places) -> bool:
+def is_founder(paths: ManagerPaths) -> bool:
     """Whether this manager is the first one of a cluster whose first transaction is not committed yet."""
-    return places.bootstrap.exists()
+    return paths.bootstrap.exists()

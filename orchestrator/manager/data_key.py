@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from orchestrator.manager.options import Places
+from orchestrator.manager.options import ManagerPaths
 
 
-def data_key(places: Places) -> Path | None:
+def data_key(paths: ManagerPaths) -> Path | None:
     """The path of the key, or None if there is a log without a key. A new log creates the key at this path."""
-    key = places.data_key
-    return key if key.exists() or not has_log(places) else None
+    key = paths.data_key
+    return key if key.exists() or not has_log(paths) else None
 
 
-def has_log(places: Places) -> bool:
+def has_log(paths: ManagerPaths) -> bool:
     """Whether this host has a manager's log."""
-    return places.raft.is_dir() and any(path.suffix in (".journal", ".snapshot") for path in places.raft.iterdir())
+    return paths.raft.is_dir() and any(path.suffix in (".journal", ".snapshot") for path in paths.raft.iterdir())

@@ -21,7 +21,7 @@ from swarm.identity.peers import Role, TlsMaterial, write_atomically
 
 from orchestrator.manager.certificates import CertificateSource
 from orchestrator.manager.data_key import data_key
-from orchestrator.manager.options import Places
+from orchestrator.manager.options import ManagerPaths
 from orchestrator.raft.sealing import Sealed, Sealer
 
 _CONTEXT = b"manager.locked"
@@ -60,14 +60,14 @@ class _Locked:
 class ManagerKeys:
     """Call it to get the newest key, certificate and CA certificate. `read` and `write` serve the certificate renewal."""
 
-    def __init__(self, places: Places, unlock_key: bytes = b"") -> None:
+    def __init__(self, paths: ManagerPaths, unlock_key: bytes = b"") -> None:
         """Raises FailedPrecondition if this host has no certificate, InvalidArgument if `unlock_key` is wrong."""
-        self._places = places
+        self._paths = paths
         self._locked = self._open(unlock_key) if unlock_key else None
-        self._plain = CertificateSource(places.certificates)
+        self._plain = CertificateSource(paths.certificates)
 
     def _open(self, unlock_key: bytes) -> _Locked:
-        path = self._places.certificates.locked_manager
+        path = self._paths.certificates.locked_manager
         try:
             return _Locked.opened(path.read_bytes(), unlock_key)
         except OSError as error:
@@ -90,13 +90,13 @@ class ManagerKeys:
             self._keep(replace(self._locked, tls=TlsMaterial(key_pem, certificate_pem, ca_pem)))
 
     def _keep(self, locked: _Locked) -> None:
-        write_atomically(self._places.certificates.locked_manager, locked.sealed())
+        write_atomically(self._paths.certificates.locked_manager, locked.sealed())
         self._locked = locked
 
     @property
     def log_key(self) -> Path | bytes | None:
         """The value for `RaftConfig.data_key`."""
-        return self._locked.data_key if self._locked is not None else data_key(self._places)
+        return self._locked.data_key if self._locked is not None else data_key(self._paths)
 
     @property
     def locked_at(self) -> Position | None:
@@ -106,29 +106,29 @@ class ManagerKeys:
     @property
     def agent_needs_certificate(self) -> bool:
         """Whether the agent's files still hold the manager's certificate."""
-        return self._places.certificates.read().peer.role is Role.MANAGER
+        return self._paths.certificates.read().peer.role is Role.MANAGER
 
     def lock(self, unlock_key: bytes, position: Position, agent: TlsMaterial | None) -> None:
         """Encrypts this manager's keys on disk with `unlock_key` and removes their plain copies.
 
         `agent` is the agent's new key and certificate. It is needed if `agent_needs_certificate` is set.
         """
-        certificates = self._places.certificates
+        certificates = self._paths.certificates
         if self._locked is None:
-            self._keep(_Locked(unlock_key, position, self._places.data_key.read_bytes(), certificates.read()))
+            self._keep(_Locked(unlock_key, position, self._paths.data_key.read_bytes(), certificates.read()))
         elif (self._locked.unlock_key, self._locked.position) != (unlock_key, position):
             self._keep(replace(self._locked, unlock_key=unlock_key, position=position))
         if agent is not None:
             certificates.write(agent.key, agent.certificate, agent.ca)
             certificates.forget_former()
-        self._places.data_key.unlink(missing_ok=True)
+        self._paths.data_key.unlink(missing_ok=True)
 
     def unlock(self) -> None:
         """Stores the keys in plain form again."""
-        locked, certificates = self._locked, self._places.certificates
+        locked, certificates = self._locked, self._paths.certificates
         if locked is None:
             return
-        write_atomically(self._places.data_key, locked.data_key)
+        write_atomically(self._paths.data_key, locked.data_key)
         certificates.write(locked.tls.key, locked.tls.certificate, locked.tls.ca)
         certificates.locked_manager.unlink(missing_ok=True)
         self._locked = None

@@ -38,7 +38,7 @@ from orchestrator.identity.membership import join_changes, join_host_port, requi
 from orchestrator.identity.revocation import revoke
 from orchestrator.manager.data_key import has_log
 from orchestrator.manager.keys import ManagerKeys
-from orchestrator.manager.options import OfflineOptions, Places
+from orchestrator.manager.options import ManagerPaths, OfflineOptions
 from orchestrator.manager.pidfile import locked
 from orchestrator.raft.disk import LocalDirectory
 from orchestrator.store import (
@@ -97,18 +97,18 @@ def recover(options: OfflineOptions, ids: IdSource) -> dict[str, Any]:
     """
     from orchestrator.raft import recovery
 
-    places = options.places
-    keys = _keys(places)
+    paths = options.paths
+    keys = _keys(paths)
     member = _member(options, keys)
-    if not has_log(places):
-        raise FailedPrecondition(f"{places.raft} holds no log; recover on a host that was a manager")
+    if not has_log(paths):
+        raise FailedPrecondition(f"{paths.raft} holds no log; recover on a host that was a manager")
     if options.dry_run:
-        found = _look(places, member, keys)
+        found = _look(paths, member, keys)
     else:
-        with locked(places.pid_file):
+        with locked(paths.pid_file):
             _note(options, member, ids)
-            found = recovery.force_new_cluster(places.raft, member, dry_run=False, data_key=keys.log_key)
-            places.superseded.unlink(missing_ok=True)  # only now, because the manager must not start with its old log
+            found = recovery.force_new_cluster(paths.raft, member, dry_run=False, data_key=keys.log_key)
+            paths.superseded.unlink(missing_ok=True)  # only now, because the manager must not start with its old log
     return {
         "node_id": member.node_id,
         "last_index": found.last_index,
@@ -117,19 +117,19 @@ def recover(options: OfflineOptions, ids: IdSource) -> dict[str, Any]:
     }
 
 
-def _look(places: Places, member: Member, keys: ManagerKeys) -> Any:
+def _look(paths: ManagerPaths, member: Member, keys: ManagerKeys) -> Any:
     """Tries the recovery on a copy. Opening a log modifies it, and a running manager may be using the original."""
     from orchestrator.raft import recovery
 
     for attempt in range(COPIES):
-        with tempfile.TemporaryDirectory(prefix="recovery-", dir=places.manager) as directory:
+        with tempfile.TemporaryDirectory(prefix="recovery-", dir=paths.manager) as directory:
             copy = Path(directory) / "raft"
             try:
-                shutil.copytree(places.raft, copy)
+                shutil.copytree(paths.raft, copy)
             except shutil.Error:  # files disappeared because the log was compacted
                 if attempt == COPIES - 1:
                     raise FailedPrecondition(
-                        f"{places.raft} changes too fast to be looked at; this manager is well"
+                        f"{paths.raft} changes too fast to be looked at; this manager is well"
                     ) from None
                 continue
             return recovery.force_new_cluster(copy, member, dry_run=True, data_key=keys.log_key)
@@ -138,13 +138,13 @@ def _look(places: Places, member: Member, keys: ManagerKeys) -> Any:
 
 def _note(options: OfflineOptions, member: Member, ids: IdSource) -> None:
     cut = Cut(ids(), member.node_id, options.hostname, member.address, options.seen_epoch)
-    cut.write(options.places.recovery)
+    cut.write(options.paths.recovery)
 
 
-def _keys(places: Places) -> ManagerKeys:
+def _keys(paths: ManagerPaths) -> ManagerKeys:
     """The manager's keys. If they are locked, the unlock key is the first line of stdin."""
-    locked = places.certificates.locked_manager.exists()
-    return ManagerKeys(places, unlock_key.parse(sys.stdin.readline()) if locked else b"")
+    locked = paths.certificates.locked_manager.exists()
+    return ManagerKeys(paths, unlock_key.parse(sys.stdin.readline()) if locked else b"")
 
 
 def _member(options: OfflineOptions, keys: ManagerKeys) -> Member:
@@ -191,13 +191,13 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
     """
     from orchestrator.raft import recovery
 
-    places, path = options.places, options.file
+    paths, path = options.paths, options.file
     assert path is not None
     _, snapshot = _read(path)
     cluster = require_cluster(snapshot)
-    with locked(places.pid_file):
-        if places.certificates.exists():
-            member = _member(options, keys := _keys(places))
+    with locked(paths.pid_file):
+        if paths.certificates.exists():
+            member = _member(options, keys := _keys(paths))
             if keys().peer.cluster_id != cluster.id:
                 raise FailedPrecondition(
                     f"{path} is a snapshot of swarm {cluster.id}, and this host belongs to another one; leave that first "
@@ -205,16 +205,16 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
                 )
         else:
             member = _new_identity(options, cluster, clock, ids)
-            keys = _keys(places)
-        places.manager.mkdir(parents=True, exist_ok=True, mode=0o700)
-        made = places.manager / RESTORING
+            keys = _keys(paths)
+        paths.manager.mkdir(parents=True, exist_ok=True, mode=0o700)
+        made = paths.manager / RESTORING
         shutil.rmtree(made, ignore_errors=True)
         made.mkdir(mode=0o700)
         recovery.restore(path, made, member, data_key=keys.log_key)
         _note(options, member, ids)  # only now: if the restore failed, the old manager would act on this note
-        _put_in_place(made, places)
-        places.bootstrap.unlink(missing_ok=True)
-        places.superseded.unlink(missing_ok=True)
+        _put_in_place(made, paths)
+        paths.bootstrap.unlink(missing_ok=True)
+        paths.superseded.unlink(missing_ok=True)
     return {"node_id": member.node_id, **inspect(path)}
 
 
@@ -227,21 +227,21 @@ def _new_identity(options: OfflineOptions, cluster: types.Cluster, clock: Clock,
     authority, node_id = RootAuthority.from_cluster(cluster), ids()
     keys = new_key_and_request(options.hostname)
     chain = authority.issue_node(keys.csr_pem, node_id, types.NODE_ROLE_MANAGER, now=clock.wall())
-    options.places.certificates.write(keys.key_pem, chain, authority.certificate_pem)
+    options.paths.certificates.write(keys.key_pem, chain, authority.certificate_pem)
     return Member(node_id, join_host_port(options.advertise, options.cluster_port))
 
 
-def _put_in_place(made: Path, places: Places) -> None:
+def _put_in_place(made: Path, paths: ManagerPaths) -> None:
     """Moves the old log aside and puts the new one in its place.
 
     A restore that is killed at any point can be repeated. The old log is then either still in its place or moved aside.
     """
-    if places.raft.exists():
-        replaced = places.manager / REPLACED
+    if paths.raft.exists():
+        replaced = paths.manager / REPLACED
         shutil.rmtree(replaced, ignore_errors=True)
-        places.raft.rename(replaced)
-    made.rename(places.raft)
-    LocalDirectory(places.manager).sync()
+        paths.raft.rename(replaced)
+    made.rename(paths.raft)
+    LocalDirectory(paths.manager).sync()
 
 
 # -------------------------------------------------------------------------------------------------- the manager afterwards
@@ -304,14 +304,14 @@ def _own_node(snapshot: Snapshot, cluster: types.Cluster, cut: Cut) -> Iterable[
 
 
 async def commit_cut(
-    places: Places, store: Store, transactions: Transactions, members: Sequence[Member], now: float
+    paths: ManagerPaths, store: Store, transactions: Transactions, members: Sequence[Member], now: float
 ) -> None:
     """Commits the change that a recovery or restore left behind, then deletes the note. Runs on the leader."""
-    cut = read_cut(places.recovery)
+    cut = read_cut(paths.recovery)
     if cut is None:
         return
     if [member.node_id for member in members] != [cut.node_id]:
-        log.warning("%s is ignored: a recovery was begun and did not happen", places.recovery)
+        log.warning("%s is ignored: a recovery was begun and did not happen", paths.recovery)
     else:
         snapshot = store.snapshot()
         await transactions.commit(cut_changes(snapshot, cut, now), request_id=cut.request_id)
@@ -319,4 +319,4 @@ async def commit_cut(
             "this manager is the only one from here on: epoch %d; the other managers' nodes were removed",
             require_cluster(store.snapshot()).epoch,
         )
-    places.recovery.unlink(missing_ok=True)
+    paths.recovery.unlink(missing_ok=True)

@@ -20,7 +20,7 @@ from swarm.names import (
 
 
 @dataclass(frozen=True)
-class Places:
+class ManagerPaths:
     """The paths of the manager's files on a host."""
 
     state: Path
@@ -72,7 +72,7 @@ class Places:
 class InitOptions:
     """The options of `init`."""
 
-    places: Places
+    paths: ManagerPaths
     advertise: str
     hostname: str
     cluster_port: int
@@ -84,7 +84,7 @@ class InitOptions:
 class RunOptions:
     """The options of `run`."""
 
-    places: Places
+    paths: ManagerPaths
     listen: str
     advertise: str
     cluster_port: int
@@ -101,7 +101,7 @@ class OfflineOptions:
     """The options of the commands that work while no manager runs."""
 
     command: str  # recover, restore or inspect
-    places: Places
+    paths: ManagerPaths
     advertise: str
     hostname: str
     cluster_port: int
@@ -119,17 +119,17 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
     _add_offline(commands)
     options = parser.parse_args(arguments)
     if options.command == "inspect":
-        nowhere = Places(STATE_DIRECTORY, RUN_DIRECTORY)
+        nowhere = ManagerPaths(STATE_DIRECTORY, RUN_DIRECTORY)
         return OfflineOptions("inspect", nowhere, "", "", CLUSTER_PORT, True, options.file)
-    places = Places(options.state_dir.absolute(), options.run_dir.absolute())
+    paths = ManagerPaths(options.state_dir.absolute(), options.run_dir.absolute())
     if options.command == "init":
         return InitOptions(
-            places, options.advertise, options.hostname, options.cluster_port, options.spec, options.availability
+            paths, options.advertise, options.hostname, options.cluster_port, options.spec, options.availability
         )
     if options.command in ("recover", "restore"):
         return OfflineOptions(
             options.command,
-            places,
+            paths,
             options.advertise,
             options.hostname,
             options.cluster_port,
@@ -138,7 +138,7 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
             options.seen_epoch,
         )
     return RunOptions(
-        places=places,
+        paths=paths,
         listen=options.listen,
         advertise=options.advertise,
         cluster_port=options.cluster_port,
@@ -147,7 +147,7 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
         metrics_token=options.metrics_token,
         join=tuple(address for address in options.join.split(",") if address),
         ready_fd=options.ready_fd,
-        agent_socket=options.agent_socket or places.run / NODE_SOCKET,
+        agent_socket=options.agent_socket or paths.run / NODE_SOCKET,
     )
 
 

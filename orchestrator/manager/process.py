@@ -80,16 +80,16 @@ class Manager:
 
     def __init__(self, options: RunOptions, keys: ManagerKeys) -> None:
         """Raises FailedPrecondition if `keys` are not a manager's, HistoryCut if the swarm went on without this one."""
-        places = options.places
-        if places.superseded.exists():
-            raise HistoryCut(places.superseded.read_text().strip())
+        paths = options.paths
+        if paths.superseded.exists():
+            raise HistoryCut(paths.superseded.read_text().strip())
         self._options = options
         self._clock = SystemClock()
         self._rng = random.Random()
         self._keys = self._tls = keys
         me = self._tls().peer
         if me.role is not Role.MANAGER:
-            raise FailedPrecondition(f"the certificate in {places.certificates.directory} is not that of a manager")
+            raise FailedPrecondition(f"the certificate in {paths.certificates.directory} is not that of a manager")
         self._node_id = me.name
         self._member = Member(me.name, join_host_port(options.advertise, options.cluster_port))
         self._stop = asyncio.Event()
@@ -116,7 +116,7 @@ class Manager:
             probe=lambda node: Probe(agent_address(node), self._clock.monotonic),
         )
         self._unlisted = UnlistedCertificates(self.store, self._transactions, clock=self._clock)
-        self._backups = Backups(self.consensus, places.manager)
+        self._backups = Backups(self.consensus, paths.manager)
         self._leader_work = LeaderWork(
             self.consensus.leadership,
             self._prepare_to_lead,
@@ -146,21 +146,21 @@ class Manager:
             ids=id_source(),
             rng=self._rng,
         )
-        self._health = HealthHistory(options.places.manager / "health.jsonl")
+        self._health = HealthHistory(options.paths.manager / "health.jsonl")
         self._cluster, self._enrolment, self._local = self._make_servers()
 
     def _make_consensus(self) -> RaftNode:
-        places = self._options.places
-        places.raft.mkdir(parents=True, exist_ok=True, mode=0o700)
-        if not is_founder(places) and not any(places.raft.iterdir()) and not self._options.join:
+        paths = self._options.paths
+        paths.raft.mkdir(parents=True, exist_ok=True, mode=0o700)
+        if not is_founder(paths) and not any(paths.raft.iterdir()) and not self._options.join:
             raise FailedPrecondition(
-                f"{places.raft} is empty, so this manager needs the address of another one to become a member (--join)"
+                f"{paths.raft} is empty, so this manager needs the address of another one to become a member (--join)"
             )
         config = RaftConfig(
-            state_directory=places.raft,
+            state_directory=paths.raft,
             member=self._member,
             tls=self._tls,
-            initial_members=(self._member,) if is_founder(places) else (),
+            initial_members=(self._member,) if is_founder(paths) else (),
             data_key=self._keys.log_key,
             compaction=CompactionPolicy(
                 chosen_entries=lambda: self._raft_settings().snapshot_interval,
@@ -277,12 +277,12 @@ class Manager:
 
     async def _prepare_to_lead(self) -> None:
         """Commits the first transaction of a new, recovered or restored cluster."""
-        places = self._options.places
-        await commit_bootstrap(places, self.store, self._transactions)
-        if places.recovery.exists():
+        paths = self._options.paths
+        await commit_bootstrap(paths, self.store, self._transactions)
+        if paths.recovery.exists():
             from orchestrator.manager.offline import commit_cut
 
-            await commit_cut(places, self.store, self._transactions, self.consensus.members(), self._clock.wall())
+            await commit_cut(paths, self.store, self._transactions, self.consensus.members(), self._clock.wall())
 
     async def _record_leadership(self) -> None:
         await self._events.record(leader_event(self.store.snapshot(), self._node_id, self.consensus.leadership().term))
@@ -305,7 +305,7 @@ class Manager:
         options = self._options
         self._cluster.listen_tls(join_host_port(options.listen, options.cluster_port), self._tls)
         self._enrolment.listen_tls(join_host_port(options.listen, options.enrolment_port), self._tls)
-        self._local.listen_unix(options.places.control_socket)
+        self._local.listen_unix(options.paths.control_socket)
         monitoring = self._make_monitoring()
         tasks: list[asyncio.Task[None]] = []
         try:
@@ -355,7 +355,7 @@ class Manager:
         self._stop.set()
         if isinstance(failure, HistoryCut):  # permanent, so that the managers left behind cannot form a majority again
             try:
-                write_atomically(self._options.places.superseded, f"{failure}\n".encode())
+                write_atomically(self._options.paths.superseded, f"{failure}\n".encode())
             except OSError as error:  # after its next start, the other managers refuse it again
                 log.error("that this manager is to stop for good cannot be written down: %s", error)
 
@@ -392,5 +392,5 @@ class Manager:
             self._observer,
             now=self._clock.wall(),
             token_file=options.metrics_token,
-            tls=options.places.certificates,
+            tls=options.paths.certificates,
         )

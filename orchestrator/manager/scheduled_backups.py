@@ -13,12 +13,12 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
-from swarm.contents import of_latest
 from swarm.errors import Conflict, SwarmError
 from swarm.host.restic import DATA_TIMEOUT, Restic
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupStatus, Cluster, Contents, Volume
+from swarm.volume_versions import of_latest
 
 from orchestrator.api.nodes.agents import AgentChannel, ask_agent
 from orchestrator.controllers.volumes.backups import Subject, due_at, obstacle, repository, secret_id, subjects

@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 _ANY_MANAGER = Role.MANAGER.value  # every manager's certificate has this TLS name
 _CHANGE_TIMEOUT = 20.0
 _ATTEMPT_TIMEOUT = 25.0
-_PATIENCE = Backoff(first=0.05, maximum=1.0)
+_RETRY_BACKOFF = Backoff(first=0.05, maximum=1.0)
 
 _Call = Callable[["rpc.RaftMembershipAsyncStub", float], Awaitable[pb.RaftMembershipResponse]]
 
@@ -104,7 +104,9 @@ async def _ask_leader(
 
     try:
         async with asyncio.timeout_at(deadline):
-            return await retry(attempt, backoff=_PATIENCE, rng=random.Random(), on=(Unavailable, FailedPrecondition))
+            return await retry(
+                attempt, backoff=_RETRY_BACKOFF, rng=random.Random(), on=(Unavailable, FailedPrecondition)
+            )
     except TimeoutError:
         raise last[0] from None
 

@@ -1,6 +1,6 @@
 """Sends entries and snapshots from the leader to the others (fixes defects A, B and C, and the livelock of O).
 
-The leader keeps a `Progress` for each peer. Every message carries a sequence number, and its answer repeats this number
+The leader keeps a `PeerProgress` for each peer. Every message carries a sequence number, and its answer repeats this number
 and the term. So the leader can ignore late answers to earlier terms or attempts. While it does not know where the logs
 differ, it sends one batch at a time; afterwards a few. If there is no batch to send, it sends heartbeats. They carry
 the last index that is known to match, and prove the leadership for reads.
@@ -33,7 +33,7 @@ _FLIGHTS = 4  # batches on their way to one peer
 # Batches are sent again if no answer came for this many election timeouts. The wait doubles each time, because a link
 # that is merely slow would otherwise carry the same entries again and again.
 _FLIGHT_TIMEOUT_ELECTIONS = 3
-_PATIENCE_DOUBLED = 5  # the wait doubles at most this many times
+_MAX_DOUBLINGS = 5  # the wait doubles at most this many times
 # Followers must also learn that their entries are committed, but nobody waits for that. The news travels with the next
 # entries, or alone after this many seconds. This saves half of all messages.
 _COMMIT_NEWS_WAIT = 0.002
@@ -50,7 +50,7 @@ class _Flight:
 
 
 @dataclass
-class Progress:
+class PeerProgress:
     """What the leader knows about one peer."""
 
     flights: deque[_Flight] = field(default_factory=deque)
@@ -76,7 +76,7 @@ class Replication(Elections):
     snapshot: Snapshot | None
 
     def __init__(self, *arguments: Any) -> None:
-        self.progress: dict[str, Progress] = {}
+        self.progress: dict[str, PeerProgress] = {}
         self.sequence = 0
         self.commit_news_at = float("inf")  # when to tell the followers about a new commit index
         self._commit_told = 0  # the commit index when entries were sent last
@@ -108,10 +108,8 @@ class Replication(Elections):
                 self._send_to(node, now)
 
     def _send_to(self, node: MemberNode, now: float) -> None:
-        progress = self.progress.setdefault(node.id, Progress())
-        patience = (
-            self.timings.election_max * _FLIGHT_TIMEOUT_ELECTIONS * 2 ** min(progress.asked_anew, _PATIENCE_DOUBLED)
-        )
+        progress = self.progress.setdefault(node.id, PeerProgress())
+        patience = self.timings.election_max * _FLIGHT_TIMEOUT_ELECTIONS * 2 ** min(progress.asked_anew, _MAX_DOUBLINGS)
         if progress.flights and now - max(progress.flights[0].sent, progress.progressed) > patience:
             progress.progressed, progress.asked_anew = now, progress.asked_anew + 1
             self._send_again(node, progress)
@@ -129,7 +127,7 @@ class Replication(Elections):
             self._fill_batch(message, node, progress, now)
         self.send_message(node.id, pb.RaftMessage(append_entries=message))
 
-    def _fill_batch(self, message: pb.AppendEntries, node: MemberNode, progress: Progress, now: float) -> None:
+    def _fill_batch(self, message: pb.AppendEntries, node: MemberNode, progress: PeerProgress, now: float) -> None:
         following = self.next_index[node]
         previous = self.entry(following - 1)
         assert previous is not None
@@ -143,7 +141,7 @@ class Replication(Elections):
         if not progress.probing:
             self.next_index[node] = end + 1
 
-    def _send_again(self, node: MemberNode, progress: Progress) -> None:
+    def _send_again(self, node: MemberNode, progress: PeerProgress) -> None:
         """Sends batches again that were lost on their way.
 
         A peer that has not answered in this term yet is asked at the same entry again. It usually holds most of the
@@ -152,7 +150,7 @@ class Replication(Elections):
         match = self.match_index.get(node, 0)
         self._start_over(node, progress, match + 1 if match else self.next_index[node])
 
-    def _start_over(self, node: MemberNode, progress: Progress, following: int) -> None:
+    def _start_over(self, node: MemberNode, progress: PeerProgress, following: int) -> None:
         """Gives up the batches on their way, ignores their answers, and continues at entry `following`."""
         progress.flights.clear()
         progress.probing = True
@@ -166,7 +164,7 @@ class Replication(Elections):
         else:
             message.previous_index, message.previous_term = known[1], known[2]
 
-    def _offer_snapshot(self, node: MemberNode, progress: Progress, now: float) -> None:
+    def _offer_snapshot(self, node: MemberNode, progress: PeerProgress, now: float) -> None:
         """Sends a snapshot, because the peer needs entries that the log has dropped."""
         if progress.transferring or now < progress.snapshot_not_before or self.snapshot is None:
             return
@@ -201,7 +199,7 @@ class Replication(Elections):
     def _on_append_response(self, node: MemberNode, answer: pb.AppendResponse) -> None:
         if self.role is not Role.LEADER or answer.term != self.term or node not in self.next_index:
             return
-        progress = self.progress.setdefault(node.id, Progress())
+        progress = self.progress.setdefault(node.id, PeerProgress())
         self.last_response[node] = self.clock()
         progress.acknowledged = max(progress.acknowledged, answer.sequence)
         if answer.disk_full != progress.disk_full:
@@ -236,7 +234,7 @@ class Replication(Elections):
             self._tell_commit_soon()
 
     @staticmethod
-    def _landed(progress: Progress, sequence: int) -> int:
+    def _landed(progress: PeerProgress, sequence: int) -> int:
         """Removes the batches that an answer settles. Returns their last entry, or 0 if there were none."""
         end = 0
         while progress.flights and progress.flights[0].sequence <= sequence:

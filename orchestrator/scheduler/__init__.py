@@ -2,7 +2,7 @@
 
 from swarm.specs.constraints import check_key, parse_constraint
 
-from orchestrator.scheduler.node_cache import Census
+from orchestrator.scheduler.node_cache import NodeCache
 from orchestrator.scheduler.step import step
 
-__all__ = ["Census", "check_key", "parse_constraint", "step"]
+__all__ = ["NodeCache", "check_key", "parse_constraint", "step"]

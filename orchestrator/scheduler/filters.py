@@ -10,8 +10,8 @@ import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from swarm.feature_levels import Need, level_of_node, needed_level
 from swarm.names import DISK_FULL
-from swarm.since import Need, level_of_node, needed_level
 from swarm.specs.constraints import Constraint, parse_constraint
 from swarm.specs.devices import show_resource
 from swarm.specs.platforms import runs_on, show_platform, show_platforms

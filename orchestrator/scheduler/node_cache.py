@@ -19,7 +19,7 @@ MAX_TREES = 32  # a tree of 3,000 nodes takes 1 MiB
 SMALL = 1 / 8  # of all nodes; a service with tasks on more has a tree of its own
 
 
-class Census:
+class NodeCache:
     def __init__(self) -> None:
         self.tallies: dict[str, NodeTally] = {}
         self.explanations: dict[Hashable, str] = {}  # why no node is suitable; valid until a tally changes

@@ -5,7 +5,7 @@ may still get the node of its predecessor in the slot. Then it starts after its 
 even if the service's tasks should start first.
 
 A task with volumes or host directories returns to the node where its slot ran last, because its data is there. If that node
-cannot run it, a task with a named volume waits, and others get another node (`homes`). A new task prefers the nodes of other
+cannot run it, a task with a named volume waits, and others get another node (`primaries`). A new task prefers nodes of other
 services that use the same volumes.
 
 Volumes with copies or backups have one home for all tasks (`volumes`). The first task that gets a node makes that the home.
@@ -39,15 +39,15 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.scheduler.filters import Refusals, demand_of, explain, explain_one
-from orchestrator.scheduler.node_cache import Census
+from orchestrator.scheduler.node_cache import NodeCache
 from orchestrator.scheduler.nodes import NodeTally
 from orchestrator.scheduler.spread import Seeker, avoided_nodes, failing_node
 from orchestrator.scheduler.volumes.admission import admit
 from orchestrator.scheduler.volumes.companions import Companions, companions
 from orchestrator.scheduler.volumes.contents import awaited_node
-from orchestrator.scheduler.volumes.placement import NEEDS, begin, volumes_with_home
-from orchestrator.scheduler.volumes.primaries import home_of, is_sent_away, local_volumes, waits_for, why_missing
-from orchestrator.scheduler.volumes.remedies import waits_at_home, why_not_at_home, why_undecided
+from orchestrator.scheduler.volumes.placement import NEEDS, begin, volumes_with_primary
+from orchestrator.scheduler.volumes.primaries import is_sent_away, local_volumes, primary_of, waits_for, why_missing
+from orchestrator.scheduler.volumes.remedies import waits_for_primary, why_not_on_primary, why_undecided
 from orchestrator.scheduler.volumes.writers import OldWriters
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
@@ -56,7 +56,7 @@ from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import slot_key
 
 
-def step(snapshot: Snapshot, now: float, census: Census | None = None, allocated: Iterable[Task] = ()) -> Decision:
+def step(snapshot: Snapshot, now: float, cache: NodeCache | None = None, allocated: Iterable[Task] = ()) -> Decision:
     """Assigns all PENDING tasks. If no node is suitable, the task's status says why. `now` is the wall-clock time.
 
     `allocated` are further PENDING tasks, which the snapshot still has as NEW."""
@@ -68,15 +68,15 @@ def step(snapshot: Snapshot, now: float, census: Census | None = None, allocated
     for task in sorted(waiting, key=_order):
         groups.setdefault(task.revision_id, []).append(task)
     revisions = [revision for id_ in groups if (revision := snapshot.revisions.get(id_)) is not None]
-    census = census or Census()
-    census.count(snapshot)
+    cache = cache or NodeCache()
+    cache.count(snapshot)
     changes: list[Change] = []
     sharing = companions(snapshot, revisions)
-    new_homes: dict[str, Volume] = {}
+    new_primaries: dict[str, Volume] = {}
     for revision in sorted(revisions, key=lambda each: bool(partner_of(each.spec.task))):
-        group = _Group(snapshot, revision, census, now, sharing[revision.id], new_homes=new_homes)
+        group = _Group(snapshot, revision, cache, now, sharing[revision.id], new_primaries=new_primaries)
         changes += group.place(groups[revision.id])
-    changes += map(Update, new_homes.values())
+    changes += map(Update, new_primaries.values())
     return Decision(tuple(changes))
 
 
@@ -92,22 +92,22 @@ class _Group:
         self,
         snapshot: Snapshot,
         revision: ServiceRevision,
-        census: Census,
+        cache: NodeCache,
         now: float,
         sharing: Companions,
         *,
-        new_homes: dict[str, Volume],
+        new_primaries: dict[str, Volume],
     ) -> None:
-        """`new_homes`: the volumes that got their first home in this step. The group adds to them."""
+        """`new_primaries`: the volumes that got their first home in this step. The group adds to them."""
         self.sharing = sharing
         self.snapshot = snapshot
         self.revision = revision
-        self.census = census
-        self.tallies = census.tallies
+        self.cache = cache
+        self.tallies = cache.tallies
         self.at = timestamp(now)
         self.now = now
         self.demand = demand_of(revision.spec.task)
-        self.new_homes = new_homes
+        self.new_primaries = new_primaries
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
         spec, others, demand = self.revision.spec.task, [], self.demand
@@ -118,12 +118,12 @@ class _Group:
         awaited = awaited_node(self.snapshot) if any(local_volumes(self.snapshot, spec, with_fresh=False)) else None
         unheard = "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
         for task in tasks:  # one by one, because the first may choose the home of the others
-            found = volumes_with_home(self.snapshot, spec, task.service_name, task.slot)
-            volumes = [self.new_homes.get(volume.id, volume) for volume in found]
+            found = volumes_with_primary(self.snapshot, spec, task.service_name, task.slot)
+            volumes = [self.new_primaries.get(volume.id, volume) for volume in found]
             if message := unheard or writers.why_wait(task, spec) or why_undecided(self.snapshot, volumes):
                 yield from waiting_because(self.now, task, message)
             elif volumes:
-                yield from self._place_at_home(task, volumes)
+                yield from self._place_on_primary(task, volumes)
             else:
                 others.append(task)
         self.demand = demand
@@ -136,35 +136,35 @@ class _Group:
             if isinstance(change, Update) and isinstance(assigned := change.object, Task):
                 verdict = admit(self.snapshot, assigned, self.revision.spec.task, self.snapshot.nodes[assigned.node_id])
                 if verdict.refusal:
-                    self.census.touch(assigned.node_id)  # its tally has counted the task
+                    self.cache.touch(assigned.node_id)  # its tally has counted the task
                     yield from waiting_because(self.now, waiting[assigned.id], verdict.refusal)
                     continue
                 assigned.supersedes.extend(verdict.supersedes)
             yield change
 
-    def _place_at_home(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
+    def _place_on_primary(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
         placed = [volume for volume in volumes if volume.home.node_id]
         changes = list(self._admitted([task], self._return_to(placed, task) if placed else self._place_all([task])))
         assigned = (each.object for each in changes if isinstance(each, Update))
         node_id = next((obj.node_id for obj in assigned if isinstance(obj, Task)), "")
         for volume in volumes:
             if node_id and not volume.home.node_id:
-                self.new_homes[volume.id] = copy_of(volume)
-                begin(self.snapshot, self.new_homes[volume.id], node_id, self.now, keeps_own=True)
+                self.new_primaries[volume.id] = copy_of(volume)
+                begin(self.snapshot, self.new_primaries[volume.id], node_id, self.now, keeps_own=True)
         return changes
 
     def _return_to(self, volumes: Sequence[Volume], task: Task) -> Iterable[Change]:
         """Assigns a task to the home of its volumes, or says why it waits."""
-        home, refusals = self.tallies.get(volumes[0].home.node_id), Refusals()
-        message = why_not_at_home(self.snapshot, task, volumes)
-        if not message and home is not None:
-            assigned = self._assign_to(task, home, refusals, has_data=True)
+        primary, refusals = self.tallies.get(volumes[0].home.node_id), Refusals()
+        message = why_not_on_primary(self.snapshot, task, volumes)
+        if not message and primary is not None:
+            assigned = self._assign_to(task, primary, refusals, has_data=True)
             if assigned is not None:
                 return [assigned]
         if not message:
             reasons = [explain_one(reason, refusals, self.demand) for reason in refusals.counts]
             why = next(iter(reasons), "was removed from the swarm")
-            message = waits_at_home(self.snapshot, task, volumes[0], why)
+            message = waits_for_primary(self.snapshot, task, volumes[0], why)
         return waiting_because(self.now, task, message)
 
     def _place_all(self, tasks: Sequence[Task]) -> Iterable[Change]:
@@ -172,9 +172,9 @@ class _Group:
         free = [task for task in tasks if not task.node_id]
         yield from (change for task in bound for change in self._place_bound(task))
         if keeps_data(self.revision.spec.task):
-            homes = {task.id: changes for task in free if (changes := self._return_home(task)) is not None}
-            yield from (change for changes in homes.values() for change in changes)
-            free = [task for task in free if task.id not in homes]
+            primaries = {task.id: changes for task in free if (changes := self._return_to_primary(task)) is not None}
+            yield from (change for changes in primaries.values() for change in changes)
+            free = [task for task in free if task.id not in primaries]
         partner = self.snapshot.services.by_name(partner_of(self.revision.spec.task))
         if partner is not None:
             yield from (change for task in free for change in self._place_beside(task, partner))
@@ -189,7 +189,7 @@ class _Group:
             return found.by_revision.get(self.revision.id, 0) - found.by_service[partner.id], found.node.id
 
         refusals = Refusals()
-        for found in sorted(self.census.nodes_with(partner.id), key=rank):
+        for found in sorted(self.cache.nodes_with(partner.id), key=rank):
             if (assigned := self._assign_to(task, found, refusals)) is not None:
                 return [assigned]
         why = explain(refusals, self.demand) if refusals.counts else "no node has one"
@@ -210,22 +210,22 @@ class _Group:
         else:
             yield from waiting_because(self.now, task, explain(refusals, self.demand))
 
-    def _return_home(self, task: Task) -> Sequence[Change] | None:
+    def _return_to_primary(self, task: Task) -> Sequence[Change] | None:
         """Assigns a task to the node where its slot ran last, or lets it wait for its data there. None: any node will do."""
-        home = home_of(self.snapshot, task, self.revision.spec.task)
-        if home is None:
+        primary = primary_of(self.snapshot, task, self.revision.spec.task)
+        if primary is None:
             return None
-        found, refusals = self.tallies[home.node_id], Refusals()
+        found, refusals = self.tallies[primary.node_id], Refusals()
         if not is_sent_away(found.node, self.demand) and (message := self._why_missing(task, found)):
             return list(waiting_because(self.now, task, message))
         assigned = self._assign_to(task, found, refusals, has_data=True)
         if assigned is not None:
             return [assigned]
-        if not home.volume or is_sent_away(found.node, self.demand):
+        if not primary.volume or is_sent_away(found.node, self.demand):
             return None
         (reason,) = refusals.counts
         service = self.snapshot.services.get(task.service_id) or self.revision
-        message = waits_for(found.node, explain_one(reason, refusals, self.demand), home.volume, service.spec)
+        message = waits_for(found.node, explain_one(reason, refusals, self.demand), primary.volume, service.spec)
         return list(waiting_because(self.now, task, message))
 
     def _why_missing(self, task: Task, found: NodeTally) -> str:
@@ -246,10 +246,10 @@ class _Group:
 
     def _place_free(self, tasks: Sequence[Task], ports: tuple[PortKey, ...]) -> Iterable[Change]:
         """Places tasks that any node may get, and that need the same host ports."""
-        demand, unread, why_not = self.demand, Refusals(), self.census.explanations
+        demand, unread, why_not = self.demand, Refusals(), self.cache.explanations
         retries = any(task.consecutive_failures for task in tasks)
         avoided = avoided_nodes(self.snapshot, self.revision, self.now) if retries else {}
-        tree = self.census.tree(Seeker(self.revision, avoided, self.sharing, ports), demand)
+        tree = self.cache.tree(Seeker(self.revision, avoided, self.sharing, ports), demand)
         for task in tasks:
             found = tree.best(
                 lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None,
@@ -257,7 +257,7 @@ class _Group:
             )
             if found is not None:
                 yield self._assign(task, found)
-                self.census.put(found)
+                self.cache.put(found)
                 continue
             leaving = self._predecessor_with_room(task, lambda each: not demand.static_refusal(each.node, unread))
             if leaving is not None:
@@ -336,5 +336,5 @@ class _Group:
         status.state, status.message = TASK_STATE_ASSIGNED, "assigned to a node"
         status.at.CopyFrom(self.at)
         found.take(assigned, self.demand.resources)
-        self.census.changed(assigned.node_id, assigned.service_id)
+        self.cache.changed(assigned.node_id, assigned.service_id)
         return Update(assigned)

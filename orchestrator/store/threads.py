@@ -16,7 +16,7 @@ LARGE = 1000  # objects; a look at fewer takes some milliseconds at most
 _READERS = ThreadPoolExecutor(2, "reader")
 
 
-async def aside(snapshot: Snapshot, look: Callable[[Snapshot], T]) -> T:
+async def in_thread(snapshot: Snapshot, look: Callable[[Snapshot], T]) -> T:
     """Calls `look`, on another thread if the snapshot is large."""
     if snapshot.size() < LARGE:
         return look(snapshot)

@@ -13,7 +13,7 @@ from swarm.monitoring.exposition import load
 from orchestrator.consensus import Consensus
 from orchestrator.findings.observer import Observer
 from orchestrator.store import Store
-from orchestrator.store.threads import aside
+from orchestrator.store.threads import in_thread
 from orchestrator.web import discovery
 from orchestrator.web.counters import TaskCounters
 
@@ -60,7 +60,7 @@ class MonitoringServer:
 
     def _discovery(self, path: str) -> Callable[[Mapping[str, str]], Awaitable[Document]]:
         async def page(query: Mapping[str, str]) -> Document:
-            targets = await aside(self._store.snapshot(), lambda snapshot: discovery.PAGES[path](snapshot, query))
+            targets = await in_thread(self._store.snapshot(), lambda snapshot: discovery.PAGES[path](snapshot, query))
             return Document(discovery.document(targets), "application/json")
 
         return page

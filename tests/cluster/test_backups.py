@@ -69,9 +69,9 @@ def test_a_volume_comes_back_from_s3_also_without_its_node(lab: TestLab, tmp_pat
         lab.swarmctl(*restore, monday.split()[1], "--restart", timeout=180)
         assert inside(lab, "cat /data/day; stat -c '%u %g %a' /data") == "monday\n7 8 710"
 
-        home = lab.running("db")[0].node
-        (other,) = {"w1", "w2"} - {home}
-        lab.kill(home)
+        primary = lab.running("db")[0].node
+        (other,) = {"w1", "w2"} - {primary}
+        lab.kill(primary)
         eventually(lambda: "volume restore --at latest" in lab.run("status").stdout, timeout=90, period=0.5)
         assert "may only be cut off" in lab.refused(*restore, "latest", "--restart", "--node", other)[1]
         lab.swarmctl(*restore, "latest", "--restart", "--force", "--node", other, timeout=180)

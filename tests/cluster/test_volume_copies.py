@@ -21,9 +21,9 @@ def create(lab: TestLab, name: str) -> str:
         ControlStub(channel).CreateObject(control.CreateObjectRequest(kind="volume", spec=packed(spec)))
     mount = f"type=volume,source={name},target=/data"
     lab.swarmctl("service", "create", "--name", name, "--mount", mount, "--entrypoint", "/bin/sh", "web", "-c", COUNT)
-    home = lab.running(name)[0].node
-    eventually(lambda: copies_on(lab, name) - {home})
-    return home
+    primary = lab.running(name)[0].node
+    eventually(lambda: copies_on(lab, name) - {primary})
+    return primary
 
 
 def copies_on(lab: TestLab, name: str) -> set[str]:
@@ -36,24 +36,24 @@ def counted(lab: TestLab, name: str, host: str) -> list[int]:
     return [int(line) for line in (lab.host(host).state_directory / "volumes" / name / "log").read_text().split()]
 
 
-def moved(lab: TestLab, name: str, home: str) -> str:
+def moved(lab: TestLab, name: str, primary: str) -> str:
     """Waits until the service runs on another host, and returns that."""
 
     def elsewhere() -> str:
-        return "".join(task.node for task in lab.running(name) if task.node != home)
+        return "".join(task.node for task in lab.running(name) if task.node != primary)
 
     return eventually(elsewhere, timeout=90)
 
 
 def test_a_drained_host_hands_on_its_volume_without_losing_a_write(lab: TestLab) -> None:
-    home = create(lab, "orders")
-    lab.swarmctl("node", "update", "--availability", "drain", home)
+    primary = create(lab, "orders")
+    lab.swarmctl("node", "update", "--availability", "drain", primary)
     try:
-        target = moved(lab, "orders", home)
-        before = counted(lab, "orders", home)
+        target = moved(lab, "orders", primary)
+        before = counted(lab, "orders", primary)
         eventually(lambda: len(counted(lab, "orders", target)) > len(before) + 20)
         after = counted(lab, "orders", target)
         assert after == list(range(1, len(after) + 1))
         assert after[: len(before)] == before
     finally:
-        lab.swarmctl("node", "update", "--availability", "active", home)
+        lab.swarmctl("node", "update", "--availability", "active", primary)

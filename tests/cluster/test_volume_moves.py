@@ -37,13 +37,13 @@ def test_a_service_moves_with_all_that_it_has_written(lab: TestLab) -> None:
 
 def test_a_service_that_is_created_again_finds_its_volume(lab: TestLab) -> None:
     mount = ("--mount", "type=volume,source=data,target=/data")
-    home = database(lab)
+    primary = database(lab)
     before = rows(lab)
     lab.remove_services()
-    lab.swarmctl("node", "update", "--availability", "pause", home)
+    lab.swarmctl("node", "update", "--availability", "pause", primary)
     lab.swarmctl("service", "create", "--detach", "--name", "db", *mount, "web")
-    eventually(lambda: f"its volume data is on {home}" in lab.tasks("db")[0].message)
-    lab.swarmctl("node", "update", "--availability", "active", home)
+    eventually(lambda: f"its volume data is on {primary}" in lab.tasks("db")[0].message)
+    lab.swarmctl("node", "update", "--availability", "active", primary)
     lab.wait_running("db", 1)
     assert rows(lab)[: len(before)] == before
 

@@ -12,7 +12,7 @@ import logging
 import time
 from collections.abc import Set
 
-PATIENCE = 2.0  # seconds; clients repeat a question after 2.5 s or more
+WAIT_TIMEOUT = 2.0  # seconds; clients repeat a question after 2.5 s or more
 AGAIN = 600.0  # seconds after which questions wait again for a service that never came
 PERIOD = 0.5  # seconds that `take` waits
 
@@ -41,7 +41,7 @@ class Demand:
         now = latest = time.monotonic()
         for key in services & self.sampled:
             if key not in self._deadlines or now > self._deadlines[key] + AGAIN:
-                self._deadlines[key] = now + PATIENCE
+                self._deadlines[key] = now + WAIT_TIMEOUT
                 self._urgent.set()
             latest = max(latest, self._deadlines[key])
         return latest - now

@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 from datetime import UTC, datetime
 
-from swarm import contents
+from swarm import volume_versions
 from swarm.clock import Clock, seconds_of
-from swarm.contents import Relation, Source
 from swarm.errors import Conflict, FailedPrecondition
 from swarm.v1 import types_pb2 as types
+from swarm.volume_versions import Relation, Source
 
 from agent.host.disk import disk_error
 from agent.volumes.copies import About
@@ -50,12 +50,12 @@ async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> No
     place.parent.mkdir(parents=True, exist_ok=True)
     if volume.home.filled:
         _check_still_here(store, volume, own)
-    source = Source.OWN if volume.home.filled else contents.choose(volume, own, copy)
+    source = Source.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
     if source is Source.OWN:
         await asyncio.to_thread(_note, store, volume, None if place.exists() else About())
         return
     if source is Source.EMPTY:
-        await protect_copy(store, volume, at_home(About(), volume, store.epoch()), clock)
+        await protect_copy(store, volume, on_primary(About(), volume, store.epoch()), clock)
     async with store.unused(name), store.copies.hold(name):
         store.expected.discard(name)
         copy = store.copies.complete(name) if source is Source.COPY else None
@@ -69,15 +69,15 @@ async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> No
         await store.copies.forget(name)
 
 
-def at_home(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:
+def on_primary(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:
     """The note of contents that the volume's home takes up. A copy supersedes the contents that it was made of."""
-    version = contents.at_home(taken.version, volume, epoch)
+    version = volume_versions.on_primary(taken.version, volume, epoch)
     about = About(volume=volume.spec.name, volume_id=volume.id, generation=volume.home.generation)
-    about.version.CopyFrom(contents.superseding(version, [taken.version.term] if is_copy else []))
+    about.version.CopyFrom(volume_versions.superseding(version, [taken.version.term] if is_copy else []))
     if taken.volume_id == volume.id:  # after a snapshot restore, the managers may count from a lower generation
         about.generation = max(about.generation, taken.generation)
     about.successor.CopyFrom(taken.successor)
-    if not contents.is_left_behind(about):
+    if not volume_versions.is_left_behind(about):
         about.ClearField("successor")
     return about
 
@@ -86,7 +86,7 @@ def _note(store: VolumeStore, volume: types.Volume, taken: About | None, *, is_c
     """Notes that the home has taken up `taken`, or if that is None, the contents that the note describes."""
     name = volume.spec.name
     with store.history.changing(name) as about:
-        about.CopyFrom(at_home(about if taken is None else taken, volume, store.epoch(), is_copy=is_copy))
+        about.CopyFrom(on_primary(about if taken is None else taken, volume, store.epoch(), is_copy=is_copy))
         lacks_branch = not about.version.branches
     if lacks_branch and store.path(name).exists():
         store.history.before_writes(name)
@@ -96,7 +96,7 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
     """Notes beside this node's contents that the volume went on elsewhere. A snapshot restore cannot undo that.
 
     Raises OSError."""
-    current = at_home(About(), volume, store.epoch())
+    current = on_primary(About(), volume, store.epoch())
     with store.history.changing(volume.spec.name) as about:
         if is_succeeded(about, current):
             about.successor.CopyFrom(
@@ -107,7 +107,9 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
 def is_succeeded(own: About, current: About) -> bool:
     """Whether the decision for the `current` contents has given up those of this node."""
     is_earlier = own.volume_id == current.volume_id and own.generation < current.generation
-    return is_earlier or (contents.has_version(own) and contents.supersedes(current.version, own.version.term))
+    return is_earlier or (
+        volume_versions.has_version(own) and volume_versions.supersedes(current.version, own.version.term)
+    )
 
 
 def _check_still_here(store: VolumeStore, volume: types.Volume, own: About | None) -> None:
@@ -142,10 +144,12 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
 def must_keep(copy: About, incoming: About, volume: types.Volume) -> bool:
     """Whether a copy has to be set aside before `incoming` replaces it. Raises Conflict if it must stay the copy."""
     sent = About(volume_id=volume.id, generation=incoming.generation, version=incoming.version)
-    relation = contents.compare(sent, copy)
+    relation = volume_versions.compare(sent, copy)
     if relation in (Relation.NEWER, Relation.DIVERGED):
         raise Conflict(f"its copy of the volume {volume.spec.name} has writes that the volume lacks, and was kept")
-    if relation is Relation.SUPERSEDED and not (contents.has_version(sent) and contents.has_version(copy)):
+    if relation is Relation.SUPERSEDED and not (
+        volume_versions.has_version(sent) and volume_versions.has_version(copy)
+    ):
         began_with = volume.home.contents_at
         is_later = seconds_of(copy.contents_at) > seconds_of(began_with) + SAME_AGE
         return volume.home.HasField("contents_at") and is_later

@@ -16,10 +16,10 @@ from functools import partial
 import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import Clock, duration, seconds_of
-from swarm.contents import term_of
 from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
+from swarm.volume_versions import term_of
 
 from agent.host.layout import is_local
 from agent.runtime.interface import ContainerPhase

@@ -12,7 +12,7 @@ The leader may fail during a call, or there may be no leader yet. The manager re
 Otherwise the caller gets OutcomeUnknown. If there is no leader within ELECTION_TIMEOUT, the caller gets an error that says how
 many managers are reachable.
 
-A request is refused if it has a field that older managers of the swarm would drop (`swarm.since`).
+A request is refused if it has a field that older managers of the swarm would drop (`swarm.feature_levels`).
 
 The leader replaces the client's request id by the id that the store remembers (`request_ids`).
 """
@@ -35,10 +35,10 @@ from swarm.errors import (
     SwarmError,
     Unavailable,
 )
+from swarm.feature_levels import check_managers
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
 from swarm.rpc.streams import Pumped
-from swarm.since import check_managers
 
 from orchestrator.api.forwarding.leader_search import Lost, Search, in_the_end, lost_or_refused
 from orchestrator.api.forwarding.request_ids import remembered_id

@@ -28,7 +28,7 @@ from orchestrator.store import Snapshot, Store
 from orchestrator.store.events import task_attributes
 from orchestrator.store.states import is_serving
 from orchestrator.store.tables import node_name
-from orchestrator.store.threads import aside
+from orchestrator.store.threads import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -114,7 +114,7 @@ class InsideService(InsideServicer):
     async def _looked_at(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
         """The running tasks that the references mean, or all running tasks if there are no references."""
         if not references:
-            return await aside(self._store.snapshot(), lambda snapshot: list(filter(_runs, snapshot.tasks)))
+            return await in_thread(self._store.snapshot(), lambda snapshot: list(filter(_runs, snapshot.tasks)))
         found: dict[str, types_pb2.Task] = {}
         for reference in references:
             first = await self._task(reference)

@@ -31,7 +31,7 @@ from orchestrator.controllers.progress import TaskCounts, measure
 from orchestrator.controllers.stall_reason import SLOW
 from orchestrator.identity.membership import require_cluster
 from orchestrator.store import Change, Snapshot
-from orchestrator.store.threads import aside
+from orchestrator.store.threads import in_thread
 from orchestrator.validation import check_service_spec
 
 WATCH_PAUSE = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
@@ -113,7 +113,7 @@ class ServiceCalls(Calls):
         warnings += _writer_warnings(self._store.snapshot(), request)
         if request.dry_run:
             preview = partial(services.preview_change, request=request, now=now, ids=self._ids)
-            answer = await aside(await self._read(), preview)
+            answer = await in_thread(await self._read(), preview)
             answer.warnings.extend(warnings)
             return answer
 
@@ -220,10 +220,10 @@ class ServiceCalls(Calls):
             while service is not None:
                 # Clients of the first release do not send `before`. They judge by themselves how earlier updates ended.
                 before = request.before if request.HasField("before") else service.update_status
-                progress = await aside(
+                progress = await in_thread(
                     snapshot, partial(measure, service=service, before=before, now=self._clock.wall())
                 )
-                current = await aside(snapshot, partial(shown_progress, service=service, progress=progress))
+                current = await in_thread(snapshot, partial(shown_progress, service=service, progress=progress))
                 if current != shown:
                     yield current
                     shown = current

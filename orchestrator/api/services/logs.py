@@ -31,10 +31,10 @@ from orchestrator.api.nodes.agents import AgentChannel, Callers
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
-from orchestrator.store.threads import aside
+from orchestrator.store.threads import in_thread
 
 QUEUE_BATCHES = 4
-PATIENCE = 5.0  # seconds that an agent may be silent before its logs count as missing
+AGENT_TIMEOUT = 5.0  # seconds that an agent may be silent before its logs count as missing
 ANSWER_TIMEOUT = 10.0  # seconds to wait for the next record, unless the caller follows the logs
 PAUSE = 0.0001  # seconds between two looks for new tasks, for each task of the services
 _BACKOFF = Backoff(first=0.1, maximum=10.0)
@@ -98,7 +98,7 @@ class LogStream:
 
     async def _lines(self) -> AsyncIterator[list[Line]]:
         """Yields the existing lines of all nodes, oldest first. With `follow`, then yields new lines as they arrive."""
-        readers = await aside(self._store.snapshot(), self._new_readers)
+        readers = await in_thread(self._store.snapshot(), self._new_readers)
         async for batch in self._existing(readers):
             yield batch
         if self._request.follow:
@@ -161,7 +161,7 @@ class LogStream:
                 for reader in readers:
                     group.create_task(reader.read(queue, follow=True))
                 while True:
-                    for reader in await aside(snapshot, self._new_readers):
+                    for reader in await in_thread(snapshot, self._new_readers):
                         group.create_task(reader.read(queue, follow=True))
                     if not self._is_there(snapshot):
                         return
@@ -236,7 +236,7 @@ class NodeLogs:
             if self._request.since.ToNanoseconds() != before:
                 delays, self._silent_since, told = _BACKOFF.delays(self._rng), loop.time(), False
             is_down = node.status.state == types_pb2.NODE_STATE_DOWN
-            if is_down or loop.time() - self._silent_since >= PATIENCE:
+            if is_down or loop.time() - self._silent_since >= AGENT_TIMEOUT:
                 label = node_name(node)
                 if not told:
                     sentence = f'node "{label}" is not reachable, its logs are missing here: {error}'

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument
 from swarm.names import is_volume_name
 from swarm.specs.templates import expanded, values_of
-from swarm.specs.volumes import has_home, is_single_writer
+from swarm.specs.volumes import has_primary, is_single_writer
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import VolumeUsers
 
@@ -23,7 +23,7 @@ from orchestrator.api.volumes.backups import check_secret
 from orchestrator.api.volumes.single_writers import check_declaration
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, may_conflict, on_node, rivals
 from orchestrator.scheduler.volumes.placement import users_of
-from orchestrator.scheduler.volumes.primaries import home_of, homes_of, local_volumes
+from orchestrator.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
 from orchestrator.scheduler.volumes.remedies import CHOOSE, volume_named, way_out
 from orchestrator.scheduler.volumes.writers import volume_names
 from orchestrator.store import Snapshot, kinds
@@ -54,7 +54,7 @@ def check_new(snapshot: Snapshot, spec: types.VolumeSpec) -> None:
     check_secret(snapshot, spec.backups)
     check_declaration(snapshot, spec)
     if (spec.copies.count or spec.backups.target) and not spec.options:
-        check_one_home(snapshot, spec.name)
+        check_one_primary(snapshot, spec.name)
     elif spec.options or not is_single_writer(spec):
         check_unused(snapshot, f'volume "{spec.name}" exists already: it', lambda task: mounts_volume(task, spec.name))
 
@@ -65,25 +65,25 @@ def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpe
     check_secret(snapshot, new.backups)
     check_declaration(snapshot, new)
     if new.copies.count or new.backups.target:
-        check_one_home(snapshot, new.name)
+        check_one_primary(snapshot, new.name)
 
 
 def check_removal(snapshot: Snapshot, volume: types.Volume) -> None:
     """Raises InUse if a service uses a volume with a home, also if it was created before the declaration."""
-    if has_home(volume):
+    if has_primary(volume):
         check_unused(snapshot, f'volume "{volume.spec.name}"', lambda task: mounts_volume(task, volume.spec.name))
 
 
-def check_one_home(snapshot: Snapshot, name: str) -> None:
+def check_one_primary(snapshot: Snapshot, name: str) -> None:
     """Raises FailedPrecondition if several nodes have different contents of a volume that shall have a home."""
-    homes = {
+    primaries = {
         node_id
         for service in snapshot.services
         if any(source == name or "{{" in source for source in local_volumes(snapshot, service.spec.task))
-        for node_id in homes_of(snapshot, service, name)
+        for node_id in primaries_of(snapshot, service, name)
     }
-    if len(homes) > 1:
-        nodes = " and ".join(sorted(map(snapshot.nodes.name_of, homes)))
+    if len(primaries) > 1:
+        nodes = " and ".join(sorted(map(snapshot.nodes.name_of, primaries)))
         raise FailedPrecondition(
             f'the volumes "{name}" on {nodes} are different ones; this works only if a single node has the volume'
         )
@@ -153,11 +153,11 @@ def check_dispensable(snapshot: Snapshot, node: types.Node, name: str) -> None:
     if own is None or own.is_empty:
         return
     for service in users_of(snapshot, volume):
-        for home in filter(None, map(snapshot.nodes.get, sorted(homes_of(snapshot, service, name)))):
-            conflict = conflict_on(snapshot, name, home)
+        for primary in filter(None, map(snapshot.nodes.get, sorted(primaries_of(snapshot, service, name)))):
+            conflict = conflict_on(snapshot, name, primary)
             if conflict is not None and own in conflict.rivals:
                 raise InUse(f'volume "{name}" {conflict}{CHOOSE}{way_out(snapshot, volume)}')
-            if conflict is None and home.id == node.id and _keeps_slot(snapshot, service, volume, node):
+            if conflict is None and primary.id == node.id and _keeps_slot(snapshot, service, volume, node):
                 raise InUse(
                     f'volume "{name}" on node "{node_name(node)}" has the data of service "{service.spec.name}"; remove '
                     f"that service first, or replace the data: swarmctl volume restore {name} < ARCHIVE"
@@ -171,7 +171,7 @@ def _keeps_slot(snapshot: Snapshot, service: types.Service, volume: types.Volume
     using = [task for task in kept if volume.spec.name in volume_names(spec.task, spec.name, task.slot)]
     if volume.home.node_id:
         return bool(using) or mounts_volume(spec.task, volume.spec.name)
-    return any((home := home_of(snapshot, task, spec.task)) and home.node_id == node.id for task in using)
+    return any((primary := primary_of(snapshot, task, spec.task)) and primary.node_id == node.id for task in using)
 
 
 def volume_users(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> VolumeUsers:

@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.feature_levels import level_of_node
 from swarm.ids import IdSource
 from swarm.names import some_of
-from swarm.since import level_of_node
 from swarm.specs.modes import mode_name
 from swarm.specs.templates import in_slot
-from swarm.specs.volumes import DRIVER, has_home
+from swarm.specs.volumes import DRIVER, has_primary
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.lookup import find, find_node, find_service, find_task
-from orchestrator.api.volumes.declarations import check_idle, check_one_home, mounts_volume
+from orchestrator.api.volumes.declarations import check_idle, check_one_primary, mounts_volume
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volumes.copies import siblings
@@ -38,7 +38,7 @@ from orchestrator.scheduler.volumes.placement import (
     to_allow_users,
     where_lost,
 )
-from orchestrator.scheduler.volumes.primaries import command_to_move, homes_of, local_volumes
+from orchestrator.scheduler.volumes.primaries import command_to_move, local_volumes, primaries_of
 from orchestrator.scheduler.volumes.remedies import CHOOSE, volume_named, way_out
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_live, is_wanted
@@ -52,14 +52,14 @@ def promote(
 
     Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
     volume = _to_promote(snapshot, request)
-    name, home, found = volume.spec.name, volume.home, candidates(snapshot, volume.spec.name)
-    if home.node_id and not (is_lost(snapshot, volume) or home.conflict):
+    name, primary, found = volume.spec.name, volume.home, candidates(snapshot, volume.spec.name)
+    if primary.node_id and not (is_lost(snapshot, volume) or primary.conflict):
         raise FailedPrecondition(
-            f'volume "{name}" is on node "{snapshot.nodes.name_of(home.node_id)}", which is up; to move it with all its '
+            f'volume "{name}" is on node "{snapshot.nodes.name_of(primary.node_id)}", which is up; to move it with all its '
             "data: swarmctl service move SERVICE NODE"
         )
     if is_gone(snapshot, volume):  # its tasks may still have the files open
-        check_idle(snapshot, snapshot.nodes[home.node_id], name)
+        check_idle(snapshot, snapshot.nodes[primary.node_id], name)
     node = _node_to_promote(snapshot, volume, request)
     _check_can_receive(node)
     copies, has_copy = copies_of(snapshot, volume), on_node(found, node.id, own=False) is not None
@@ -68,13 +68,13 @@ def promote(
     if (request.empty and (request.own or is_kept_copy)) or (is_own and not on_node(found, node.id, own=True)):
         having = some_of([node_name(copy.node) for copy in copies]) or "no node"
         raise FailedPrecondition(f'copies of volume "{name}" are on: {having}; --empty is for a node without one')
-    if not home.node_id or home.conflict or not (request.empty or (is_kept_copy and not is_own)):
+    if not primary.node_id or primary.conflict or not (request.empty or (is_kept_copy and not is_own)):
         _check_can_choose(snapshot, node, overrides_copy=is_own and has_copy)
-    if not home.node_id:
-        _check_can_have_home(snapshot, volume, node)
+    if not primary.node_id:
+        _check_can_be_primary(snapshot, volume, node)
     together = _promoted_together(snapshot, volume, node)
     together[0].home.promoted_own, together[0].home.promoted_empty = is_own, request.empty
-    if not home.node_id:
+    if not primary.node_id:
         together[0].id = volume.id or ids()
         take_promoted(snapshot, together[0], now)
     return [_written(snapshot, each) for each in together]
@@ -83,13 +83,13 @@ def promote(
 def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -> types_pb2.Volume:
     """The volume's object, or a new one. Raises NotFound, and FailedPrecondition if there is nothing to choose from."""
     name = request.reference
-    if not _has_home(snapshot, name):
+    if not _has_primary(snapshot, name):
         volume = volume_named(snapshot, name)
         if request.node and candidates(snapshot, name):
             return volume if volume.id else types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER))
         for service in snapshot.services:
             if mounts_volume(service.spec.task, name):
-                way = _way_without_home(snapshot, service, name)
+                way = _advice_without_primary(snapshot, service, name)
                 raise FailedPrecondition(f'volume "{name}" has no copies; to go on elsewhere: {way}')
     volume = find(snapshot, kinds.VOLUME, name)
     if not volume.home.node_id and not candidates(snapshot, volume.spec.name):
@@ -122,7 +122,7 @@ def _check_can_choose(snapshot: Snapshot, node: types_pb2.Node, *, overrides_cop
         raise FailedPrecondition(f'node "{node_name(node)}" runs a version that would take its copy; update it')
 
 
-def _check_can_have_home(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> None:
+def _check_can_be_primary(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> None:
     """From now on, all tasks that use the volume run on `node`. Raises FailedPrecondition, InUse."""
     name = volume.spec.name
     _check_not_global(snapshot, name)
@@ -133,7 +133,7 @@ def _check_can_have_home(snapshot: Snapshot, volume: types_pb2.Volume, node: typ
 
 def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types_pb2.Node) -> list[types_pb2.Volume]:
     """The volume and its siblings, promoted to the node. Raises FailedPrecondition if their tasks could not run on the node."""
-    name, home = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
+    name, primary = volume.spec.name, snapshot.nodes.name_of(volume.home.node_id)
     if allow := to_allow_users(snapshot, volume, node):
         raise FailedPrecondition(
             f'constraints keep the tasks of volume "{name}" off "{node_name(node)}"; first: {allow}'
@@ -141,7 +141,7 @@ def _promoted_together(snapshot: Snapshot, volume: types_pb2.Volume, node: types
     if is_lost(snapshot, volume) and (other := left_behind(snapshot, volume, node)):
         raise FailedPrecondition(
             f'the tasks of volume "{name}" also need "{other}", which has no copy; first restore it: swarmctl volume '
-            f"restore --node {node_name(node)} {other} < ARCHIVE, or give it up with its node: swarmctl node rm {home}"
+            f"restore --node {node_name(node)} {other} < ARCHIVE, or give it up with its node: swarmctl node rm {primary}"
         )
     together = [copy_of(volume)]
     for sibling in siblings(snapshot, volume):  # a task needs all its volumes on one node
@@ -178,13 +178,15 @@ def move(
     _check_can_receive(node)
     changes: list[Change] = []
     for name, source in volumes.items():
-        changed = _with_home(snapshot, service, name, source, now=now, ids=ids)
+        changed = _with_primary(snapshot, service, name, source, now=now, ids=ids)
         if changed.home.node_id == node.id:
             changes += _stay(changed)
             continue
         if is_lost(snapshot, changed):
             way = (
-                way_out(snapshot, changed) if _has_home(snapshot, name) else _way_without_home(snapshot, service, name)
+                way_out(snapshot, changed)
+                if _has_primary(snapshot, name)
+                else _advice_without_primary(snapshot, service, name)
             )
             raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {way}')
         _check_can_receive(snapshot.nodes[changed.home.node_id])
@@ -225,11 +227,11 @@ def follow_drain(
     return changes
 
 
-def _has_home(snapshot: Snapshot, name: str) -> bool:
-    return has_home(snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume())
+def _has_primary(snapshot: Snapshot, name: str) -> bool:
+    return has_primary(snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume())
 
 
-def _way_without_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
+def _advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     """Like `way_out`, for a volume that has no copies or backups and was never moved."""
     down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
     return (
@@ -257,14 +259,15 @@ def _movable(
     """The volumes of a slot that have yet to leave the node. Empty if one of them cannot move."""
     try:
         volumes = [
-            _with_home(snapshot, service, *each, now=now, ids=ids) for each in _names(snapshot, service, slot).items()
+            _with_primary(snapshot, service, *each, now=now, ids=ids)
+            for each in _names(snapshot, service, slot).items()
         ]
     except FailedPrecondition:  # the tasks wait for the node, and say so
         return []
     return [volume for volume in volumes if volume.home.node_id == node.id and not volume.home.next_node_id]
 
 
-def _with_home(
+def _with_primary(
     snapshot: Snapshot, service: types_pb2.Service, name: str, source: str, *, now: float, ids: IdSource
 ) -> types_pb2.Volume:
     """A copy of the volume's object with a home, or a new object. Raises FailedPrecondition."""
@@ -277,14 +280,14 @@ def _with_home(
         )
         volume = types_pb2.Volume(id=ids(), spec=types_pb2.VolumeSpec(name=name, driver=DRIVER, labels=labels))
     if not volume.home.node_id:
-        node = snapshot.nodes[_only_home(snapshot, service, name)]
+        node = snapshot.nodes[_only_primary(snapshot, service, name)]
         if name in node.description.missing_volumes:
             raise FailedPrecondition(
                 f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to go on'
             )
         begin(snapshot, volume, node.id, now, keeps_own=True)
-    home = snapshot.nodes.get(volume.home.node_id)
-    if home is not None and not is_lost(snapshot, volume) and (conflict := conflict_on(snapshot, name, home)):
+    primary = snapshot.nodes.get(volume.home.node_id)
+    if primary is not None and not is_lost(snapshot, volume) and (conflict := conflict_on(snapshot, name, primary)):
         raise FailedPrecondition(f'volume "{name}" {conflict}{CHOOSE}{way_out(snapshot, volume_named(snapshot, name))}')
     return volume
 
@@ -302,20 +305,20 @@ def _stay(volume: types_pb2.Volume) -> list[Change]:
     return [Update(volume)]
 
 
-def _only_home(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
+def _only_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
     if "{{" in name:
         raise FailedPrecondition(
             f"volume {name} cannot move: only .Task.Slot and .Service.Name may be placeholders in its name"
         )
-    check_one_home(snapshot, name)
+    check_one_primary(snapshot, name)
     _check_not_global(snapshot, name)
-    homes = homes_of(snapshot, service, name)
-    if not homes:
+    primaries = primaries_of(snapshot, service, name)
+    if not primaries:
         raise FailedPrecondition(
             f'no task of service "{service.spec.name}" has used its volume {name} yet; choose its node with '
             f"`swarmctl service update --constraint-add node.hostname==NODE {service.spec.name}`"
         )
-    return homes.pop()
+    return primaries.pop()
 
 
 def _check_not_global(snapshot: Snapshot, name: str) -> None:

@@ -10,16 +10,16 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Se
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
-from swarm.contents import Relation, compare
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
+from swarm.feature_levels import level_of_node
 from swarm.host.restic import LOOK_TIMEOUT
 from swarm.names import and_more, is_volume_name, some_of
 from swarm.rpc.streams import first_of, relayed
-from swarm.since import level_of_node
 from swarm.specs.fields import label_matches
 from swarm.specs.volumes import DRIVER, keepers
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
+from swarm.volume_versions import Relation, compare
 
 from orchestrator.api.in_use import check_unused
 from orchestrator.api.listing import Predicate, matching, page
@@ -276,13 +276,15 @@ def _add_unused_copies(
         if node.id in keepers(volume):
             continue
         summary = _entry(found, copy.name)
-        is_at_home = any(one.node_id == volume.home.node_id for one in summary.nodes) and not is_lost(snapshot, volume)
+        is_on_primary = any(one.node_id == volume.home.node_id for one in summary.nodes) and not is_lost(
+            snapshot, volume
+        )
         is_same = not copy.volume_id or _is_contained(snapshot, volume, node, copy)
         summary.unused_copies.add(
             node_id=node.id,
             node_name=node_name(node),
             size_bytes=copy.size_bytes if copy.HasField("size_bytes") else None,
-            superseded=is_at_home and is_same,
+            superseded=is_on_primary and is_same,
         )
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from swarm.errors import FailedPrecondition
 from swarm.specs.modes import mode_name
-from swarm.specs.volumes import binds, has_home, is_directory, is_single_writer
+from swarm.specs.volumes import binds, has_primary, is_directory, is_single_writer
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.scheduler.volumes.remedies import volume_named
@@ -64,7 +64,7 @@ def _warnings(snapshot: Snapshot, spec: types.ServiceSpec) -> Iterator[str]:
         volume = volume_named(snapshot, mount.source)
         if not binds(mount.volume.spec, volume.spec) or not (why := _overlap(spec, mount, volume.spec)):
             continue
-        if has_home(volume) or _starts_first(spec):
+        if has_primary(volume) or _starts_first(spec):
             yield f"two tasks may write to the volume {mount.source} at once, because {why}"
         else:
             yield f"each node has its own volume {mount.source}, empty at first; replicas on one node write to it at once"

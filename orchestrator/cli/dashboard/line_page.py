@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from swarm.clock import rfc3339, timestamp
+from swarm.escaping import visible_output
 from swarm.log_lines import Line as LogLine
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
-from swarm.visible import visible_output
 
 from orchestrator.cli.commands.service.logs import resumed_logs
 from orchestrator.cli.commands.system.events import short_line

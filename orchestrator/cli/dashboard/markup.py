@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from html import escape
 
-from swarm.visible import visible
+from swarm.escaping import visible
 
 _SEPARATORS = re.compile(r"(?<=[_/:])(?=\w)|(?=\.)")
 _VOID = frozenset({"br", "input", "link", "meta"})  # elements without an end tag

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Any, TextIO
 
 import typer
-from swarm.visible import visible, visible_in_json
+from swarm.escaping import visible, visible_in_json
 
 if TYPE_CHECKING:
     from google.protobuf.timestamp_pb2 import Timestamp

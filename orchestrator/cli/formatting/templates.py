@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm.errors import InvalidArgument
-from swarm.visible import visible_in_json
+from swarm.escaping import visible_in_json
 
 from orchestrator.cli.formatting.docker_names import all_renamed, renamed
 from orchestrator.cli.formatting.messages import Fields, UserKeys

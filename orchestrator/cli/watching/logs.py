@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import ClassVar
 
-from swarm.visible import visible, visible_output
+from swarm.escaping import visible, visible_output
 from textual import work
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType

@@ -52,13 +52,13 @@ def obstacle(snapshot: Snapshot, subject: Subject) -> str:
     """Why no backup can begin now. Empty if one can."""
     if isinstance(subject, Cluster):
         return ""
-    home = subject.home
-    if home.node_id and is_lost(snapshot, subject):
+    primary = subject.home
+    if primary.node_id and is_lost(snapshot, subject):
         return f"it {where_lost(snapshot, subject)}"
-    if home.conflict or awaited_node(snapshot) is not None:
+    if primary.conflict or awaited_node(snapshot) is not None:
         return "it may not have the newest contents; `swarmctl status` says more"
-    held = report_of(snapshot.nodes.get(home.node_id), subject)
-    return "" if home.node_id and held.generation >= home.generation else "no container has used it yet"
+    held = report_of(snapshot.nodes.get(primary.node_id), subject)
+    return "" if primary.node_id and held.generation >= primary.generation else "no container has used it yet"
 
 
 def secret_id(snapshot: Snapshot, plan: BackupPlan) -> str:

@@ -11,8 +11,8 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from swarm.clock import seconds_of
+from swarm.feature_levels import level_of_node
 from swarm.names import DISK_FULL
-from swarm.since import level_of_node
 from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volume
 
 from orchestrator.scheduler.filters import Demand, Refusals, demand_of
@@ -20,7 +20,7 @@ from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, users_of,
 from orchestrator.store import Snapshot, kinds
 
 ZONE = "zone"  # the label of nodes that may fail together
-PATIENCE = 600.0  # seconds that a node with a copy may be down before another node gets one
+DOWN_GRACE_PERIOD = 600.0  # seconds that a node with a copy may be down before another node gets one
 
 
 class Chosen(NamedTuple):
@@ -30,8 +30,8 @@ class Chosen(NamedTuple):
 
 def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
     """The nodes that should hold copies of the volume. `now` is the wall-clock time."""
-    wanted, home = volume.spec.copies.count, volume.home.node_id
-    present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != home]
+    wanted, primary = volume.spec.copies.count, volume.home.node_id
+    present = [copy.node_id for copy in volume.copies if copy.node_id in snapshot.nodes and copy.node_id != primary]
     returns_by = {node_id: _returns_by(snapshot.nodes[node_id]) for node_id in present}
     good = [
         node_id
@@ -45,11 +45,15 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
     unfit = [id_ for id_ in good if returns_by[id_] == float("inf") and not can_run(snapshot.nodes[id_], demands)]
     good.sort(key=lambda node_id: node_id in unfit)
     good = good[:wanted]
-    if good and good[-1] in unfit and any(can_run(node, demands) for node in rank(snapshot, volume, {home, *present})):
+    if (
+        good
+        and good[-1] in unfit
+        and any(can_run(node, demands) for node in rank(snapshot, volume, {primary, *present}))
+    ):
         good.pop()  # the tasks could not go on with this copy
-    ranked = rank(snapshot, volume, {home, *present}) if len(good) < wanted else []
+    ranked = rank(snapshot, volume, {primary, *present}) if len(good) < wanted else []
     while len(good) < wanted and ranked:
-        taken = {zone for node_id in (home, *good) if (zone := _zone(snapshot.nodes.get(node_id)))}
+        taken = {zone for node_id in (primary, *good) if (zone := _zone(snapshot.nodes.get(node_id)))}
         best = min(ranked, key=lambda node: (not can_run(node, demands), _zone(node) in taken))  # the first of the best
         ranked.remove(best)
         good.append(best.id)
@@ -104,7 +108,7 @@ def can_run(node: Node, demands: Sequence[Demand]) -> bool:
 
 def _returns_by(node: Node) -> float:
     """Until when a node that is down may come back and keep its copy. Infinite if it is up."""
-    return float("inf") if node.status.state == NODE_STATE_READY else seconds_of(node.status.since) + PATIENCE
+    return float("inf") if node.status.state == NODE_STATE_READY else seconds_of(node.status.since) + DOWN_GRACE_PERIOD
 
 
 def _zone(node: Node | None) -> str:

@@ -26,10 +26,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm import contents as versions
+from swarm import volume_versions as versions
 from swarm.clock import seconds_of, timestamp
 from swarm.leases import TAKEN_AFTER
-from swarm.specs.volumes import has_contents, has_home, has_lost
+from swarm.specs.volumes import has_contents, has_lost, has_primary
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     Node,
@@ -56,7 +56,7 @@ from orchestrator.scheduler.volumes.placement import (
     report_of,
     users_of,
     uses,
-    volumes_with_home,
+    volumes_with_primary,
 )
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earliest, features, kinds
 from orchestrator.store.states import has_run, is_live
@@ -69,7 +69,7 @@ SETTLING_BADLY = 30.0  # the same if the old home reports a problem
 
 
 @dataclass
-class VolumeHomes:
+class VolumePrimaries:
     """The leader's memory of the volumes that leave their home. A new leader starts with an empty one."""
 
     _leaving: dict[str, tuple[bytes, float]] = field(default_factory=dict)  # volume → what was seen, and since when
@@ -81,10 +81,10 @@ class VolumeHomes:
         changes: list[Change] = []
         wakes: list[float | None] = []
         for volume in sorted(snapshot.table(kinds.VOLUME), key=lambda volume: volume.id):
-            if has_home(volume) and not has_unknown_backups(snapshot, volume):
+            if has_primary(volume) and not has_unknown_backups(snapshot, volume):
                 changed = copy_of(volume)
                 waited = self._waited(volume, steady)
-                wakes += [decide_home(snapshot, changed, now, waited), _renew_copies(snapshot, changed, now)]
+                wakes += [decide_primary(snapshot, changed, now, waited), _renew_copies(snapshot, changed, now)]
                 if changed != volume:
                     changes.append(Update(changed))
                     snapshot = snapshot.with_changes(changes[-1:])  # the volume's siblings follow it
@@ -102,27 +102,27 @@ class VolumeHomes:
         return steady - known[1]
 
 
-def decide_home(snapshot: Snapshot, volume: Volume, now: float, waited: float) -> float | None:
+def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float) -> float | None:
     """Changes `volume.home` if that is due. Returns when to decide again, as wall-clock time.
 
     `waited`: the seconds for which the volume has certainly been leaving its home."""
-    home = volume.home
-    if not home.node_id:
-        if node_id := _first_home(snapshot, volume):
+    primary = volume.home
+    if not primary.node_id:
+        if node_id := _first_primary(snapshot, volume):
             begin(snapshot, volume, node_id, now, keeps_own=True)
         return None
-    node = snapshot.nodes.get(home.node_id)
+    node = snapshot.nodes.get(primary.node_id)
     if node is None or has_lost(node, volume):
         return _replace_lost(snapshot, volume, node, now, waited)
-    home.conflict = conflict_on(snapshot, volume.spec.name, node) is not None
-    if home.conflict and home.promoted_node_id:
+    primary.conflict = conflict_on(snapshot, volume.spec.name, node) is not None
+    if primary.conflict and primary.promoted_node_id:
         return _replace_lost(snapshot, volume, node, now, waited)
-    home.promoted_node_id, home.promoted_own, home.promoted_empty = "", False, False
-    home.filled = has_contents(node, volume)
+    primary.promoted_node_id, primary.promoted_own, primary.promoted_empty = "", False, False
+    primary.filled = has_contents(node, volume)
     return _move(snapshot, volume, node, now, waited)
 
 
-def _first_home(snapshot: Snapshot, volume: Volume) -> str:
+def _first_primary(snapshot: Snapshot, volume: Volume) -> str:
     """The node where tasks use the volume, or else the only one with current contents. Empty if there is none."""
     found = [each for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
     current = [each for each in found if each.is_own and is_current(each, found)]
@@ -143,7 +143,7 @@ def _last_user(snapshot: Snapshot, volume: Volume) -> str:
         if task.node_id in snapshot.nodes
         and (has_run(task) or is_live(task))
         and volume.id
-        in [used.id for used in volumes_with_home(snapshot, service.spec.task, task.service_name, task.slot)]
+        in [used.id for used in volumes_with_primary(snapshot, service.spec.task, task.service_name, task.slot)]
     ]
     newest = max(users, key=lambda task: (task.status.HasField("running_since"), task.meta.created_index), default=None)
     return newest.node_id if newest is not None else ""
@@ -153,13 +153,13 @@ def _last_user(snapshot: Snapshot, volume: Volume) -> str:
 
 
 def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: float, waited: float) -> float | None:
-    home = volume.home
-    if home.next_node_id:  # this node may have the newest copy
-        if home.next_node_id not in [copy.node_id for copy in volume.copies]:
-            volume.copies.add(node_id=home.next_node_id)
-        home.next_node_id = ""
-    found, promoted = candidates(snapshot, volume.spec.name), home.promoted_node_id
-    is_given_up = node is None and (home.removed.given_up or not home.HasField("removed"))
+    primary = volume.home
+    if primary.next_node_id:  # this node may have the newest copy
+        if primary.next_node_id not in [copy.node_id for copy in volume.copies]:
+            volume.copies.add(node_id=primary.next_node_id)
+        primary.next_node_id = ""
+    found, promoted = candidates(snapshot, volume.spec.name), primary.promoted_node_id
+    is_given_up = node is None and (primary.removed.given_up or not primary.HasField("removed"))
     if not promoted and node is None and (back := _joined_again(volume, found)):
         begin(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
         return None
@@ -169,21 +169,23 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
         return None
     fails_over = volume.spec.copies.HasField("failover")
     is_leased = fails_over if node is None else report_of(node, volume).leased
-    if is_leased and not home.HasField("leaving_since"):
-        home.leaving_since.CopyFrom(timestamp(now))
+    if is_leased and not primary.HasField("leaving_since"):
+        primary.leaving_since.CopyFrom(timestamp(now))
         return now + TAKEN_AFTER
     due = now + TAKEN_AFTER - waited if is_leased else now
     if not promoted and not is_given_up:
         if not (fails_over and is_leased):
             return None  # somebody has to decide
-        since = home.leaving_since if node is None else node.status.since
+        since = primary.leaving_since if node is None else node.status.since
         due = max(due, seconds_of(since) + seconds_of(volume.spec.copies.failover))
     if due > now:
         return due
     if promoted:
         take_promoted(snapshot, volume, now)
     elif copy := successor_copy(snapshot, volume):
-        lost = [each for each in found if each.node_id in (home.node_id, copy.node.id) and _is_replaced(each, volume)]
+        lost = [
+            each for each in found if each.node_id in (primary.node_id, copy.node.id) and _is_replaced(each, volume)
+        ]
         begin(snapshot, volume, copy.node.id, now, copy.held.contents_at, given_up=lost)
     return None
 
@@ -195,10 +197,10 @@ def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
 
 def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
     """The copy that takes over from a lost home if nobody chooses. None if it would pass over other contents."""
-    home, found = volume.home, candidates(snapshot, volume.spec.name)
-    lost = on_node(found, home.node_id, own=True)
+    primary, found = volume.home, candidates(snapshot, volume.spec.name)
+    lost = on_node(found, primary.node_id, own=True)
     last, others = (
-        home.removed.contents if lost is None else lost.contents,
+        primary.removed.contents if lost is None else lost.contents,
         [each for each in found if each is not lost],
     )
 
@@ -210,19 +212,19 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
         return copy.is_reachable and is_current(reported, others) and (is_behind or not was_passed_over)
 
     beside, demands = _places_of_siblings(snapshot, volume), demands_on(snapshot, volume)
-    fit = [] if home.conflict else filter(may_take_over, copies_of(snapshot, volume))
+    fit = [] if primary.conflict else filter(may_take_over, copies_of(snapshot, volume))
     return min(fit, key=lambda copy: (not can_run(copy.node, demands), copy.node.id not in beside), default=None)
 
 
 def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
     """Carries out the operator's choice, which gives up all other known contents. It waits while their node is down."""
-    home, found = volume.home, candidates(snapshot, volume.spec.name)
-    node_id, chosen = home.promoted_node_id, on_node(found, home.promoted_node_id, own=home.promoted_own)
+    primary, found = volume.home, candidates(snapshot, volume.spec.name)
+    node_id, chosen = primary.promoted_node_id, on_node(found, primary.promoted_node_id, own=primary.promoted_own)
     is_unspecific = features.level_of(snapshot.cluster) < features.CONTENTS  # an older manager may have written it
-    if home.promoted_empty or (chosen is None and is_unspecific):
+    if primary.promoted_empty or (chosen is None and is_unspecific):
         begin(snapshot, volume, node_id, now, Timestamp(), given_up=found)
     elif chosen is None:
-        home.promoted_node_id = ""
+        primary.promoted_node_id = ""
     elif chosen.is_reachable:
         at = None if chosen.is_own else chosen.contents.contents_at
         begin(snapshot, volume, node_id, now, at, keeps_own=chosen.is_own, given_up=found)
@@ -243,7 +245,7 @@ def _start_empty(volume: Volume) -> None:
     generation, lost = volume.home.generation, volume.home.removed.contents.version.term
     terms = versions.latest((*volume.home.supersedes, lost))
     volume.ClearField("home")
-    if has_home(volume):
+    if has_primary(volume):
         volume.home.CopyFrom(VolumeHome(generation=generation, supersedes=terms))
 
 
@@ -251,23 +253,23 @@ def _start_empty(volume: Volume) -> None:
 
 
 def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: float) -> float | None:
-    home = volume.home
-    target = snapshot.nodes.get(home.next_node_id)
-    if target is None or not can_receive(target) or home.conflict:
+    primary = volume.home
+    target = snapshot.nodes.get(primary.next_node_id)
+    if target is None or not can_receive(target) or primary.conflict:
         # The target is lost, the contents are not the right ones, or the old home came back before a copy took over.
-        home.next_node_id, home.rate = "", 0
-        home.ClearField("leaving_since")
-        if node.spec.availability == AVAILABILITY_DRAIN and not home.conflict:
-            home.next_node_id = refuge(snapshot, volume)
+        primary.next_node_id, primary.rate = "", 0
+        primary.ClearField("leaving_since")
+        if node.spec.availability == AVAILABILITY_DRAIN and not primary.conflict:
+            primary.next_node_id = refuge(snapshot, volume)
         return None
-    is_empty = home.HasField("contents_at") and not home.contents_at.ToNanoseconds() and not home.filled
+    is_empty = primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds() and not primary.filled
     if is_empty and any(other.home.node_id != node.id for other in siblings(snapshot, volume)):
         begin(snapshot, volume, target.id, now, Timestamp())  # no task could start with it, so there is nothing to send
         return None
-    if not home.HasField("leaving_since"):
+    if not primary.HasField("leaving_since"):
         together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]
         if all(_has_arrived(node, target, each, now) for each in (volume, *together)):
-            home.leaving_since.CopyFrom(timestamp(now))
+            primary.leaving_since.CopyFrom(timestamp(now))
             return now + SETTLING
         return None
     return _settle(snapshot, volume, node, target, now=now, waited=waited)
@@ -275,16 +277,16 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
 
 def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:
     """Ends a move whose tasks were told to stop: the target has everything, or the time is up."""
-    home, held, problem = volume.home, report_of(target, volume), report_of(node, volume).problem
-    if held.HasField("settled") and held.settled == home.leaving_since:
+    primary, held, problem = volume.home, report_of(target, volume), report_of(node, volume).problem
+    if held.HasField("settled") and held.settled == primary.leaving_since:
         begin(snapshot, volume, target.id, now)
         return None
     stopping = (seconds_of(each.spec.task.container.stop_grace_period) for each in users_of(snapshot, volume))
     patience = SETTLING_BADLY if problem else SETTLING
     patience += 2 * max(stopping, default=0.0)  # once for the connections of a task, and once for its process
     if waited >= patience:
-        home.next_node_id = ""
-        home.ClearField("leaving_since")
+        primary.next_node_id = ""
+        primary.ClearField("leaving_since")
         return None
     return now + patience - waited
 

@@ -1,10 +1,10 @@
-"""Objects that many nodes hold (`swarm.sections`). All sessions share their digest and their compressed form. Pure."""
+"""Objects that many nodes hold (`assignment_digests`). All sessions share their digest and their compressed form. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from swarm.sections import digest
+from swarm.assignment_digests import digest
 
 from orchestrator.dispatcher.assignments import wire
 from orchestrator.dispatcher.assignments.wire import Fragments

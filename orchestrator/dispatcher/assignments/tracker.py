@@ -24,8 +24,8 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any
 
+from swarm.assignment_digests import peer_section
 from swarm.names import DEFAULT_NETWORK
-from swarm.sections import peer_section
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.assignments import wire
@@ -43,7 +43,7 @@ from orchestrator.dispatcher.assignments.objects import fragment_of, wire_key
 from orchestrator.dispatcher.assignments.samples import Moves, Reader, Samples
 from orchestrator.dispatcher.assignments.sections import Digests, Section
 from orchestrator.dispatcher.assignments.task_records import TaskRecords
-from orchestrator.dispatcher.assignments.volumes import VolumePlaces
+from orchestrator.dispatcher.assignments.volumes import VolumeLocations
 from orchestrator.dispatcher.assignments.wire import Fragments
 from orchestrator.store import Key, Kind, Snapshot, kinds
 
@@ -76,7 +76,7 @@ class Mirrors:
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, Section] = {}  # by name
         self._attachments: dict[str, frozenset[tuple[str, str]]] = {}  # node → networks and people's containers there
-        self._volume_places = VolumePlaces()
+        self._volume_places = VolumeLocations()
         followed: tuple[Kind[Any], ...] = (kinds.NODE, kinds.VOLUME, kinds.SERVICE, kinds.TASK)
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
         self._needs.take()

@@ -15,13 +15,13 @@ from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import reported_volumes
 
 
-class VolumePlaces:
+class VolumeLocations:
     """The nodes of each volume, by volume id. Keep it up to date with `observe`."""
 
     def __init__(self) -> None:
         self._reported: dict[str, frozenset[str]] = {}  # node → the names of the volumes that it reports
         self._holders: dict[str, set[str]] = {}  # name → the nodes that report it
-        self._places: dict[str, frozenset[str]] = {}  # volume → nodes
+        self._locations: dict[str, frozenset[str]] = {}  # volume → nodes
 
     def observe(
         self, snapshot: Snapshot, volume_ids: Iterable[str], node_ids: Iterable[str]
@@ -34,10 +34,10 @@ class VolumePlaces:
         changed = {}
         for volume_id in sorted(volumes):
             volume = snapshot.table(kinds.VOLUME).get(volume_id)
-            before = self._places.pop(volume_id, frozenset())
+            before = self._locations.pop(volume_id, frozenset())
             after = self._nodes_of(volume) if volume is not None else frozenset()
             if after:
-                self._places[volume_id] = after
+                self._locations[volume_id] = after
             if before != after:
                 changed[volume_id] = before, after
         return changed

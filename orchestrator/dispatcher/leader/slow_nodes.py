@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from swarm.rpc.probe import Probe
 from swarm.v1 import types_pb2 as types
 
-PATIENCE = 1.0  # seconds for a connection to a node
+PROBE_TIMEOUT = 1.0  # seconds for a connection to a node
 FRESH = 1.5  # seconds for which a probe that failed counts
 AT_ONCE = 100  # probes; if thousands of nodes are silent, the leader is busy enough
 
@@ -39,7 +39,7 @@ class SlowNodes:
         for _, node_id in sorted(due)[: AT_ONCE - len(self._probes)]:
             self._probes[node_id] = self._probe(nodes[node_id])
         for node_id, probe in list(self._probes.items()):
-            if (lives := probe.lives(PATIENCE)) is not None:
+            if (lives := probe.lives(PROBE_TIMEOUT)) is not None:
                 answers[node_id] = now, lives
                 (self.gone.discard if lives or probe.refused else self.gone.add)(node_id)
                 del self._probes[node_id]

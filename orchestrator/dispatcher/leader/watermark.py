@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass
-class _Progress:
+class _NodeAcks:
     acknowledged: int
     concerned: int  # the last index that changed something for this node
 
@@ -24,7 +24,7 @@ class _Progress:
 class AcknowledgementTable:
     """The progress of each live node that has a session."""
 
-    _nodes: dict[str, _Progress] = field(default_factory=dict)
+    _nodes: dict[str, _NodeAcks] = field(default_factory=dict)
     _pending: set[str] = field(default_factory=set)
     _held: Counter[int] = field(default_factory=Counter)  # acknowledged index → number of pending nodes
     _announced: int = 0
@@ -32,7 +32,7 @@ class AcknowledgementTable:
     def expect(self, node_id: str, index: int) -> None:
         """The node is live and must acknowledge everything up to `index`."""
         if node_id not in self._nodes:
-            self._nodes[node_id] = _Progress(0, index)
+            self._nodes[node_id] = _NodeAcks(0, index)
             self._hold(node_id)
 
     def drop(self, node_id: str) -> None:

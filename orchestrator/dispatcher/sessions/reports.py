@@ -11,10 +11,10 @@ import re
 from collections.abc import Iterator
 
 from swarm.errors import InvalidArgument
+from swarm.escaping import is_word
 from swarm.names import is_node_address
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
-from swarm.visible import is_word
 
 MAX_STATUS_BYTES = 8 << 10  # a normal status has a few hundred
 MAX_STATUS_TEXT = 500  # characters that are kept of each text if the status is too large

@@ -6,7 +6,7 @@ import copy
 from dataclasses import dataclass, field
 from itertools import islice
 
-from swarm.sections import MAX_SECTIONS, MAX_WANTED
+from swarm.assignment_digests import MAX_SECTIONS, MAX_WANTED
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.assignments.samples import Reader

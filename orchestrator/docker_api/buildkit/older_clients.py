@@ -15,7 +15,7 @@ from swarm.rpc.cancellation import cancelled
 
 from orchestrator.docker.images import failure, line_of
 from orchestrator.docker_api.buildkit import solving
-from orchestrator.docker_api.buildkit.progress import Progress
+from orchestrator.docker_api.buildkit.progress import BuildProgress
 from orchestrator.docker_api.buildkit.sessions import Sessions
 from orchestrator.docker_api.call import Call
 
@@ -34,7 +34,7 @@ async def build(call: Call, sessions: Sessions) -> AsyncGenerator[bytes, None]:
         Session=call.query["session"], Exporters=[Exporter(Type=output["Type"]) for output in outputs] or [image]
     )
     news: asyncio.Queue[StatusResponse | None] = asyncio.Queue()
-    progress = Progress(request.Session, news.put_nowait)
+    progress = BuildProgress(request.Session, news.put_nowait)
     building = asyncio.create_task(solving.build(call.node, sessions, request, _attributes(call), progress))
     building.add_done_callback(lambda _: news.put_nowait(None))
     try:

@@ -17,7 +17,7 @@ _FROM_CACHE = "--> Using cache "
 _TAGGED = "Successfully tagged "
 
 
-class Progress:
+class BuildProgress:
     """Calls `tell` with each piece of news. `ref` is the id of the build. `clock` returns seconds since 1970."""
 
     def __init__(

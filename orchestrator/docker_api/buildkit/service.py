@@ -16,12 +16,12 @@ from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from orchestrator.docker_api.buildkit import frontend, solving
 from orchestrator.docker_api.buildkit.definitions import definition_of, place_of
 from orchestrator.docker_api.buildkit.endpoints import ID_HEADER
-from orchestrator.docker_api.buildkit.progress import Progress
+from orchestrator.docker_api.buildkit.progress import BuildProgress
 from orchestrator.docker_api.buildkit.sessions import Sessions
 from orchestrator.docker_api.remote import Node
 
 BUILD_KEY = "buildkit-controlapi-buildid"  # in the metadata of calls that belong to a build
-PATIENCE = 10.0  # seconds until `Control.Solve` has begun a build to which other calls belong
+SOLVE_START_TIMEOUT = 10.0  # seconds until `Control.Solve` has begun a build to which other calls belong
 CODE = grpc.StatusCode.UNKNOWN  # clients exit with 1; other codes of gRPC have exit codes of their own
 ABILITIES = (
     "solve.base",
@@ -53,7 +53,7 @@ class Build:
         self.begun: asyncio.Future[control.SolveRequest] = asyncio.Future()
         self.returned: asyncio.Future[gateway.ReturnRequest] = asyncio.Future()
         self.news: asyncio.Queue[control.StatusResponse | None] = asyncio.Queue()
-        self.progress = Progress(ref, self.news.put_nowait)
+        self.progress = BuildProgress(ref, self.news.put_nowait)
 
 
 class Connection:
@@ -77,7 +77,7 @@ class Connection:
                 "this host reads Dockerfiles itself; build without the argument BUILDKIT_SYNTAX" if kind else _ELSEWHERE
             )
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(SOLVE_START_TIMEOUT):
                 request = await asyncio.shield(build.begun)
         except TimeoutError:
             raise FailedPrecondition("the client has not begun the build that it asks about") from None

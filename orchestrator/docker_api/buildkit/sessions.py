@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import LoginSpec
 from orchestrator.docker_api.buildkit import directories
 from orchestrator.docker_api.buildkit.tunnels import Stream, calling
 
-PATIENCE = 10.0  # seconds for a client to open its session
+SESSION_TIMEOUT = 10.0  # seconds for a client to open its session
 ANSWERING = 60.0  # seconds; somebody may have to unlock the store of the logins
 _PUBLIC_HOST = "registry-1.docker.io"  # the clients' name of Docker Hub
 _NOTHING = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
@@ -92,7 +92,7 @@ class Sessions:
     async def get(self, id_: str) -> Session:
         """Waits for a session that the client is still opening. Raises Unavailable."""
         try:
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(SESSION_TIMEOUT):
                 return await asyncio.shield(self._future(id_))
         except TimeoutError:
             self._known.pop(id_, None)

@@ -13,7 +13,7 @@ from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.node_pb2 import BuildRequest, ImageProgress
 
 from orchestrator.docker_api.buildkit import frontend
-from orchestrator.docker_api.buildkit.progress import Progress
+from orchestrator.docker_api.buildkit.progress import BuildProgress
 from orchestrator.docker_api.buildkit.sessions import Session, Sessions
 from orchestrator.docker_api.remote import Node
 
@@ -21,7 +21,7 @@ MAX_INSTRUCTIONS = 1 << 20  # bytes
 
 
 async def build(
-    node: Node, sessions: Sessions, request: SolveRequest, attributes: Mapping[str, str], progress: Progress
+    node: Node, sessions: Sessions, request: SolveRequest, attributes: Mapping[str, str], progress: BuildProgress
 ) -> str:
     """Returns the image's id. `attributes` are the options of the frontend. Raises SwarmError."""
     try:
@@ -34,7 +34,7 @@ async def build(
 
 
 async def _build(
-    node: Node, sessions: Sessions, request: SolveRequest, attributes: Mapping[str, str], progress: Progress
+    node: Node, sessions: Sessions, request: SolveRequest, attributes: Mapping[str, str], progress: BuildProgress
 ) -> str:
     frontend.refuse_outputs(request)
     options = frontend.options_of(attributes, frontend.names_of(request))
@@ -94,7 +94,7 @@ async def _add_private_parts(options: BuildRequest.Options, client: Session) -> 
 
 
 async def _built(
-    node: Node, options: BuildRequest.Options, context: AsyncGenerator[bytes, None], progress: Progress
+    node: Node, options: BuildRequest.Options, context: AsyncGenerator[bytes, None], progress: BuildProgress
 ) -> str:
     problem: list[SwarmError] = []
 

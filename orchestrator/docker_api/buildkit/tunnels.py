@@ -15,7 +15,7 @@ from typing import Protocol
 import grpc
 from swarm.rpc.cancellation import cancelled
 
-PATIENCE = 10.0  # seconds until both ends are connected
+CONNECT_TIMEOUT = 10.0  # seconds until both ends are connected
 PIECE = 256 << 10
 _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.max_receive_message_length", 16 << 20),  # as BuildKit has it
@@ -64,7 +64,7 @@ async def calling(stream: Stream) -> AsyncGenerator[tuple[grpc.aio.Channel, asyn
         listening = await asyncio.start_unix_server(accept, path)
         channel = grpc.aio.insecure_channel(f"unix:{path}", options=_OPTIONS)
         channel.get_state(try_to_connect=True)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(CONNECT_TIMEOUT):
             reader, writer = await accepted
         listening.close()
     carrying = asyncio.create_task(_carry(stream, reader, writer))

@@ -29,7 +29,7 @@ from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_st
 
 routes = Routes()
 KEYS = "ctrl-p,ctrl-q"
-PATIENCE = 10.0  # seconds
+ATTACH_TIMEOUT = 10.0  # seconds
 
 
 class Stream(Protocol):
@@ -147,7 +147,7 @@ async def resize(call: Call) -> None:
         yield containers.AttachRequest(reference=found.id)
 
     answers: Any = call.node.containers.Attach(requests())
-    async with asyncio.timeout(PATIENCE), aclosing(answers):
+    async with asyncio.timeout(ATTACH_TIMEOUT), aclosing(answers):
         async for answer in answers:
             if answer.control:
                 attaching.resize(Path(answer.control), rows, columns)

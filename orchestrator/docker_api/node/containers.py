@@ -25,7 +25,7 @@ from orchestrator.docker_api.router import Routes, refusal, streamed
 routes = Routes()
 CREATING = 300.0  # seconds; the root file system may be a copy of a large image
 STOPPING = 3600.0  # at most, whatever a client allows a container
-RESTART_PATIENCE = 60.0  # seconds that `wait` gives swarmd to come back
+DAEMON_RESTART_TIMEOUT = 60.0  # seconds that `wait` gives swarmd to come back
 _CONDITIONS = {
     "": containers.WAIT_CONDITION_NOT_RUNNING,
     "not-running": containers.WAIT_CONDITION_NOT_RUNNING,
@@ -182,7 +182,7 @@ async def _waited(call: Call, request: containers.WaitContainerRequest) -> Async
             request.condition = containers.WAIT_CONDITION_NOT_RUNNING
         return call.node.containers.Wait(request)
 
-    async for answer in resumed(answers, request, RESTART_PATIENCE):
+    async for answer in resumed(answers, request, DAEMON_RESTART_TIMEOUT):
         watches = True
         yield line_of({"StatusCode": answer.exit_code}) if answer.ended else b""
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from swarm import contents as versions
+from swarm import volume_versions as versions
 from swarm.specs.templates import in_slot
-from swarm.specs.volumes import has_home
+from swarm.specs.volumes import has_primary
 from swarm.v1.types_pb2 import Contents, ContentsVersion, Node, Task, TaskSpec
 
 from orchestrator.scheduler.filters import demand_of
@@ -38,7 +38,7 @@ def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Verdict
         if conflict := conflict_on(snapshot, name, node):
             return Verdict(waits_for_choice(snapshot, name, conflict))
         is_alone = is_only_user(snapshot, task, source)
-        if has_home(volume_named(snapshot, name)) or not (is_alone or ran_on):
+        if has_primary(volume_named(snapshot, name)) or not (is_alone or ran_on):
             continue
         found = candidates(snapshot, name)
         own = on_node(found, node.id, own=True)

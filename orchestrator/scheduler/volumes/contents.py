@@ -1,6 +1,6 @@
 """All contents of a volume that the managers know, and whether tasks may use those of a node.
 
-The one rule: nothing uses, copies or backs up contents while newer or diverged ones are known (`swarm.contents`). The knowledge
+The one rule: nothing uses, copies or backs up contents while newer or diverged ones are known (`versions`). The knowledge
 comes from the nodes' reports, also those of nodes that are down, and from the latest backup.
 """
 
@@ -10,12 +10,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from swarm import contents as versions
+from swarm import volume_versions as versions
 from swarm.clock import seconds_of
-from swarm.contents import Relation, Source
 from swarm.errors import FailedPrecondition
 from swarm.specs.schedules import show_time
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Contents, Node, Term, UsedVolume, Volume
+from swarm.volume_versions import Relation, Source
 
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
@@ -178,15 +178,15 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> Conflict | None:
     if not may_conflict(snapshot, name):
         return None
     found, volume = candidates(snapshot, name), snapshot.table(kinds.VOLUME).by_name(name)
-    is_home = volume is not None and volume.home.node_id == node.id
-    chosen = taken_up(volume, found) if volume is not None and is_home else on_node(found, node.id, own=True)
+    is_primary = volume is not None and volume.home.node_id == node.id
+    chosen = taken_up(volume, found) if volume is not None and is_primary else on_node(found, node.id, own=True)
     ours = Contents()
     if chosen is not None:
         ours.CopyFrom(chosen.contents)
-    if volume is not None and is_home:
+    if volume is not None and is_primary:
         if chosen is None or versions.has_version(ours):
             epoch = snapshot.cluster.epoch if snapshot.cluster is not None else 0
-            ours.version.CopyFrom(versions.at_home(ours.version, volume, epoch))
+            ours.version.CopyFrom(versions.on_primary(ours.version, volume, epoch))
         ours.volume_id, ours.generation = volume.id, max(ours.generation, volume.home.generation)
         ours.ClearField("contents_at")
     better = rivals(ours, [each for each in found if each is not chosen])

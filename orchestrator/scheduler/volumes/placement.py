@@ -13,11 +13,10 @@ from dataclasses import dataclass
 
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import timestamp
-from swarm.contents import latest
-from swarm.since import Need
+from swarm.feature_levels import Need
 from swarm.specs.constraints import parse_constraint
 from swarm.specs.templates import in_slot
-from swarm.specs.volumes import binds, has_home, has_lost
+from swarm.specs.volumes import binds, has_lost, has_primary
 from swarm.v1.types_pb2 import (
     MOUNT_TYPE_VOLUME,
     NODE_STATE_DOWN,
@@ -29,6 +28,7 @@ from swarm.v1.types_pb2 import (
     Volume,
     VolumeHome,
 )
+from swarm.volume_versions import latest
 
 from orchestrator.scheduler.volumes.contents import (
     Candidate,
@@ -58,7 +58,7 @@ class Copy:
         return self.node.status.state == NODE_STATE_READY
 
 
-def volumes_with_home(snapshot: Snapshot, task: TaskSpec, service: str = "", slot: int = 0) -> Iterator[Volume]:
+def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", slot: int = 0) -> Iterator[Volume]:
     """The volumes of a task that have a home, or will have one as soon as a task uses them.
 
     With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`."""
@@ -67,7 +67,7 @@ def volumes_with_home(snapshot: Snapshot, task: TaskSpec, service: str = "", slo
         if mount.type == MOUNT_TYPE_VOLUME and mount.source:
             # By name, because it may have been declared after the service was created.
             volume = volumes.by_name(in_slot(mount.source, service, slot))
-            if volume is not None and has_home(volume):
+            if volume is not None and has_primary(volume):
                 yield volume
 
 
@@ -78,7 +78,7 @@ def has_slot_volumes(task: TaskSpec) -> bool:
 def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
     """The volumes with a home that tasks of the service need together: one set, or one for each slot."""
     spec = service.spec
-    return (list(volumes_with_home(snapshot, spec.task, spec.name, slot)) for slot in _slots(snapshot, service))
+    return (list(volumes_with_primary(snapshot, spec.task, spec.name, slot)) for slot in _slots(snapshot, service))
 
 
 def uses(snapshot: Snapshot, service: Service, volume: Volume) -> bool:
@@ -110,10 +110,10 @@ def is_gone(snapshot: Snapshot, volume: Volume) -> bool:
 
 def where_lost(snapshot: Snapshot, volume: Volume) -> str:
     """Completes a sentence that begins with a lost volume."""
-    home = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
+    primary = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
     if is_gone(snapshot, volume):
-        return f"{MISSING} {home}"
-    return f"is on {home}, which is {'down' if volume.home.node_id in snapshot.nodes else 'gone'}"
+        return f"{MISSING} {primary}"
+    return f"is on {primary}, which is {'down' if volume.home.node_id in snapshot.nodes else 'gone'}"
 
 
 def report_of(node: Node | None, volume: Volume) -> HeldVolume:
@@ -173,7 +173,7 @@ def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
         for mount in service.spec.task.container.mounts:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
             holders = {each.id for each in snapshot.nodes.with_volume(mount.source)}
-            is_plain = not has_home(declared) and binds(mount.volume.spec, declared.spec)
+            is_plain = not has_primary(declared) and binds(mount.volume.spec, declared.spec)
             if is_plain and volume.home.node_id in holders and node.id not in holders:
                 return mount.source
     return ""
@@ -191,7 +191,7 @@ def begin(
 ) -> None:
     """Makes a node the home, in a generation that no known contents have. `VolumeHome` explains the other arguments."""
     known = (each.contents.generation for each in candidates(snapshot, volume.spec.name))
-    home = VolumeHome(
+    primary = VolumeHome(
         node_id=node_id,
         generation=max(volume.home.generation, 0, *known) + 1,
         since=timestamp(now),
@@ -199,4 +199,4 @@ def begin(
         keeps_own=keeps_own,
         supersedes=latest((*volume.home.supersedes, volume.home.removed.contents.version.term, *terms_of(given_up))),
     )
-    volume.home.CopyFrom(home)
+    volume.home.CopyFrom(primary)

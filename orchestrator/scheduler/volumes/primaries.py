@@ -20,7 +20,7 @@ from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Node, NodeDescription, Service
 
 from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.volumes.contents import conflict_on
-from orchestrator.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_home
+from orchestrator.scheduler.volumes.placement import MISSING, copies_of, volume_sets, volumes_with_primary
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import has_run
 from orchestrator.store.tables import node_name
@@ -31,7 +31,7 @@ ANEW = "; to begin anew: "  # the same if the task stays on its node
 _NAMES_ONE = ("node.hostname==", "node.id==")
 
 
-class Home(NamedTuple):
+class Primary(NamedTuple):
     """Where a slot ran last."""
 
     node_id: str
@@ -50,7 +50,7 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
                 yield mount.source
 
 
-def home_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Home | None:
+def primary_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Primary | None:
     """Where the slot of a task last used one of the volumes of `spec`, or else where it ran last. None if any node will do."""
     earlier = _earlier(snapshot, task)
     ran = [other for other in earlier if has_run(other) and other.node_id in snapshot.nodes]
@@ -60,14 +60,14 @@ def home_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Home | None:
         used = volumes if revision is None else list(local_volumes(snapshot, revision.spec.task))
         volume = next((name for name in volumes if name in used), "")
         if volume:
-            return Home(other.node_id, in_slot(volume, task.service_name, task.slot))
+            return Primary(other.node_id, in_slot(volume, task.service_name, task.slot))
     for volume in volumes if task.slot and not task.node_id else ():
         if left := _left_behind(snapshot, task, spec, volume):
             return left
-    return Home(ran[-1].node_id) if ran else None
+    return Primary(ran[-1].node_id) if ran else None
 
 
-def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Home | None:
+def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) -> Primary | None:
     """A node that has the volume although no service uses it there. Slot 1 gets the best one.
 
     Outdated volumes come last, before them empty ones and those that no task has used. Of unrelated volumes, the one that was
@@ -93,7 +93,7 @@ def _left_behind(snapshot: Snapshot, task: Task, spec: TaskSpec, source: str) ->
         )
 
     node = sorted(holders, key=rank, reverse=True)[place]
-    return None if is_taken(snapshot, task, source, node.id) else Home(node.id, name)
+    return None if is_taken(snapshot, task, source, node.id) else Primary(node.id, name)
 
 
 def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
@@ -120,21 +120,21 @@ def is_only_user(snapshot: Snapshot, task: Task, source: str) -> bool:
     return service is not None and has_one_place(service, in_slot(source, task.service_name, task.slot))
 
 
-def homes_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
+def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
     """The nodes where the tasks of a service last used the volume."""
     volume = snapshot.table(kinds.VOLUME).by_name(name)
     if volume is not None and volume.home.node_id:
         return {volume.home.node_id}
     found = set()
     for _, tasks in snapshot.tasks.slots(service.id):
-        home = home_of(snapshot, tasks[-1], service.spec.task)
+        primary = primary_of(snapshot, tasks[-1], service.spec.task)
         names = [
             in_slot(each, service.spec.name, tasks[-1].slot) for each in local_volumes(snapshot, service.spec.task)
         ]
-        if home is not None and home.volume and name in names:
+        if primary is not None and primary.volume and name in names:
             holders = {node.id for node in snapshot.nodes.with_volume(name)}
             # The slot may have gone on with its other volumes, or wait for that.
-            found |= holders if len(holders) == 1 and home.volume != name else {home.node_id}
+            found |= holders if len(holders) == 1 and primary.volume != name else {primary.node_id}
     return found
 
 
@@ -142,19 +142,19 @@ def data_on(snapshot: Snapshot, node_id: str) -> Mapping[str, str]:
     """The services that wait for this node or run on it, because only it has their data. Each with one of its volumes."""
     found: dict[str, str] = {}
     for service in snapshot.services:
-        homes = [volume for each in volume_sets(snapshot, service) for volume in each if volume.home.node_id]
-        lost = [volume for volume in homes if volume.home.node_id == node_id and not copies_of(snapshot, volume)]
+        primaries = [volume for each in volume_sets(snapshot, service) for volume in each if volume.home.node_id]
+        lost = [volume for volume in primaries if volume.home.node_id == node_id and not copies_of(snapshot, volume)]
         if lost:
             found[service.spec.name] = lost[0].spec.name
         elif any(local_volumes(snapshot, service.spec.task, with_fresh=False)):
             for _, tasks in snapshot.tasks.slots(service.id):
                 slot, spec = tasks[-1].slot, service.spec
                 is_plain = not any(
-                    volume in homes for volume in volumes_with_home(snapshot, spec.task, spec.name, slot)
+                    volume in primaries for volume in volumes_with_primary(snapshot, spec.task, spec.name, slot)
                 )
-                home = home_of(snapshot, tasks[-1], spec.task) if slot and is_plain else None
-                if home is not None and home.volume and home.node_id == node_id:
-                    found[service.spec.name] = home.volume
+                primary = primary_of(snapshot, tasks[-1], spec.task) if slot and is_plain else None
+                if primary is not None and primary.volume and primary.node_id == node_id:
+                    found[service.spec.name] = primary.volume
     return found
 
 

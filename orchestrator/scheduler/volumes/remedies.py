@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from swarm.specs.volumes import has_home
+from swarm.specs.volumes import has_primary
 from swarm.v1.types_pb2 import NODE_STATE_READY, Node, Service, Task, Volume, VolumeSpec
 
 from orchestrator.scheduler.volumes.contents import (
@@ -88,7 +88,7 @@ def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> str:
     for volume in volumes:
         if has_unknown_backups(snapshot, volume):
             return f"waits until the managers have looked at the backups of its volume {volume.spec.name}"
-        if has_home(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
+        if has_primary(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
             return f"no suitable node: its volume {volume.spec.name} {problem}{CHOOSE}{way_out(snapshot, volume)}"
     return ""
 
@@ -99,16 +99,16 @@ def undecided(snapshot: Snapshot, volume: Volume) -> str:
     return f"has no contents that are certainly the newest; there is {' and '.join(found[:MAX_WAYS])}" if found else ""
 
 
-def why_not_at_home(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> str:
+def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> str:
     """Why the task cannot start at the home of its volumes, whatever the state of that node. Empty if it can."""
     if gone := next((volume for volume in volumes if is_gone(snapshot, volume)), None):
         reason = f"no suitable node: its volume {gone.spec.name} {where_lost(snapshot, gone)}"
         return f"{reason}{OTHERWISE}{way_out(snapshot, gone)}"
-    homes = {volume.home.node_id: volume.spec.name for volume in volumes}
-    where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in homes.items()]
-    if len(homes) > 1:
+    primaries = {volume.home.node_id: volume.spec.name for volume in volumes}
+    where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
+    if len(primaries) > 1:
         return _why_apart(snapshot, task, volumes, where)
-    if task.node_id and task.node_id not in homes:
+    if task.node_id and task.node_id not in primaries:
         return f"no suitable node: it belongs to another node than its volume ({where[0]})"
     moving = next((volume for volume in volumes if volume.home.next_node_id), None)
     if moving is not None and moving.home.HasField("leaving_since"):
@@ -119,7 +119,7 @@ def why_not_at_home(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -
 def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where: Sequence[str]) -> str:
     """The status of a task whose volumes have different homes. Lost and conflicting ones cannot move, so they come first."""
     if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
-        return waits_at_home(snapshot, task, lost, "is not ready")
+        return waits_for_primary(snapshot, task, lost, "is not ready")
     for volume in volumes:
         if conflict := conflict_on(snapshot, volume.spec.name, snapshot.nodes[volume.home.node_id]):
             return waits_for_choice(snapshot, volume.spec.name, conflict)
@@ -127,13 +127,13 @@ def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where:
     return f"{reason}{TOGETHER}swarmctl service move {to_move(snapshot, task)} NODE"
 
 
-def waits_at_home(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> str:
+def waits_for_primary(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> str:
     """The status of a task that waits for the home of its volume. `why` completes a sentence that begins with the node."""
-    name, home = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
+    name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     there = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
     reason = f"no suitable node: its volume {name} is on {there}, which {why}"
-    if home is not None and home.status.state == NODE_STATE_READY:
-        allow = to_allow(snapshot.services.get(task.service_id) or Service(), home)
+    if primary is not None and primary.status.state == NODE_STATE_READY:
+        allow = to_allow(snapshot.services.get(task.service_id) or Service(), primary)
         stay = allow and f" (or, to run there: {allow})"
         return f"{reason}{OTHERWISE}swarmctl service move {to_move(snapshot, task)} NODE{stay}"
     return f"{reason}{OTHERWISE}{way_out(snapshot, volume)}"

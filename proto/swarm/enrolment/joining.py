@@ -17,13 +17,13 @@ import grpc
 
 from swarm.addresses import split_address, with_default_port
 from swarm.errors import Busy, InvalidArgument, OutcomeUnknown, SwarmError, Unauthenticated, Unavailable, from_rpc
+from swarm.feature_levels import known_to_nodes
 from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import TlsFiles
 from swarm.identity.tokens import JoinToken, ca_digest, parse_token
 from swarm.names import CLUSTER_PORT, ENROLMENT_PORT, MANAGER_TLS_NAME
 from swarm.rpc.channels import open_enrolment_channel
 from swarm.rpc.retry import Backoff, retry
-from swarm.since import known_to_nodes
 from swarm.v1 import enrolment_pb2, types_pb2
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
 

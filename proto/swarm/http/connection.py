@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 SHORT = 64 << 10  # bytes of a body that is read before the request is answered
 MAX_SKIPPED = 1 << 20  # bytes of a body that nobody wanted; for longer ones, the connection is closed
 MAX_PARAMETERS = 10_000  # of a query
-HEAD_PATIENCE = 1.0  # seconds for a client to read the head of an answer whose end it could not find otherwise
+HEAD_READ_DELAY = 1.0  # seconds for a client to read the head of an answer whose end it could not find otherwise
 HANG_UP_PERIOD = 1.0  # seconds between two looks whether a client is gone
 
 
@@ -262,7 +262,7 @@ class Connection:
         it. This works with Unix sockets; others say only what is on its way."""
         pause = 0.0
         with suppress(OSError, TimeoutError):
-            async with asyncio.timeout(HEAD_PATIENCE):
+            async with asyncio.timeout(HEAD_READ_DELAY):
                 await self._writer.drain()
                 descriptor = self._writer.get_extra_info("socket").fileno()
                 while struct.unpack("i", fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)))[0]:

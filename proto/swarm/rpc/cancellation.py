@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
-_PATIENCE = 5.0  # seconds until a task that still runs is cancelled again; enough for its cleanup
+_CLEANUP_GRACE_PERIOD = 5.0  # seconds until a task that still runs is cancelled again; enough for its cleanup
 
 
 def raise_if_cancelled() -> None:
@@ -31,7 +31,7 @@ async def cancelled(*tasks: asyncio.Future[Any]) -> list[Any]:
     while pending:
         for task in pending:
             task.cancel()
-        _, pending = await asyncio.wait(pending, timeout=_PATIENCE)
+        _, pending = await asyncio.wait(pending, timeout=_CLEANUP_GRACE_PERIOD)
     return await asyncio.gather(*tasks, return_exceptions=True)
 
 

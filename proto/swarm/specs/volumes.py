@@ -86,7 +86,7 @@ def check_volume_mount(field: str, mount: types.Mount) -> None:
     check_volume_spec(mount.volume.spec, f"{field}.volume.spec.")
 
 
-def has_home(volume: types.Volume) -> bool:
+def has_primary(volume: types.Volume) -> bool:
     """Whether the contents of one node count for all tasks: the volume has copies or backups, or has been moved.
 
     If that is true and `volume.home` is empty, no task has used the volume yet."""
@@ -103,17 +103,22 @@ def has_contents(node: types.Node, volume: types.Volume) -> bool:
     )
 
 
-def has_lost(home: types.Node | None, volume: types.Volume) -> bool:
+def has_lost(primary: types.Node | None, volume: types.Volume) -> bool:
     """Whether the volume's home is removed or down, or no longer has the contents, as after a change of its disk."""
-    if home is None or home.status.state == types.NODE_STATE_DOWN:
+    if primary is None or primary.status.state == types.NODE_STATE_DOWN:
         return True
-    return volume.home.filled and not has_contents(home, volume)
+    return volume.home.filled and not has_contents(primary, volume)
 
 
 def keepers(volume: types.Volume) -> set[str]:
     """The ids of the nodes whose copy the volume needs. The copy of a new home is about to become the volume."""
-    home = volume.home
-    return {home.node_id, home.next_node_id, home.promoted_node_id, *(copy.node_id for copy in volume.copies)} - {""}
+    primary = volume.home
+    return {
+        primary.node_id,
+        primary.next_node_id,
+        primary.promoted_node_id,
+        *(copy.node_id for copy in volume.copies),
+    } - {""}
 
 
 def keeps_data(task: types.TaskSpec) -> bool:

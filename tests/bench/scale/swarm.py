@@ -15,11 +15,11 @@ from collections import Counter
 from pathlib import Path
 
 import grpc
+from swarm.feature_levels import known_to_nodes
 from swarm.identity.keys import new_key_and_request
 from swarm.identity.peers import TlsFiles, TlsMaterial
 from swarm.ids import id_source
 from swarm.rpc.channels import open_blocking_local
-from swarm.since import known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub

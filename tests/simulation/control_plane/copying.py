@@ -157,19 +157,19 @@ class CopyingWorld(World):
 
     def _adopt(self, node_id: str) -> None:
         """The agent learns that its node is the home. What does it have there?"""
-        home, host = self.volume.home, self.hosts[node_id]
-        if home.node_id != node_id or not self.agents[node_id].reachable:
+        primary, host = self.volume.home, self.hosts[node_id]
+        if primary.node_id != node_id or not self.agents[node_id].reachable:
             return
-        if host.disk is not None and host.disk.generation == home.generation and host.disk.contents_at is None:
+        if host.disk is not None and host.disk.generation == primary.generation and host.disk.contents_at is None:
             return
         found = list(host.disk.records) if host.disk is not None else []
-        if not home.HasField("contents_at"):
+        if not primary.HasField("contents_at"):
             lost = len(self.truth) - len(found)
             assert found == self.truth, f"{node_id} lacks {lost} records after a move"
-        elif home.contents_at.seconds:
+        elif primary.contents_at.seconds:
             assert host.disk is not None and host.disk.contents_at is not None
-            assert host.disk.contents_at >= seconds_of(home.contents_at) - 1e-3, "older contents than announced"
-        host.disk = Disk(found, home.generation)
+            assert host.disk.contents_at >= seconds_of(primary.contents_at) - 1e-3, "older contents than announced"
+        host.disk = Disk(found, primary.generation)
         self.truth = found
         self._report(node_id)
 
@@ -194,17 +194,17 @@ class CopyingWorld(World):
         self._copy([self.volume.home.next_node_id] if self.volume.home.next_node_id else [])
 
     def _copy(self, node_ids: Sequence[str]) -> None:
-        home = self.volume.home
-        source = self.hosts.get(home.node_id)
-        if source is None or source.disk is None or not self.agents[home.node_id].reachable:
+        primary = self.volume.home
+        source = self.hosts.get(primary.node_id)
+        if source is None or source.disk is None or not self.agents[primary.node_id].reachable:
             return
-        if source.disk.generation != home.generation:
+        if source.disk.generation != primary.generation:
             return
         for node_id in node_ids:
             if node_id in self.agents and self.agents[node_id].reachable:
-                made = Disk(list(source.disk.records), home.generation, self.now)
-                if home.HasField("leaving_since") and home.node_id not in self.users():
-                    made.settled = home.leaving_since
+                made = Disk(list(source.disk.records), primary.generation, self.now)
+                if primary.HasField("leaving_since") and primary.node_id not in self.users():
+                    made.settled = primary.leaving_since
                 self.hosts[node_id].disk = made
                 self._report(node_id)
 
@@ -212,8 +212,8 @@ class CopyingWorld(World):
         disk, node = self.hosts[node_id].disk, self.snapshot.nodes.get(node_id)
         if disk is None or node is None or not self.agents[node_id].reachable:
             return
-        is_home = disk.contents_at is None
-        held = HeldVolume(name=NAME, generation=disk.generation, leased=is_home and self._is_leased())
+        is_primary = disk.contents_at is None
+        held = HeldVolume(name=NAME, generation=disk.generation, leased=is_primary and self._is_leased())
         if disk.contents_at is not None:
             held.contents_at.CopyFrom(timestamp(disk.contents_at))
         if disk.settled is not None:

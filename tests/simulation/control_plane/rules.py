@@ -28,8 +28,8 @@ from orchestrator.controllers.dependencies import unmet_dependency
 from orchestrator.controllers.pace import config_of, monitor_period, parallelism
 from orchestrator.controllers.reaper import KEPT_REVISIONS
 from orchestrator.scheduler.verdicts import verdicts
-from orchestrator.scheduler.volumes.placement import volumes_with_home
-from orchestrator.scheduler.volumes.primaries import home_of
+from orchestrator.scheduler.volumes.placement import volumes_with_primary
+from orchestrator.scheduler.volumes.primaries import primary_of
 from orchestrator.store import Snapshot, StoreObject, kinds
 from orchestrator.store.states import finds_no_place, is_serving, is_wanted, needs_old_address
 from orchestrator.store.tables import bare_address
@@ -47,8 +47,8 @@ def _is_usable(snapshot: Snapshot, node_id: str) -> bool:
 
 def _data_leaves(snapshot: Snapshot, service: Service, node_id: str) -> bool:
     """Whether a volume of the service moves away from the node, so that the service has to stop for a moment."""
-    homes = [volume.home for volume in volumes_with_home(snapshot, service.spec.task)]
-    return any(home.node_id == node_id and home.HasField("leaving_since") for home in homes)
+    primaries = [volume.home for volume in volumes_with_primary(snapshot, service.spec.task)]
+    return any(primary.node_id == node_id and primary.HasField("leaving_since") for primary in primaries)
 
 
 class Rules:
@@ -242,9 +242,9 @@ class Rules:
                     continue
                 if finds_no_place(tasks[-1]):
                     found = verdicts(snapshot, service, snapshot.revisions[service.revision_id], world.now)
-                    home = home_of(snapshot, tasks[-1], service.spec.task)
-                    if home is not None and home.volume:  # only this node will do
-                        found = [each for each in found if each.node.id == home.node_id]
+                    primary = primary_of(snapshot, tasks[-1], service.spec.task)
+                    if primary is not None and primary.volume:  # only this node will do
+                        found = [each for each in found if each.node.id == primary.node_id]
                     assert all(each.refusal for each in found), f"{service.spec.name} slot {slot} waits for nothing"
                     continue
                 assert len(tasks) == 1 and serving == tasks, f"{service.spec.name} slot {slot}: {tasks}"

@@ -76,7 +76,7 @@ def with_volume(replicas: int) -> ServiceSpec:
     return spec
 
 
-def homes(world: World, service_id: str) -> dict[int, str]:
+def primaries(world: World, service_id: str) -> dict[int, str]:
     """The node of each slot's running task."""
     return {task.slot: task.node_id for task in world.serving(service_id)}
 
@@ -88,27 +88,27 @@ def test_tasks_return_to_the_nodes_with_their_volumes(order: int) -> None:
     spec.update.order = order
     db = world.create_service("db", spec)
     world.run(10)
-    before = homes(world, db)
+    before = primaries(world, db)
     assert len(before) == 2
 
     world.update_service(db, lambda spec: spec.task.container.env.append("A=1"))
     world.run(60)
-    assert homes(world, db) == before, "an update"
+    assert primaries(world, db) == before, "an update"
     for task in world.serving(db):
         world.container_ends(world.agents[task.node_id], task.id)
     world.run(60)
-    assert homes(world, db) == before, "a restart"
+    assert primaries(world, db) == before, "a restart"
     world.set_stopped(db, True)
     world.run(60)
-    assert homes(world, db) == {}
+    assert primaries(world, db) == {}
     world.set_stopped(db, False)
     world.run(60)
-    assert homes(world, db) == before, "a stop and a start"
+    assert primaries(world, db) == before, "a stop and a start"
     world.scale(db, 0)
     world.run(60)
     world.scale(db, 2)
     world.run(60)
-    assert homes(world, db) == before, "no replicas for a while"
+    assert primaries(world, db) == before, "no replicas for a while"
     world.rules.at_rest(world)
 
 
@@ -116,15 +116,15 @@ def test_tasks_return_to_their_volumes_after_more_failures_than_the_history_keep
     world = World(3, nodes=5)
     db = world.create_service("db", with_volume(2))
     world.run(10)
-    before = homes(world, db)
+    before = primaries(world, db)
     world.bad_images.add("good")
     for task in world.serving(db):
         world.container_ends(world.agents[task.node_id], task.id)
     world.run(600)
-    assert homes(world, db) == {}
+    assert primaries(world, db) == {}
     world.bad_images.discard("good")
     world.run(600)
-    assert homes(world, db) == before
+    assert primaries(world, db) == before
     world.rules.at_rest(world)
 
 
@@ -134,7 +134,7 @@ def a_database(**labels: str) -> tuple[World, str, str]:
     spec.task.container.mounts[0].volume.spec.labels.update(labels)
     db = world.create_service("db", spec)
     world.run(10)
-    return world, db, homes(world, db)[1]
+    return world, db, primaries(world, db)[1]
 
 
 def waits(world: World, service_id: str) -> str:
@@ -145,31 +145,31 @@ def waits(world: World, service_id: str) -> str:
 
 
 def test_a_task_waits_for_its_volume_while_the_node_is_drained() -> None:
-    world, db, home = a_database()
-    world.set_availability(home, AVAILABILITY_DRAIN)
+    world, db, primary = a_database()
+    world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(3600)
-    assert f"its volume data is on {home}, which is drained; to begin anew elsewhere" in waits(world, db)
+    assert f"its volume data is on {primary}, which is drained; to begin anew elsewhere" in waits(world, db)
     world.rules.at_rest(world)
-    world.set_availability(home, AVAILABILITY_ACTIVE)
+    world.set_availability(primary, AVAILABILITY_ACTIVE)
     world.run(60)
-    assert homes(world, db) == {1: home}
+    assert primaries(world, db) == {1: primary}
 
 
 @pytest.mark.parametrize("down_for", [60.0, 3 * 86400.0])
 def test_a_task_waits_for_a_lost_node(down_for: float) -> None:
-    world, db, home = a_database()
-    world.cut(home)  # the container goes on there
+    world, db, primary = a_database()
+    world.cut(primary)  # the container goes on there
     world.run(down_for)
-    assert f"its volume data is on {home}, which is not ready" in waits(world, db)
-    world.heal(home)
+    assert f"its volume data is on {primary}, which is not ready" in waits(world, db)
+    world.heal(primary)
     world.run(60)
-    assert homes(world, db) == {1: home}
+    assert primaries(world, db) == {1: primary}
 
 
 def test_a_task_begins_anew_if_somebody_names_another_node() -> None:
-    world, db, home = a_database()
-    other = next(id_ for id_ in sorted(world.snapshot.nodes.ids()) if id_ != home)
-    world.cut(home)
+    world, db, primary = a_database()
+    other = next(id_ for id_ in sorted(world.snapshot.nodes.ids()) if id_ != primary)
+    world.cut(primary)
     world.run(60)
     world.update_service(db, lambda spec: spec.task.placement.constraints.append("node.labels.disk == ssd"))
     world.run(60)
@@ -180,63 +180,63 @@ def test_a_task_begins_anew_if_somebody_names_another_node() -> None:
 
     world.update_service(db, name_node)
     world.run(60)
-    assert homes(world, db) == {1: other}
+    assert primaries(world, db) == {1: other}
     world.update_service(db, lambda spec: spec.task.placement.constraints.pop())
-    world.heal(home)
+    world.heal(primary)
     world.run(60)
-    assert homes(world, db) == {1: other}, "it stays with the volume that it used last"
+    assert primaries(world, db) == {1: other}, "it stays with the volume that it used last"
 
 
 def test_the_way_out_for_one_slot_leaves_the_others_with_their_data() -> None:
     world = World(3, nodes=5)
     db = world.create_service("db", with_volume(3))
     world.run(10)
-    before = homes(world, db)
+    before = primaries(world, db)
     world.cut(before[1])
     world.run(60)
     (waiting,) = [task for task in world.tasks(db) if is_live(task) and task.slot == 1]
     constraint = waiting.status.message.split()[-2].replace("NODE", before[2])
     world.update_service(db, lambda spec: spec.task.placement.constraints.append(constraint))
     world.run(120)
-    after = homes(world, db)
+    after = primaries(world, db)
     assert after[1] != before[1] and (after[2], after[3]) == (before[2], before[3])
 
 
 def test_a_task_begins_anew_if_its_node_was_removed() -> None:
-    world, db, home = a_database()
-    world.cut(home)
+    world, db, primary = a_database()
+    world.cut(primary)
     world.run(60)
     assert waits(world, db)
-    assert data_on(world.snapshot, home) == {"db": "data"}
-    assert world.remove_node(home)
+    assert data_on(world.snapshot, primary) == {"db": "data"}
+    assert world.remove_node(primary)
     world.run(60)
-    assert homes(world, db)[1] != home
+    assert primaries(world, db)[1] != primary
 
 
 def test_a_task_with_a_cache_runs_elsewhere() -> None:
-    world, db, home = a_database(**{FRESH_LABEL: "true"})
-    world.set_availability(home, AVAILABILITY_DRAIN)
+    world, db, primary = a_database(**{FRESH_LABEL: "true"})
+    world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(60)
-    assert homes(world, db)[1] != home
+    assert primaries(world, db)[1] != primary
 
 
 def test_a_slot_finds_its_volume_again_after_the_service_had_fewer() -> None:
     world = World(3, nodes=5)
     db = world.create_service("db", with_volume(3))
     world.run(10)
-    before = homes(world, db)
+    before = primaries(world, db)
     world.scale(db, 1)
     world.run(60)
-    (left,) = homes(world, db)
+    (left,) = primaries(world, db)
     for node_id in {before[slot] for slot in before if slot != left}:
         world.set_availability(node_id, AVAILABILITY_DRAIN)
     world.scale(db, 3)
     world.run(60)
-    assert homes(world, db) == {left: before[left]}
+    assert primaries(world, db) == {left: before[left]}
     for node_id in before.values():
         world.set_availability(node_id, AVAILABILITY_ACTIVE)
     world.run(60)
-    assert homes(world, db) == before
+    assert primaries(world, db) == before
     world.rules.at_rest(world)
 
 
@@ -255,27 +255,29 @@ def restart_without(world: World, service_id: str, node_id: str, *names: str) ->
 
 
 def test_a_task_waits_while_its_node_misses_its_volume() -> None:
-    world, db, home = a_database()
-    restart_without(world, db, home, "data")
-    assert f"its volume data is missing on {home}; to begin anew: swarmctl volume rm --node {home}" in waits(world, db)
-    report_missing(world, home)  # the files are back, or somebody gave them up
+    world, db, primary = a_database()
+    restart_without(world, db, primary, "data")
+    assert f"its volume data is missing on {primary}; to begin anew: swarmctl volume rm --node {primary}" in waits(
+        world, db
+    )
+    report_missing(world, primary)  # the files are back, or somebody gave them up
     world.run(60)
-    assert homes(world, db) == {1: home}
+    assert primaries(world, db) == {1: primary}
 
 
 def test_a_constraint_sends_a_task_away_from_its_missing_volume() -> None:
-    world, db, home = a_database()
-    restart_without(world, db, home, "data")
-    world.update_service(db, lambda spec: spec.task.placement.constraints.append(f"node.id != {home}"))
+    world, db, primary = a_database()
+    restart_without(world, db, primary, "data")
+    world.update_service(db, lambda spec: spec.task.placement.constraints.append(f"node.id != {primary}"))
     world.run(60)
-    assert homes(world, db)[1] != home
+    assert primaries(world, db)[1] != primary
 
 
 @pytest.mark.parametrize(("labels", "missing"), [({FRESH_LABEL: "true"}, "data"), ({}, "other")])
 def test_no_task_waits_for_a_missing_cache_or_for_the_volume_of_others(labels: dict[str, str], missing: str) -> None:
-    world, db, home = a_database(**labels)
-    restart_without(world, db, home, missing)
-    assert homes(world, db) == {1: home}
+    world, db, primary = a_database(**labels)
+    restart_without(world, db, primary, missing)
+    assert primaries(world, db) == {1: primary}
 
 
 @pytest.mark.parametrize("is_global", [False, True])
@@ -296,10 +298,10 @@ def test_only_the_task_whose_volume_is_missing_waits(is_global: bool) -> None:
 
 
 def test_scaling_down_keeps_the_first_replica_even_if_it_has_just_crashed() -> None:
-    world, db, home = a_database()
+    world, db, primary = a_database()
     world.scale(db, 2)
     world.run(10)
-    world.container_ends(world.agents[home], world.serving(db)[0].id)
+    world.container_ends(world.agents[primary], world.serving(db)[0].id)
     world.scale(db, 1)
     world.run(60)
-    assert homes(world, db) == {1: home}
+    assert primaries(world, db) == {1: primary}

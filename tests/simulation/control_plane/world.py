@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 from swarm.clock import ManualClock, timestamp
+from swarm.feature_levels import known_to_nodes
 from swarm.ids import id_source
-from swarm.since import known_to_nodes
 from swarm.v1.store_pb2 import Command, CommandResult
 from swarm.v1.types_pb2 import (
     AVAILABILITY_ACTIVE,
@@ -184,7 +184,7 @@ class World:
         """A round of the core. It must decide the same as a core that looks at all slots and counts all nodes anew."""
         drawn = self.rng.getstate()
         twin = ControlCore(**{name: copy.copy(part) for name, part in vars(self.core).items()})
-        twin.rotation, twin.volume_homes = pickle.loads(pickle.dumps((twin.rotation, twin.volume_homes)))
+        twin.rotation, twin.volume_primaries = pickle.loads(pickle.dumps((twin.rotation, twin.volume_primaries)))
         twin.forget()
         expected = twin.decide(self.snapshot, self.now, self.leader_clock())
         self.rng.setstate(drawn)

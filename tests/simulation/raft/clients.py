@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 KEYS = ("a", "b", "c", "d")
 _SIZES = (0, 10, 300, 900)
-_PATIENCE = 2.0
+_REQUEST_TIMEOUT = 2.0
 
 
 class Clients:
@@ -62,7 +62,7 @@ class Clients:
                 raise RudeCaller
 
         self.history.append(operation)
-        self._send(host, Proposal(command, world.now + _PATIENCE, answer), note)
+        self._send(host, Proposal(command, world.now + _REQUEST_TIMEOUT, answer), note)
 
     def _write_nonsense(self, leader: Host) -> None:
         """A command that no member can apply: its proposer is told, and the log goes on."""
@@ -73,7 +73,7 @@ class Clients:
             if isinstance(outcome, Committed):
                 self._world.violated("what could not be applied was acknowledged")
 
-        self._send(leader, Proposal(b"! v%d" % self._values, self._world.now + _PATIENCE, note), note)
+        self._send(leader, Proposal(b"! v%d" % self._values, self._world.now + _REQUEST_TIMEOUT, note), note)
 
     def _send(self, host: Host, proposal: Proposal, note: Any) -> None:
         host.core.propose(proposal)
@@ -82,7 +82,7 @@ class Clients:
             if proposal.stage.name != "ENDED":
                 note(proposal.expire())
 
-        self._world.after(_PATIENCE, expire)
+        self._world.after(_REQUEST_TIMEOUT, expire)
 
     def _read(self, host: Host) -> None:
         machine, called, key = host.machine, self._world.now, self._world.rng.choice(KEYS)

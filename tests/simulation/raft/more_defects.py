@@ -18,7 +18,7 @@ from orchestrator.raft.elections import Elections
 from orchestrator.raft.engine import MemberNode
 from orchestrator.raft.journal import Journal
 from orchestrator.raft.proposals import overwritten
-from orchestrator.raft.replication import Progress, Replication
+from orchestrator.raft.replication import PeerProgress, Replication
 from orchestrator.raft.snapshots import IncomingSnapshot
 
 
@@ -100,14 +100,14 @@ def batches_reset_one_another() -> Iterator[None]:
     for one entry earlier, or for what follows its own last."""
 
     def send(self: Replication, node: MemberNode, now: float) -> None:
-        progress = self.progress.setdefault(node.id, Progress())
+        progress = self.progress.setdefault(node.id, PeerProgress())
         following = self.next_index[node]
         if following <= self.base_index:
             self._offer_snapshot(node, progress, now)
             return
         self.sequence += 1
         message = pb.AppendEntries(term=self.term, sequence=self.sequence, commit_index=self.commit_index)
-        self._fill_batch(message, node, Progress(), now)
+        self._fill_batch(message, node, PeerProgress(), now)
         self.next_index[node] = self.last_index + 1
         self.send_message(node.id, pb.RaftMessage(append_entries=message))
 
@@ -176,7 +176,7 @@ def snapshots_by_fork() -> Iterator[None]:
 def snapshots_sent_anew() -> Iterator[None]:
     """O: nobody notes that a snapshot is on its way or being installed, so that each heartbeat starts it over."""
 
-    def offer(self: Replication, node: MemberNode, progress: Progress, now: float) -> None:
+    def offer(self: Replication, node: MemberNode, progress: PeerProgress, now: float) -> None:
         if self.snapshot is not None:
             self.start_snapshot_transfer(node.id, self.snapshot)
 

@@ -6,7 +6,7 @@ import re
 from contextlib import suppress
 from types import SimpleNamespace
 
-from swarm import contents
+from swarm import volume_versions
 from swarm.errors import FailedPrecondition, InUse, NotFound, SwarmError
 from swarm.v1.control_pb2 import MoveServiceRequest, PromoteVolumeRequest
 from swarm.v1.types_pb2 import AVAILABILITY_ACTIVE, AVAILABILITY_DRAIN, NODE_STATE_DOWN
@@ -205,9 +205,9 @@ class Operator:
 
     def _free_nodes(self, name):
         world = self.world
-        homes = {volume.home.node_id for volume in world.declared() if volume.spec.name != name} & set(world.up())
+        primaries = {volume.home.node_id for volume in world.declared() if volume.spec.name != name} & set(world.up())
         free = {id_ for id_ in world.up() if name not in world.hosts[id_].disk.copies}
-        return homes & free or free or world.up()
+        return primaries & free or free or world.up()
 
     def _restore_backup(self, name, node_id):
         world, host = self.world, self.world.hosts[node_id]
@@ -219,7 +219,7 @@ class Operator:
             about, host.disk.volumes[name] = world.latest[name]
             host.disk.used_at[name] = world.now
             if not host.is_old:
-                backup = contents.summary(name, about) if contents.has_version(about) else None
+                backup = volume_versions.summary(name, about) if volume_versions.has_version(about) else None
                 host.history.restored(name, backup, backup)
             world.give_up(name, but=host.disk.volumes[name])
             world.given_up[name] -= host.disk.volumes[name]

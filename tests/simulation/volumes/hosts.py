@@ -7,15 +7,15 @@ import random
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm import contents
+from swarm import volume_versions
 from swarm.clock import timestamp
-from swarm.contents import Source
 from swarm.errors import FailedPrecondition
 from swarm.v1.types_pb2 import HeldVolume, NodeDescription, Successor, UsedVolume, Volume
+from swarm.volume_versions import Source
 
 from agent.volumes.copies import About, copied_to
 from agent.volumes.history import History
-from agent.volumes.replication.generations import at_home, is_succeeded, must_keep
+from agent.volumes.replication.generations import is_succeeded, must_keep, on_primary
 
 Files = frozenset[int]
 
@@ -74,7 +74,7 @@ class Host:
 
     # ------------------------------------------------------------------------------------------------------ as a home
 
-    def is_home(self, volume: Volume) -> bool:
+    def is_primary(self, volume: Volume) -> bool:
         note = self.disk.notes.get(volume.spec.name, About())
         is_current = note.volume_id == volume.id and note.generation >= volume.home.generation
         return is_current and volume.spec.name in self.disk.volumes
@@ -84,11 +84,11 @@ class Host:
         name, disk = volume.spec.name, self.disk
         own, kept = disk.notes.get(name), disk.copies.get(name)
         was_put_back = (own is None or not own.volume_id) and disk.volumes.get(name)
-        if volume.home.filled and not (self.is_home(volume) or was_put_back):
+        if volume.home.filled and not (self.is_primary(volume) or was_put_back):
             raise FailedPrecondition("the volume is missing")
         asked = copy.deepcopy(volume)
         asked.home.keeps_own &= not self.is_old
-        source = Source.OWN if volume.home.filled else contents.choose(asked, own, kept and kept[0])
+        source = Source.OWN if volume.home.filled else volume_versions.choose(asked, own, kept and kept[0])
         taken = own if source is Source.OWN and own is not None and name in disk.volumes else About()
         if source is not Source.OWN:
             self.remove(name)
@@ -96,10 +96,10 @@ class Host:
         if source is Source.COPY:
             taken, disk.volumes[name], disk.used_at[name] = kept[0], kept[1], now
         if not self.is_old:
-            disk.notes[name] = at_home(taken, volume, epoch, is_copy=source is Source.COPY)
+            disk.notes[name] = on_primary(taken, volume, epoch, is_copy=source is Source.COPY)
             if name in disk.volumes and not disk.notes[name].version.branches:
                 self.history.before_writes(name)
-        elif not self.is_home(volume):
+        elif not self.is_primary(volume):
             disk.notes[name] = About(volume=name, volume_id=volume.id, generation=volume.home.generation)
 
     def provide(self, name: str, now: float) -> None:
@@ -129,8 +129,8 @@ class Host:
         self.disk.copies[volume.spec.name] = label, files
         return frozenset() if is_kept else old - files
 
-    def hear_of_home(self, volume: Volume, epoch: int) -> None:
-        note, current = self.disk.notes.get(volume.spec.name), at_home(About(), volume, epoch)
+    def hear_of_primary(self, volume: Volume, epoch: int) -> None:
+        note, current = self.disk.notes.get(volume.spec.name), on_primary(About(), volume, epoch)
         if note is not None and not self.is_old and is_succeeded(note, current):
             since = volume.home.since
             note.successor.CopyFrom(Successor(node_name=volume.home.node_id, term=current.version.term, since=since))
@@ -147,7 +147,7 @@ class Host:
             held[name].contents_at.CopyFrom(about.contents_at)
             if about.HasField("left_at"):
                 held[name].settled.CopyFrom(about.left_at)
-            description.contents.extend([] if self.is_old else [contents.summary(name, about)])
+            description.contents.extend([] if self.is_old else [volume_versions.summary(name, about)])
         for name, files in sorted(disk.volumes.items()):
             is_empty, at = not files and name not in used, timestamp(disk.used_at[name])
             description.used_volumes.append(UsedVolume(name=name, used_at=at, empty=is_empty))
@@ -155,8 +155,8 @@ class Host:
             if note is not None and not self.is_old:
                 description.contents.append(self.history.reported(name, note, in_use=name in used))
             is_copied_here = node_id in copied_to(volume) and not self.is_old
-            had_home = note is not None and note.volume_id
-            if had_home and (name not in held or (held[name].generation <= note.generation and not is_copied_here)):
+            had_primary = note is not None and note.volume_id
+            if had_primary and (name not in held or (held[name].generation <= note.generation and not is_copied_here)):
                 held[name] = HeldVolume(name=name, volume_id=note.volume_id, generation=note.generation)
                 held[name].leased = volume.home.node_id == node_id and volume.spec.copies.HasField("failover")
         description.volumes.extend(held.values())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 
 import pytest
-from swarm import contents
+from swarm import volume_versions
 
 from orchestrator.api.volumes.declarations import volume_users
 from orchestrator.scheduler.volumes import contents as known_contents
@@ -154,7 +154,7 @@ def test_a_second_mishap_loses_nothing(story) -> None:
 
 DEFECTS = {
     "no admission": (importlib.import_module("orchestrator.scheduler.step"), "admit", lambda *_: Verdict()),
-    "no versions": (contents, "compare", lambda *_: contents.Relation.OLDER),
+    "no versions": (volume_versions, "compare", lambda *_: volume_versions.Relation.OLDER),
     "no conflicts": (known_contents, "may_conflict", lambda *_: False),
     "no wait": (OldWriters, "why_wait", lambda *_: ""),
 }

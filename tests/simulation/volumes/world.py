@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import count
 
-from swarm import contents
+from swarm import volume_versions
 from swarm.clock import duration, timestamp
 from swarm.errors import Conflict, FailedPrecondition
 from swarm.leases import LEASE
@@ -150,26 +150,26 @@ class VolumeWorld(World):
         for volume in self.declared():
             old = before.table(kinds.VOLUME).get(volume.id) or Volume()
             if volume.home != old.home:
-                self._home_changed(old, volume, by_operator=author == "operator")
+                self._primary_changed(old, volume, by_operator=author == "operator")
                 self.after(0.01, self.report_all)
         self.after(0.0, self.deliver)
         return result
 
-    def _home_changed(self, old: Volume, new: Volume, *, by_operator: bool) -> None:
+    def _primary_changed(self, old: Volume, new: Volume, *, by_operator: bool) -> None:
         """The operator may give up anything. A failover gives up only what nobody but the lost home has."""
-        name, home = new.spec.name, new.home
+        name, primary = new.spec.name, new.home
         is_chosen = bool(old.home.promoted_node_id) or by_operator
         if (
-            home.generation == old.home.generation
-            or not home.node_id
-            or not (is_chosen or home.HasField("contents_at"))
+            primary.generation == old.home.generation
+            or not primary.node_id
+            or not (is_chosen or primary.HasField("contents_at"))
         ):
             return
-        disk = self.hosts[home.node_id].disk
-        if not home.HasField("contents_at"):
+        disk = self.hosts[primary.node_id].disk
+        if not primary.HasField("contents_at"):
             chosen = disk.volumes.get(name, frozenset())
         else:
-            chosen = disk.copies.get(name, (None, frozenset()))[1] if home.contents_at.seconds else frozenset()
+            chosen = disk.copies.get(name, (None, frozenset()))[1] if primary.contents_at.seconds else frozenset()
         self.give_up(name, but=chosen if is_chosen else chosen | self.needed(name, but=old.home.node_id))
 
     def give_up(self, name: str, but=frozenset()) -> None:
@@ -239,13 +239,16 @@ class VolumeWorld(World):
         if agent is None or not agent.reachable or node_id not in self.snapshot.nodes:
             return
         for volume in self.declared():
-            name, home = volume.spec.name, volume.home
+            name, primary = volume.spec.name, volume.home
             is_in_place = (
-                home.filled or home.generation == 1 or host.is_home(volume) or (home.keeps_own and not host.is_old)
+                primary.filled
+                or primary.generation == 1
+                or host.is_primary(volume)
+                or (primary.keeps_own and not host.is_old)
             )
-            if home.node_id not in ("", node_id):
-                host.hear_of_home(volume, self.epoch)
-            elif home.node_id and not home.HasField("leaving_since") and (is_in_place or not agent.running):
+            if primary.node_id not in ("", node_id):
+                host.hear_of_primary(volume, self.epoch)
+            elif primary.node_id and not primary.HasField("leaving_since") and (is_in_place or not agent.running):
                 with suppress(FailedPrecondition):
                     if name in (host.disk.volumes if is_in_place else host.disk.copies):
                         host.take_up(volume, self.epoch, self.now)
@@ -310,7 +313,7 @@ class VolumeWorld(World):
             if has_unknown_backups(self.snapshot, volume):
                 self._note_latest(copy_of(volume))
         for volume in self.declared():
-            if volume.home.node_id in self.up() and self.hosts[volume.home.node_id].is_home(volume):
+            if volume.home.node_id in self.up() and self.hosts[volume.home.node_id].is_primary(volume):
                 if number % COPY_EVERY == 0 or volume.home.next_node_id:
                     self._copy(volume)
                 if number % BACKUP_EVERY == 0 and volume.spec.backups.target:
@@ -318,20 +321,20 @@ class VolumeWorld(World):
         self.report_all()
 
     def _copy(self, volume: Volume) -> None:
-        name, home = volume.spec.name, volume.home
-        source, in_use = self.hosts[home.node_id], bool(self.agents[home.node_id].running)
+        name, primary = volume.spec.name, volume.home
+        source, in_use = self.hosts[primary.node_id], bool(self.agents[primary.node_id].running)
         targets = [node_id for node_id in copied_to(volume) if node_id in self.up()]
-        if not targets or (home.conflict and not source.is_old) or (in_use and home.HasField("leaving_since")):
+        if not targets or (primary.conflict and not source.is_old) or (in_use and primary.HasField("leaving_since")):
             return
         label = source.label(volume, in_use=in_use)
         label.contents_at.CopyFrom(timestamp(self.now))
-        if home.HasField("leaving_since"):
-            label.left_at.CopyFrom(home.leaving_since)
-        self.report_volumes(home.node_id)
+        if primary.HasField("leaving_since"):
+            label.left_at.CopyFrom(primary.leaving_since)
+        self.report_volumes(primary.node_id)
         for node_id in targets:
             with suppress(Conflict):
                 target = self.hosts[node_id]
-                lost = target.receive(volume, copy.deepcopy(label), self.files(home.node_id, name))
+                lost = target.receive(volume, copy.deepcopy(label), self.files(primary.node_id, name))
                 assert not lost - self.given_up[name], f"a round overwrites a newer copy of {name} on {node_id}"
 
     def _back_up(self, volume: Volume) -> None:
@@ -343,7 +346,11 @@ class VolumeWorld(World):
         label.contents_at.CopyFrom(timestamp(self.now))
         self.report_volumes(node_id)
         about, files = self.latest.get(name, (About(), frozenset()))
-        if not (contents.has_version(about) and contents.has_version(label) and contents.is_rival(label, about)):
+        if not (
+            volume_versions.has_version(about)
+            and volume_versions.has_version(label)
+            and volume_versions.is_rival(label, about)
+        ):
             lost = files - self.files(node_id, name) - self.given_up[name]
             assert not lost, f"an older state of {name} becomes the latest backup"
             self.latest[name] = label, self.files(node_id, name)
@@ -355,20 +362,22 @@ class VolumeWorld(World):
             about = self.latest[name][0]
             volume.backup.contents_at.CopyFrom(about.contents_at)
             unknown = Contents(contents_at=about.contents_at)
-            volume.backup.newest.CopyFrom(contents.summary(name, about) if contents.has_version(about) else unknown)
+            volume.backup.newest.CopyFrom(
+                volume_versions.summary(name, about) if volume_versions.has_version(about) else unknown
+            )
         self.commit("backups", [Update(volume)])
 
     def check_advice(self) -> None:
         """No finding advises to remove writes that are needed, and that the volume in use lacks."""
         for finding in self.findings():
             if finding.kind == "other-contents" and "volume rm" in finding.advice:
-                home = finding.problem.split()[4].rstrip(";")
+                primary = finding.problem.split()[4].rstrip(";")
                 holders = [
                     node
                     for node in self.snapshot.nodes.with_volume(finding.name)
                     if node.status.state == NODE_STATE_READY
                 ]
-                ours = [node.id for node in holders if node.description.hostname == home and node.id in self.up()]
+                ours = [node.id for node in holders if node.description.hostname == primary and node.id in self.up()]
                 for node in holders if ours else ():
                     lost = (
                         self.files(node.id, finding.name) - self.files(ours[0], finding.name)

@@ -91,10 +91,14 @@ def test_a_missing_volume_that_has_become_a_cache_begins_anew(swarm: Swarm) -> N
 
 
 def test_service_ps_shows_a_long_way_out_whole() -> None:
-    waiting, spec, home = types.Task(slot=1), mounting("db", "d" * 100).task, types.Node(spec=types.NodeSpec(name="w1"))
-    home.description.missing_volumes.append("d" * 100)
+    waiting, spec, primary = (
+        types.Task(slot=1),
+        mounting("db", "d" * 100).task,
+        types.Node(spec=types.NodeSpec(name="w1")),
+    )
+    primary.description.missing_volumes.append("d" * 100)
     waiting.desired_state, waiting.status.state = types.TASK_STATE_RUNNING, types.TASK_STATE_PENDING
-    waiting.status.message = why_missing(Snapshot(), waiting, spec, home)
+    waiting.status.message = why_missing(Snapshot(), waiting, spec, primary)
     row = task_row(Line(waiting, control.TaskNames(), history=False), True, 0.0)
     assert len(waiting.status.message) > MAX_ERROR
     assert Cell(waiting.status.message, "red") in row

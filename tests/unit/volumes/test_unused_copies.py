@@ -39,13 +39,13 @@ def leave_copy(swarm: Swarm, generation: int | None = 2) -> Path:
 
 @pytest.mark.parametrize("generation", [2, None])
 def test_prune_removes_an_unused_copy_and_nothing_beside_it(swarm: Swarm, generation: int | None) -> None:
-    home, rows, earlier = declare(swarm), leave_copy(swarm, generation), swarm.make("w1", "data")
+    primary, rows, earlier = declare(swarm), leave_copy(swarm, generation), swarm.make("w1", "data")
     assert b"w1 (unused copy)" in swarm.run("volume", "ls").output
     assert swarm.run("volume", "prune", "--force", "--filter", "node=m1").code == 0
     assert rows.exists()
     said = swarm.run("volume", "prune", "--force").output
     assert b"data (only its unused copy on w1)" in said and b"MB" in said
-    assert (rows.exists(), home.exists(), earlier.exists()) == (False, True, True)
+    assert (rows.exists(), primary.exists(), earlier.exists()) == (False, True, True)
 
 
 def test_system_prune_removes_an_unused_copy_with_the_volumes(swarm: Swarm) -> None:
@@ -60,9 +60,9 @@ def test_system_prune_removes_an_unused_copy_with_the_volumes(swarm: Swarm) -> N
 @pytest.mark.parametrize("why", ["chosen", "moving", "home lost", "earlier generation", "volume gone"])
 def test_prune_keeps_a_copy_that_may_be_needed(swarm: Swarm, why: str) -> None:
     if why != "volume gone":
-        home = declare(swarm, *(["w1"] if why == "chosen" else []), next_node_id="w1" if why == "moving" else "")
+        primary = declare(swarm, *(["w1"] if why == "chosen" else []), next_node_id="w1" if why == "moving" else "")
         if why == "home lost":
-            shutil.rmtree(home)
+            shutil.rmtree(primary)
     rows = leave_copy(swarm, 1 if why == "earlier generation" else 2)
     assert (b"w1 (old copy)" in swarm.run("volume", "ls").output) == (why not in ("chosen", "moving"))
     assert swarm.run("volume", "prune", "--force").code == 0

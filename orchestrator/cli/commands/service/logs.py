@@ -14,11 +14,11 @@ import typer
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import rfc3339_fixed, seconds_of, timestamp
 from swarm.errors import InvalidArgument, Unavailable
+from swarm.escaping import visible, visible_output
 from swarm.log_lines import Line, Source, lines_of
 from swarm.specs.quantities import count, duration
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2
-from swarm.visible import visible, visible_output
 
 from orchestrator.cli import completion
 from orchestrator.cli.commands.container.exec import Target

@@ -126,13 +126,13 @@ def _node(managers: Caller[ControlStub], node_id: str) -> types.Node:
     return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=node_id)).node
 
 
-def _state(managers: Caller[ControlStub], name: str, home: types.VolumeHome) -> str:
+def _state(managers: Caller[ControlStub], name: str, primary: types.VolumeHome) -> str:
     """How far a move is."""
-    reports = _node(managers, home.node_id).description.volumes
+    reports = _node(managers, primary.node_id).description.volumes
     held = next((each for each in reports if each.name == name), types.HeldVolume())
     if held.problem:
         return f"{held.problem}; trying again"
-    if home.HasField("leaving_since"):
+    if primary.HasField("leaving_since"):
         return "the tasks stop, and the last differences follow"
     return f"{words.size(held.moved_bytes)} sent, of {words.size(held.size_bytes)}" if held.size_bytes else "copying"
 
@@ -158,14 +158,14 @@ def _follow(
     while moving:
         time.sleep(PAUSE)
         for volume in tuple(moving):
-            name, home = volume.spec.name, _VOLUMES.get(managers, volume.id).home
-            if home.node_id == volume.home.next_node_id:
+            name, primary = volume.spec.name, _VOLUMES.get(managers, volume.id).home
+            if primary.node_id == volume.home.next_node_id:
                 moving.remove(volume)
-            elif home.next_node_id != volume.home.next_node_id:
+            elif primary.next_node_id != volume.home.next_node_id:
                 raise FailedPrecondition(_given_up(managers, name, volume.home))
             elif time.monotonic() > ends:
                 raise DeadlineExceeded(f"volume {name} is still being copied; the move goes on")
-            elif not quiet and (state := _state(managers, name, home)) != shown.get(name):
+            elif not quiet and (state := _state(managers, name, primary)) != shown.get(name):
                 shown[name] = state
                 output.note(f"volume {name}: {state}")
 

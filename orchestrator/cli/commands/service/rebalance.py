@@ -18,7 +18,7 @@ from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 
-PATIENCE = 60  # seconds to wait if no further task can move yet
+STALL_TIMEOUT = 60  # seconds to wait if no further task can move yet
 
 
 @dataclass
@@ -45,7 +45,7 @@ def rebalance(
     seconds = wait_seconds(options)
     managers = session(context).control()
     request = control.RebalanceServicesRequest(references=services or (), dry_run=options.dry_run)
-    moved, patience = False, PATIENCE
+    moved, patience = False, STALL_TIMEOUT
     while patience:
         answer = managers.call(lambda stub: stub.RebalanceServices, request)
         for move in answer.moves:
@@ -57,7 +57,7 @@ def rebalance(
         for service_id in sorted({move.task.service_id for move in answer.moves}):
             found = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=service_id))
             wait.wait(managers, found.summary.service, quiet=True, timeout=seconds)
-        patience = PATIENCE if answer.moves else patience - 1
+        patience = STALL_TIMEOUT if answer.moves else patience - 1
         if not answer.moves:
             threading.Event().wait(1)  # wait for old tasks that are still stopping
     if not patience:

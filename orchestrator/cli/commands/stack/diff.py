@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 from swarm.errors import PermissionDenied
+from swarm.escaping import visible
 from swarm.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
-from swarm.visible import visible
 
 from orchestrator.cli.commands.service.listing import network_names
 from orchestrator.cli.commands.stack.changes import as_stored

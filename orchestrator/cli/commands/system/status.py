@@ -22,7 +22,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 
 EXIT_PROBLEMS = 1
-PATIENCE = 1.0  # seconds to find a leader after a manager said that there is none
+LEADER_TIMEOUT = 1.0  # seconds to find a leader after a manager said that there is none
 _WIDTH = 100  # columns for text that does not go to a terminal
 Format = Annotated[str, typer.Option("--format", "-f", metavar="text|json|TEMPLATE", help="How to print")]
 
@@ -49,7 +49,7 @@ def text_width() -> int:
 def _status(context: typer.Context) -> overview.GetStatusResponse:
     """The leader's answer. Without a leader, that of any manager, which still knows what is missing."""
     target: Target = context.find_root().obj
-    made = Session(target.find(), patience=PATIENCE)
+    made = Session(target.find(), patience=LEADER_TIMEOUT)
     context.call_on_close(made.close)
     managers = made.overview()
     try:

@@ -18,7 +18,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 
-PATIENCE = 3.0  # seconds to find a working manager before the screen says that there is none
+MANAGER_TIMEOUT = 3.0  # seconds to find a working manager before the screen says that there is none
 AT_ONCE = 5.0  # seconds
 _PROGRAM = python("-c", "from orchestrator.swarmctl import main; main()")
 
@@ -41,7 +41,7 @@ def watch(
     target: Target = context.find_root().obj
     use_for_children(target)
     WatchApp(
-        Swarm(Session(target.find(), patience=PATIENCE)),
+        Swarm(Session(target.find(), patience=MANAGER_TIMEOUT)),
         lambda *words: [*_PROGRAM, *words],
         run_shell,
         interval=interval,

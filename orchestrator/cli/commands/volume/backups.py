@@ -217,8 +217,8 @@ def restore(
         for answer in _transfer(context, requests):
             if answer.ready:
                 _stop(managers, running, afterwards)
-                home = _bring_home(managers, summary, node_id) if counts else types.Volume()
-                later.put(control.VolumeTransfer(proceed=home))
+                primary = _make_primary(managers, summary, node_id) if counts else types.Volume()
+                later.put(control.VolumeTransfer(proceed=primary))
                 later.put(None)
             elif answer.aside:
                 output.note(f"The old contents are now the volume {answer.aside}")
@@ -265,7 +265,7 @@ def _stop(managers: Caller[ControlStub], services: Sequence[str], afterwards: Ex
         wait.wait(managers, service, quiet=True, timeout=STOP_TIMEOUT)
 
 
-def _bring_home(managers: Caller[ControlStub], summary: control.VolumeSummary, node_id: str) -> types.Volume:
+def _make_primary(managers: Caller[ControlStub], summary: control.VolumeSummary, node_id: str) -> types.Volume:
     """Makes the node the home of a volume whose home is lost. Returns the volume, or an empty one if it has no home."""
     if not summary.home.node_id:
         return types.Volume()

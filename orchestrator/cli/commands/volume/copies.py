@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, cast
 import typer
 from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound
+from swarm.escaping import visible
 from swarm.leases import TAKEN_AFTER
 from swarm.names import SINGLE_WRITER_LABEL
 from swarm.packing import unpacked
@@ -18,7 +19,6 @@ from swarm.specs.schedules import show_time
 from swarm.specs.volumes import MAX_COPIES, failover_warning
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
-from swarm.visible import visible
 
 from orchestrator.cli import completion
 from orchestrator.cli.backup_flags import BackupFlags
@@ -164,13 +164,13 @@ def promote(
     managers = session(context).control()
     if not force:
         confirm_off(managers, volume)
-    home = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)).home
+    primary = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)).home
     name = managers.call(
-        lambda stub: stub.GetNode, control.GetRequest(reference=home.node_id)
+        lambda stub: stub.GetNode, control.GetRequest(reference=primary.node_id)
     ).node.description.hostname
-    at = seconds_of(home.contents_at)
+    at = seconds_of(primary.contents_at)
     contents = f"with its contents of {show_time(at, '')}" if at else "empty"
-    output.line(f"{volume} goes on on {name}, {'with the contents of that node' if home.keeps_own else contents}")
+    output.line(f"{volume} goes on on {name}, {'with the contents of that node' if primary.keeps_own else contents}")
 
 
 def confirm_off(managers: Caller[ControlStub], reference: str) -> None:

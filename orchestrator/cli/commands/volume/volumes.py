@@ -131,8 +131,8 @@ def _nodes(volume: control.VolumeSummary) -> Cell:
     marked = [node.node_name + _use(node, volume) for node in ordered]
     lost = [f"{name} (missing)" for name in volume.missing_nodes]
     lost += [f"{name} (down)" for name in volume.down_nodes if name not in names]
-    lacks_home = volume.home.node_id not in ("", *(node.node_id for node in volume.nodes))
-    shown = marked if lost or lacks_home or len(used) < len(names) > 1 else names
+    lacks_primary = volume.home.node_id not in ("", *(node.node_id for node in volume.nodes))
+    shown = marked if lost or lacks_primary or len(used) < len(names) > 1 else names
     copies = [f"{copy.node_name} (copy, {words.ago(output.since(copy.contents_at))})" for copy in volume.copies]
     first = sum(_is_in_use(node, volume) for node in ordered)  # narrow terminals cut off the end
     parts = [*shown[:first], *copies, *lost, *shown[first:]] if first else [*lost, *copies, *shown]

@@ -16,7 +16,7 @@ from agent.network.dns.sockets import Listener, ServeStream
 
 T = TypeVar("T")
 
-PATIENCE = 30.0  # seconds until a test gives up
+TEST_TIMEOUT = 30.0  # seconds until a test gives up
 
 
 class LocalResolver(Resolver):
@@ -40,7 +40,7 @@ class LocalResolver(Resolver):
         """A client whose connection `serve` handles."""
         sock = socket.create_server(("127.0.0.1", 0))
         self.serve(sock, serve)
-        return socket.create_connection(sock.getsockname(), PATIENCE)
+        return socket.create_connection(sock.getsockname(), TEST_TIMEOUT)
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
@@ -77,6 +77,6 @@ class LocalContainer:
 
     def client(self, kind: socket.SocketKind = socket.SOCK_DGRAM) -> socket.socket:
         client = socket.socket(type=kind)
-        client.settimeout(PATIENCE)
+        client.settimeout(TEST_TIMEOUT)
         client.connect(self._addresses[kind])
         return client

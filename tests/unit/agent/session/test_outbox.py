@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.v1 import types_pb2 as types
 
-from agent.session.outbox import MAX_BATCH, MAX_FLIGHTS, PATIENCE, Outbox
+from agent.session.outbox import BATCH_DELAY, MAX_BATCH, MAX_FLIGHTS, Outbox
 
 PREPARING, RUNNING = types.TASK_STATE_PREPARING, types.TASK_STATE_RUNNING
 
@@ -36,8 +36,8 @@ def test_it_does_not_wait_for_ever() -> None:
     outbox = Outbox()
     outbox.put("a", status(PREPARING), 0.0, urgent=False)
     outbox.put("a", status(types.TASK_STATE_READY), 0.15, urgent=False)
-    assert outbox.due_at() == PATIENCE
-    assert outbox.take(PATIENCE) is not None
+    assert outbox.due_at() == BATCH_DELAY
+    assert outbox.take(BATCH_DELAY) is not None
 
 
 def test_a_few_batches_are_under_way_and_the_next_collects() -> None:

@@ -12,7 +12,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.progress import shown_progress
-from orchestrator.controllers.progress import Progress, TaskCounts, measure
+from orchestrator.controllers.progress import RolloutProgress, TaskCounts, measure
 from orchestrator.store import Create, Snapshot
 
 RUNNING, SHUTDOWN, FAILED = types.TASK_STATE_RUNNING, types.TASK_STATE_SHUTDOWN, types.TASK_STATE_FAILED
@@ -79,7 +79,7 @@ def measured(
     *objects: types.Task | types.Node,
     before: types.UpdateStatus | None = None,
     now: float = NOW,
-) -> Progress:
+) -> RolloutProgress:
     return measure(snapshot(subject, *objects), subject, before or types.UpdateStatus(), now)
 
 

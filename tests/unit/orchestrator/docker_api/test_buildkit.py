@@ -19,7 +19,7 @@ from swarm.v1.node_pb2 import BuildRequest, ImageProgress
 
 from orchestrator.docker_api.apis import LIMITS
 from orchestrator.docker_api.buildkit import endpoints, frontend
-from orchestrator.docker_api.buildkit.progress import Progress
+from orchestrator.docker_api.buildkit.progress import BuildProgress
 from orchestrator.docker_api.node import build
 from orchestrator.docker_api.remote import Managers
 from orchestrator.docker_api.router import DockerApi
@@ -209,7 +209,7 @@ def test_patterns_of_ignored_files() -> None:
 
 def test_steps_have_stages_and_come_from_the_cache() -> None:
     updates: list[StatusResponse] = []
-    progress = Progress("r", updates.append, lambda: 5.0)
+    progress = BuildProgress("r", updates.append, lambda: 5.0)
     for line in (
         "[1/2] STEP 1/1: FROM scratch AS base",
         "--> 7ff9333aa81",

@@ -249,9 +249,9 @@ def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named
 
 
 def test_the_node_is_not_asked_back_if_only_its_files_are_missing() -> None:
-    waiting, db, home = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows"), node("m2")
-    home.description.missing_volumes.append("rows")
-    plain = why_missing(swarm(), waiting, db.spec.task, home)
+    waiting, db, primary = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows"), node("m2")
+    primary.description.missing_volumes.append("rows")
+    plain = why_missing(swarm(), waiting, db.spec.task, primary)
     for waiting.status.message in (plain, "its volume rows is missing on m2; to go on elsewhere: swarmctl volume"):
         (found,) = of_service(db, waiting)
         assert found.problem == "waits for its data (0 of 1 running): its volume rows is missing on m2"

@@ -56,11 +56,11 @@ def test_a_lost_home_is_critical_and_the_way_out_is_named() -> None:
 
 
 def test_a_failover_is_announced_if_the_lost_node_had_a_lease() -> None:
-    home = node("w1", down=True)
-    (lost,) = found(home, node("w2", copied=90), volume(failover=True))
+    primary = node("w1", down=True)
+    (lost,) = found(primary, node("w2", copied=90), volume(failover=True))
     assert (lost.severity, lost.problem) == ("critical", "is on w1, which is down")
-    home.description.volumes.add(name="rows", leased=True)
-    (lost,) = found(home, node("w2", copied=90), volume(failover=True))
+    primary.description.volumes.add(name="rows", leased=True)
+    (lost,) = found(primary, node("w2", copied=90), volume(failover=True))
     assert lost.severity == "warning"
     assert lost.problem == "is on w1, which is down; the copy on w2 will take over at 2023-11-14 22:13 UTC"
 

@@ -25,7 +25,7 @@ from swarm.v1.control_pb2_grpc import ControlStub, ManagerLockStub
 
 from orchestrator.identity import unlock_key
 from orchestrator.manager.keys import ManagerKeys
-from orchestrator.manager.options import Places
+from orchestrator.manager.options import ManagerPaths
 from tests.unit.orchestrator.manager.processes import DEADLINE, MODULE, Host
 
 
@@ -63,7 +63,7 @@ def is_locked(host: Host) -> bool:
 
 def opens(host: Host, key: str) -> bool:
     try:
-        ManagerKeys(Places(host.state, host.run), unlock_key.parse(key))
+        ManagerKeys(ManagerPaths(host.state, host.run), unlock_key.parse(key))
     except InvalidArgument:
         return False
     return True
@@ -133,7 +133,7 @@ async def test_a_copied_disk_gives_neither_the_log_nor_a_managers_rights(
     for secret in (managers_key, data_key, base64.b64encode(data_key), unlocks, base64.b64encode(unlocks)):
         assert secret.strip() not in content
     with pytest.raises(InvalidArgument):
-        ManagerKeys(Places(stolen, tmp_path), bytes(32))
+        ManagerKeys(ManagerPaths(stolen, tmp_path), bytes(32))
 
     # What can be read is the certificate of the node's agent. It never becomes a manager's.
     agent = TlsFiles(stolen / "certificates").read()

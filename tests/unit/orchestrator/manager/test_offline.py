@@ -27,7 +27,7 @@ from orchestrator.manager.offline import (
     recover,
     restore,
 )
-from orchestrator.manager.options import InitOptions, OfflineOptions, Places
+from orchestrator.manager.options import InitOptions, ManagerPaths, OfflineOptions
 from orchestrator.raft import membership, recovery
 from orchestrator.raft.disk import LocalDirectory
 from orchestrator.raft.snapshots import SnapshotStore
@@ -107,24 +107,24 @@ def test_a_manager_that_was_to_be_a_worker_is_the_manager_now() -> None:
 
 
 async def test_the_cut_is_committed_once_and_forgotten(tmp_path: Path) -> None:
-    places, world = Places(tmp_path, tmp_path), World()
+    paths, world = ManagerPaths(tmp_path, tmp_path), World()
     await world.commit(Create(types.Cluster(id="c1", epoch=1, next_node_number=3)))
     await world.commit(Create(manager("m1", 1)), Create(manager("m2", 2)))
     for _ in range(2):  # the second time as after a crash before the file was removed
-        cut("m1", 1).write(places.recovery)
-        await commit_cut(places, world.store, world.transactions, [Member("m1", "192.0.2.1:2378")], NOW)
+        cut("m1", 1).write(paths.recovery)
+        await commit_cut(paths, world.store, world.transactions, [Member("m1", "192.0.2.1:2378")], NOW)
         cluster = world.store.snapshot().cluster
         assert cluster is not None
         assert cluster.epoch == EPOCH
-        assert not places.recovery.exists()
+        assert not paths.recovery.exists()
 
 
 async def test_a_recovery_that_did_not_happen_cuts_nothing(tmp_path: Path) -> None:
-    places, world = Places(tmp_path, tmp_path), World()
-    cut("m1", 1).write(places.recovery)
+    paths, world = ManagerPaths(tmp_path, tmp_path), World()
+    cut("m1", 1).write(paths.recovery)
     members = [Member("m1", "192.0.2.1:2378"), Member("m2", "192.0.2.2:2378")]
-    await commit_cut(places, world.store, world.transactions, members, NOW)
-    assert not places.recovery.exists()
+    await commit_cut(paths, world.store, world.transactions, members, NOW)
+    assert not paths.recovery.exists()
     assert world.store.snapshot().index == 0
 
 
@@ -135,32 +135,32 @@ def test_a_damaged_note_is_told(tmp_path: Path) -> None:
 
 
 def test_only_a_manager_with_a_log_is_recovered(tmp_path: Path) -> None:
-    places = Places(tmp_path / "state", tmp_path / "run")
-    options = OfflineOptions("recover", places, "192.0.2.1", "m1", 2378, False, None)
+    paths = ManagerPaths(tmp_path / "state", tmp_path / "run")
+    options = OfflineOptions("recover", paths, "192.0.2.1", "m1", 2378, False, None)
     with pytest.raises(FailedPrecondition):
         recover(options, id_source())
-    initialise(InitOptions(places, "192.0.2.1", "m1", 2378, None, "active"), clock=SystemClock(), ids=id_source())
+    initialise(InitOptions(paths, "192.0.2.1", "m1", 2378, None, "active"), clock=SystemClock(), ids=id_source())
     with pytest.raises(FailedPrecondition, match="no log"):
         recover(options, id_source())
-    assert not places.recovery.exists()
+    assert not paths.recovery.exists()
 
 
 def test_a_manager_whose_recovery_failed_does_not_start_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`swarm recover` of a manager that the swarm went on without, on a full disk: it failed, and the manager was started with
     the log that it had, ready to lead together with others that were left behind."""
-    places = Places(tmp_path / "state", tmp_path / "run")
-    initialise(InitOptions(places, "192.0.2.1", "m1", 2378, None, "active"), clock=SystemClock(), ids=id_source())
-    places.raft.mkdir()
-    (places.raft / "00.journal").touch()
-    places.superseded.write_text("the swarm was recovered without this manager")
+    paths = ManagerPaths(tmp_path / "state", tmp_path / "run")
+    initialise(InitOptions(paths, "192.0.2.1", "m1", 2378, None, "active"), clock=SystemClock(), ids=id_source())
+    paths.raft.mkdir()
+    (paths.raft / "00.journal").touch()
+    paths.superseded.write_text("the swarm was recovered without this manager")
 
     def full(*_: object, **__: object) -> None:
         raise ResourceExhausted("the disk is full")
 
     monkeypatch.setattr(recovery, "force_new_cluster", full)
     with pytest.raises(ResourceExhausted):
-        recover(OfflineOptions("recover", places, "192.0.2.1", "m1", 2378, False, None), id_source())
-    assert places.superseded.exists()
+        recover(OfflineOptions("recover", paths, "192.0.2.1", "m1", 2378, False, None), id_source())
+    assert paths.superseded.exists()
 
 
 def test_what_is_no_snapshot_is_refused(tmp_path: Path) -> None:
@@ -169,14 +169,14 @@ def test_what_is_no_snapshot_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_key_is_made_with_the_log_and_never_after_it(tmp_path: Path) -> None:
-    places = Places(tmp_path, tmp_path)
-    assert data_key(places) == places.data_key
-    places.raft.mkdir(parents=True)
-    (places.raft / "00.journal").touch()
-    assert data_key(places) is None, "a new key would open nothing"
-    places.data_key.parent.mkdir()
-    places.data_key.touch()
-    assert data_key(places) == places.data_key
+    paths = ManagerPaths(tmp_path, tmp_path)
+    assert data_key(paths) == paths.data_key
+    paths.raft.mkdir(parents=True)
+    (paths.raft / "00.journal").touch()
+    assert data_key(paths) is None, "a new key would open nothing"
+    paths.data_key.parent.mkdir()
+    paths.data_key.touch()
+    assert data_key(paths) == paths.data_key
 
 
 def test_a_restore_that_is_killed_keeps_the_former_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -196,10 +196,10 @@ def test_a_restore_that_is_killed_keeps_the_former_log(tmp_path: Path, monkeypat
     saved = SnapshotStore(LocalDirectory(tmp_path)).write(
         0, 1, membership.founding([Member("m1", "192.0.2.1:2378")]), dump(Snapshot().with_changes(changes), ())
     )
-    places = Places(tmp_path / "state", tmp_path / "run")
-    options = OfflineOptions("restore", places, "192.0.2.1", "m1", 2378, False, tmp_path / saved.name)
-    places.raft.mkdir(parents=True)
-    (places.raft / "former").touch()
+    paths = ManagerPaths(tmp_path / "state", tmp_path / "run")
+    options = OfflineOptions("restore", paths, "192.0.2.1", "m1", 2378, False, tmp_path / saved.name)
+    paths.raft.mkdir(parents=True)
+    (paths.raft / "former").touch()
 
     def killed(path: Path, directory: Path, *_: object, **__: object) -> None:
         (directory / "half").touch()
@@ -210,9 +210,9 @@ def test_a_restore_that_is_killed_keeps_the_former_log(tmp_path: Path, monkeypat
         for _ in range(2):
             with pytest.raises(KeyboardInterrupt):
                 restore(options, SystemClock(), id_source())
-    assert (places.raft / "former").exists()
-    assert not places.recovery.exists()
+    assert (paths.raft / "former").exists()
+    assert not paths.recovery.exists()
     restore(options, SystemClock(), id_source())
-    assert [path.name for path in (places.manager / REPLACED).iterdir()] == ["former"]
-    assert not (places.raft / "half").exists()
+    assert [path.name for path in (paths.manager / REPLACED).iterdir()] == ["former"]
+    assert not (paths.raft / "half").exists()
     assert recover(replace(options, command="recover", dry_run=True), id_source())["last_index"] >= 0

@@ -14,14 +14,14 @@ from swarm.v1 import types_pb2
 from orchestrator.consensus import Member
 from orchestrator.identity.authority import RootAuthority, successor
 from orchestrator.manager.bootstrap import read_bootstrap
-from orchestrator.manager.options import Places
+from orchestrator.manager.options import ManagerPaths
 from orchestrator.raft.admission import supported_level
 from tests.unit.orchestrator.manager.processes import DEADLINE, Host
 
 
 def authority_of(host: Host) -> RootAuthority:
     """Before the cluster's first transaction is committed."""
-    changes = read_bootstrap(Places(host.state, host.run).bootstrap)
+    changes = read_bootstrap(ManagerPaths(host.state, host.run).bootstrap)
     assert changes is not None
     clusters = (getattr(change, "object", None) for change in changes)
     return RootAuthority.from_cluster(next(obj for obj in clusters if isinstance(obj, types_pb2.Cluster)))

@@ -158,7 +158,7 @@ def test_options() -> None:
     assert chosen.metrics == "127.0.0.1:9323"
     begun = parse(["init", "--advertise", "192.0.2.1", "--hostname", "h", "--state-dir", "/s"])
     assert isinstance(begun, InitOptions)
-    assert str(begun.places.bootstrap) == "/s/manager/bootstrap"
+    assert str(begun.paths.bootstrap) == "/s/manager/bootstrap"
 
 
 def test_wrong_options_end_with_usage(capsys: pytest.CaptureFixture[str]) -> None:
@@ -171,10 +171,8 @@ def test_wrong_options_end_with_usage(capsys: pytest.CaptureFixture[str]) -> Non
 def test_a_manager_that_history_went_on_without_stops_also_on_a_full_disk(tmp_path: Path) -> None:
     """It could not write down why, and went on for ever as a process that served nobody."""
     stop = asyncio.Event()
-    places = SimpleNamespace(
-        superseded=tmp_path / "nowhere" / "superseded"
-    )  # as little to be written as on a full disk
-    manager: Any = SimpleNamespace(_options=SimpleNamespace(places=places), _stop=stop, _failure=None)
+    paths = SimpleNamespace(superseded=tmp_path / "nowhere" / "superseded")  # as little to be written as on a full disk
+    manager: Any = SimpleNamespace(_options=SimpleNamespace(paths=paths), _stop=stop, _failure=None)
     failure = HistoryCut("the swarm was recovered without this manager")
     process.Manager._fail(manager, failure)
     assert stop.is_set() and manager._failure is failure

@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 from swarm.errors import InvalidArgument
-from swarm.since import known_to_nodes
+from swarm.feature_levels import known_to_nodes
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     AVAILABILITY_PAUSE,

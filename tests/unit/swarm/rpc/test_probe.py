@@ -11,7 +11,7 @@ from swarm.rpc.probe import Probe
 
 from tests.support.lab import eventually
 
-PATIENCE = 0.1
+PROBE_TIMEOUT = 0.1
 
 
 @pytest.fixture
@@ -29,13 +29,13 @@ def probe_of(listening: socket.socket, clock: Callable[[], float] = lambda: 0.0)
 
 def test_a_process_that_only_listens_lives(busy: socket.socket) -> None:
     probe = probe_of(busy)
-    eventually(lambda: probe.lives(PATIENCE) is True, timeout=20, period=0.01)
+    eventually(lambda: probe.lives(PROBE_TIMEOUT) is True, timeout=20, period=0.01)
 
 
 def test_a_process_that_ended_does_not(busy: socket.socket) -> None:
     probe = probe_of(busy)
     busy.close()
-    eventually(lambda: probe.lives(PATIENCE) is False, timeout=20, period=0.01)
+    eventually(lambda: probe.lives(PROBE_TIMEOUT) is False, timeout=20, period=0.01)
 
 
 def test_no_answer_means_no_after_a_while_and_the_next_attempt_asks_again(busy: socket.socket) -> None:
@@ -47,15 +47,15 @@ def test_no_answer_means_no_after_a_while_and_the_next_attempt_asks_again(busy: 
             connection.setblocking(False)
             connection.connect_ex(busy.getsockname())
         probe = probe_of(busy, lambda: now)
-        assert probe.lives(PATIENCE) is None
-        now += PATIENCE
-        assert probe.lives(PATIENCE) is False
+        assert probe.lives(PROBE_TIMEOUT) is None
+        now += PROBE_TIMEOUT
+        assert probe.lives(PROBE_TIMEOUT) is False
     busy.settimeout(0.2)
     with suppress(TimeoutError):
         while True:
             busy.accept()[0].close()
     now += 1
-    eventually(lambda: probe.lives(PATIENCE) is True, timeout=20, period=0.01)
+    eventually(lambda: probe.lives(PROBE_TIMEOUT) is True, timeout=20, period=0.01)
 
 
 def test_a_silent_host_is_found_dead_if_callers_ask_once_a_second() -> None:

@@ -15,7 +15,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.identity.authority import RootAuthority
 
 SLOWNESS = 0.7  # seconds before the first byte goes on
-PATIENCE = 1.5  # an attempt may take this long; on a slow host a second one may follow
+ATTEMPT_TIMEOUT = 1.5  # an attempt may take this long; on a slow host a second one may follow
 DEADLINE = 20.0
 
 
@@ -41,7 +41,7 @@ async def test_an_attempt_may_take_longer_than_a_quick_handshake() -> None:
         async with open_channel(f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}", tls, MANAGER_TLS_NAME) as channel:
             async with asyncio.timeout(DEADLINE):
                 await channel.channel_ready()
-        assert min(attempts[1:], default=PATIENCE) >= PATIENCE, "it was given up early"
+        assert min(attempts[1:], default=ATTEMPT_TIMEOUT) >= ATTEMPT_TIMEOUT, "it was given up early"
     finally:
         proxy.close()
         await server.stop(0)

@@ -18,7 +18,7 @@ from agent.network.dns import demand, sockets
 from agent.network.dns import server as module
 from agent.network.dns import upstream as resolver_upstream
 from agent.network.dns.protocol import encoded
-from tests.unit.agent.network.running_resolver import PATIENCE, LocalContainer, LocalResolver
+from tests.unit.agent.network.running_resolver import TEST_TIMEOUT, LocalContainer, LocalResolver
 
 NAMES = {name: ["10.0.16.2"] for name in ("web", "tasks.web", "corp.test")}
 NETWORK = {"name": "backend", "subnet": "10.0.16.0/20", "names": NAMES, "reverse": {}}
@@ -39,9 +39,9 @@ def upstream(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[socket
     (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
-        server.settimeout(PATIENCE)
+        server.settimeout(TEST_TIMEOUT)
         monkeypatch.setattr(module, "forward", partial(resolver_upstream.forward, port=server.getsockname()[1]))
-        monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", PATIENCE)
+        monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", TEST_TIMEOUT)
         yield server
 
 
@@ -143,7 +143,7 @@ def test_a_container_has_a_limited_number_of_connections(
     resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "MAX_CONTAINER_STREAMS", 1)
-    monkeypatch.setattr(module, "IDLE_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr(module, "IDLE_SECONDS", 2 * TEST_TIMEOUT)
     container = LocalContainer(resolver)
     with resolver.running(), container.client(TCP) as first, container.client(TCP) as second:
         assert second.recv(1) == b""
@@ -207,8 +207,8 @@ def test_an_answer_for_a_container_that_is_gone_is_dropped(
 def test_a_question_about_a_large_service_waits_for_its_tasks_but_not_for_ever(
     whole: bool, resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(demand, "PERIOD", PATIENCE)
-    monkeypatch.setattr(demand, "PATIENCE", PATIENCE if whole else 0.01)
+    monkeypatch.setattr(demand, "PERIOD", TEST_TIMEOUT)
+    monkeypatch.setattr(demand, "WAIT_TIMEOUT", TEST_TIMEOUT if whole else 0.01)
     resolver.update({"networks": {"n": LARGE}})
     container = LocalContainer(resolver)
     with resolver.connect(resolver.converse) as agent, resolver.running(), container.client() as client:
@@ -257,7 +257,7 @@ def test_a_client_waits_while_the_resolver_lacks_descriptors(
         await writer.drain()
 
     resolver.serve(listener, send)
-    with resolver.running(), socket.create_connection(listener.getsockname(), PATIENCE) as client:
+    with resolver.running(), socket.create_connection(listener.getsockname(), TEST_TIMEOUT) as client:
         with client.makefile("rb") as stream:
             assert stream.read() == long
         assert not errors

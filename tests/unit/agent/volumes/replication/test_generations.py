@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from swarm import contents
+from swarm import volume_versions
 from swarm.clock import ManualClock, duration, timestamp
 from swarm.errors import Conflict, FailedPrecondition, InUse
 from swarm.v1 import types_pb2 as types
@@ -227,7 +227,7 @@ async def test_contents_of_a_release_get_a_version_and_stay_as_they_are(node: No
     before = node.place.stat(), (node.place / "note").stat()
     node.store.history.ensure("data")
     (reported,) = node.store.contents()
-    assert contents.has_version(reported) and not node.store.own()
+    assert volume_versions.has_version(reported) and not node.store.own()
     assert (node.place.stat(), (node.place / "note").stat()) == before
 
 
@@ -239,7 +239,7 @@ async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_c
     node.store.epoch = lambda: 7  # a snapshot from before the move is restored
     await node.take_up(volume(1, filled=True))
     (left,) = node.store.contents()
-    assert contents.is_left_behind(left) and left.successor.node_name == "w1"
+    assert volume_versions.is_left_behind(left) and left.successor.node_name == "w1"
     with pytest.raises(FailedPrecondition, match="has newer contents than those on this node"):
         await node.store.provide(STANDALONE, DATA, None)
     await node.store.provide(STANDALONE, DATA, None, writes=False)
@@ -252,7 +252,7 @@ async def test_new_files_do_not_inherit_the_version_of_deleted_ones(node: Node) 
     shutil.rmtree(node.place)
     node.store.expected.discard("data")
     await node.store.provide("t2", DATA, None)
-    assert contents.is_rival(node.store.contents()[0], copy)
+    assert volume_versions.is_rival(node.store.contents()[0], copy)
 
 
 async def test_a_single_writer_excludes_standalone_containers_until_it_stops(node: Node) -> None:

@@ -247,7 +247,7 @@ async def test_following_ends_with_the_service(tmp_path: Path) -> None:
 
 
 async def test_a_node_that_is_not_reachable_is_a_notice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logs, "PATIENCE", 0.0)
+    monkeypatch.setattr(logs, "AGENT_TIMEOUT", 0.0)
     async with hosts(tmp_path, "w1", "w2") as made:
         made.agents["w1"].lines = {"a": [b"one"]}
         made.channels["w2"] = open_local(tmp_path / "nobody.sock")

@@ -5,17 +5,17 @@ from __future__ import annotations
 import pytest
 from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InUse
-from swarm.since import known_to_nodes
+from swarm.feature_levels import known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.volumes import declarations, moves
 from orchestrator.controllers.volumes.copies import choose_copies
-from orchestrator.controllers.volumes.primaries import decide_home
+from orchestrator.controllers.volumes.primaries import decide_primary
 from orchestrator.findings.volumes import volume_findings
 from orchestrator.scheduler.volumes.admission import admit
-from orchestrator.scheduler.volumes.primaries import home_of
-from orchestrator.scheduler.volumes.remedies import way_out, why_not_at_home
+from orchestrator.scheduler.volumes.primaries import primary_of
+from orchestrator.scheduler.volumes.remedies import way_out, why_not_on_primary
 from orchestrator.store import Change, Create, Snapshot, Update, features, kinds
 
 
@@ -44,8 +44,10 @@ def task(slot: int, on: str, of: str = "db") -> types.Task:
     return made
 
 
-def volume(home: str = "n1") -> types.Volume:
-    made = types.Volume(id="v", spec=types.VolumeSpec(name="data"), home=types.VolumeHome(node_id=home, generation=1))
+def volume(primary: str = "n1") -> types.Volume:
+    made = types.Volume(
+        id="v", spec=types.VolumeSpec(name="data"), home=types.VolumeHome(node_id=primary, generation=1)
+    )
     made.spec.copies.count = 1
     made.copies.extend(types.VolumeCopy(node_id=f"n{number}") for number in (2, 3, 4))
     return made
@@ -83,8 +85,13 @@ def test_a_move_takes_the_declared_volume_along() -> None:
 def test_a_move_gives_a_volume_without_a_declaration_a_home_first() -> None:
     (change,), _ = move(world(node(1), node(2), service(), task(1, "n1")), "db.1")
     assert isinstance(change, Create) and isinstance(change.object, types.Volume)
-    home = change.object.home
-    assert (change.object.spec.name, home.node_id, home.next_node_id, home.generation) == ("data", "n1", "n2", 1)
+    primary = change.object.home
+    assert (change.object.spec.name, primary.node_id, primary.next_node_id, primary.generation) == (
+        "data",
+        "n1",
+        "n2",
+        1,
+    )
 
 
 def test_tasks_without_volumes_move_at_once() -> None:
@@ -164,9 +171,9 @@ def test_a_drain_leaves_volumes_that_cannot_move() -> None:
 
 
 def test_a_missing_volume_does_not_move() -> None:
-    home = node(1)
-    home.description.missing_volumes.append("data")
-    snapshot = world(home, node(2), service(), task(1, "n1"))
+    primary = node(1)
+    primary.description.missing_volumes.append("data")
+    snapshot = world(primary, node(2), service(), task(1, "n1"))
     assert not drain(snapshot)
     with pytest.raises(FailedPrecondition, match="is missing on w1"):
         move(snapshot, where="w2")
@@ -193,8 +200,8 @@ def test_new_slots_find_the_volumes_that_a_removed_service_left(source: str, nam
     nodes, db = [node(1), node(2, down=True)], service(volume=source)
     for at, (each, name) in enumerate(zip(nodes, names, strict=True)):
         each.description.used_volumes.add(name=name, used_at=timestamp(at))
-    homes = [home_of(world(*nodes, db), task(slot, ""), db.spec.task) for slot in (1, 2, 3)]
-    assert [home and home.node_id for home in homes] == ["n2", "n1", None]
+    primaries = [primary_of(world(*nodes, db), task(slot, ""), db.spec.task) for slot in (1, 2, 3)]
+    assert [primary and primary.node_id for primary in primaries] == ["n2", "n1", None]
 
 
 def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
@@ -208,10 +215,10 @@ def test_a_task_does_not_follow_a_copy_without_its_other_volume() -> None:
 
 @pytest.mark.parametrize("ahead", ["n2", "n3", ""])
 def test_a_volume_that_is_too_busy_for_a_frozen_copy_can_move(ahead: str) -> None:
-    home, data = node(1), volume()
-    home.description.volumes.add(name="data", generation=1, sent_ahead_to=ahead)
+    primary, data = node(1), volume()
+    primary.description.volumes.add(name="data", generation=1, sent_ahead_to=ahead)
     data.home.next_node_id = "n2"
-    decide_home(world(home, node(2), service()), data, 2000, 0)
+    decide_primary(world(primary, node(2), service()), data, 2000, 0)
     assert data.home.HasField("leaving_since") == (ahead == "n2")
 
 
@@ -220,8 +227,8 @@ def test_what_a_service_left_outranks_empty_and_handmade_volumes(by_hand: bool) 
     left, later, db = node(1), node(2), service()
     left.description.used_volumes.add(name="data", used_at=timestamp(1))
     later.description.used_volumes.add(name="data", used_at=timestamp(2), by_hand=by_hand, empty=not by_hand)
-    home = home_of(world(left, later, db), task(1, ""), db.spec.task)
-    assert home and home.node_id == "n1"
+    primary = primary_of(world(left, later, db), task(1, ""), db.spec.task)
+    assert primary and primary.node_id == "n1"
 
 
 def test_the_way_out_depends_on_whether_the_volume_has_a_home() -> None:
@@ -256,52 +263,55 @@ def test_a_missing_copy_is_told_although_copies_are_rare() -> None:
 
 
 def test_the_volumes_of_a_service_are_promoted_together_or_not_at_all() -> None:
-    db, home, other, log = service(), node(1, down=True), node(2, copy_at=1000), volume()
+    db, primary, other, log = service(), node(1, down=True), node(2, copy_at=1000), volume()
     db.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="log", target="/log")
-    home.description.used_volumes.add(name="log")
+    primary.description.used_volumes.add(name="log")
     with pytest.raises(FailedPrecondition, match='also need "log", which has no copy'):
-        promote(world(home, other, db, volume()))
+        promote(world(primary, other, db, volume()))
     log.id = log.spec.name = "log"
     other.description.volumes.add(name="log", generation=1, contents_at=timestamp(1000))
     changes = moves.promote(
-        world(home, other, db, volume(), log), control.PromoteVolumeRequest(reference="data"), 2000.0, ids=lambda: "new"
+        world(primary, other, db, volume(), log),
+        control.PromoteVolumeRequest(reference="data"),
+        2000.0,
+        ids=lambda: "new",
     )
     assert [(each.object.id, each.object.home.promoted_node_id) for each in changes] == [("v", "n2"), ("log", "n2")]
-    home.status.state = types.NODE_STATE_READY
-    (note,) = volume_findings(world(home, other, db, volume()), 1010)
+    primary.status.state = types.NODE_STATE_READY
+    (note,) = volume_findings(world(primary, other, db, volume()), 1010)
     assert note.advice == "swarmctl volume create --copies 1 log"
 
 
 def test_a_home_that_no_longer_has_the_contents_is_lost() -> None:
-    home, data, copy = node(1), volume(), node(2, copy_at=1900)
-    decide_home(world(home, copy, data), data, 2000.0, 0.0)
+    primary, data, copy = node(1), volume(), node(2, copy_at=1900)
+    decide_primary(world(primary, copy, data), data, 2000.0, 0.0)
     assert not data.home.filled  # no task has made the volume yet
-    home.description.volumes.add(name="data", generation=1)
-    decide_home(world(home, copy, data), data, 2000.0, 0.0)
+    primary.description.volumes.add(name="data", generation=1)
+    decide_primary(world(primary, copy, data), data, 2000.0, 0.0)
     assert data.home.filled
 
     data.spec.copies.failover.seconds = 30
     snapshot = world(node(1), copy, service(), data)
-    decide_home(snapshot, data, 9000.0, 0.0)
+    decide_primary(snapshot, data, 9000.0, 0.0)
     assert (data.home.node_id, data.home.filled) == ("n1", True)
     (found,) = volume_findings(snapshot, 2000.0)
     assert (found.severity, found.problem) == ("critical", "is missing on w1")
-    assert "volume promote data" in why_not_at_home(snapshot, task(1, ""), [data])
+    assert "volume promote data" in why_not_on_primary(snapshot, task(1, ""), [data])
     assert (promote(snapshot), promote(snapshot, "w1", empty=True)) == ("n2", "n1")
     with pytest.raises(InUse, match="stop these tasks first"):
         promote(world(node(1), copy, service(), task(1, "n1"), data))
     data.home.promoted_node_id = "n2"
-    decide_home(snapshot, data, 9000.0, 0.0)
+    decide_primary(snapshot, data, 9000.0, 0.0)
     assert (data.home.node_id, data.home.generation, data.home.filled) == ("n2", 2, False)
 
 
 @pytest.mark.parametrize(("grace", "is_given_up"), [(0, True), (120, False)])
 def test_a_move_waits_for_the_stop_grace_period(grace: int, is_given_up: bool) -> None:
-    home, db, data = node(1), service(), volume()
-    home.description.volumes.add(name="data", generation=1, problem="the volume data is used on this node")
+    primary, db, data = node(1), service(), volume()
+    primary.description.volumes.add(name="data", generation=1, problem="the volume data is used on this node")
     db.spec.task.container.stop_grace_period.seconds = grace
     data.home.next_node_id, data.home.leaving_since.seconds = "n2", 1955
-    decide_home(world(home, node(2), db), data, 2000, 45)
+    decide_primary(world(primary, node(2), db), data, 2000, 45)
     assert (not data.home.next_node_id) == is_given_up
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm.clock import timestamp
-from swarm.since import known_to_nodes
+from swarm.feature_levels import known_to_nodes
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.volumes.copies import PATIENCE, choose_copies
+from orchestrator.controllers.volumes.copies import DOWN_GRACE_PERIOD, choose_copies
 from orchestrator.store import Create, Snapshot
 
 NOW = 1_000_000.0
@@ -56,7 +56,7 @@ def test_copies_go_where_the_tasks_could_run() -> None:
 
 def test_a_node_keeps_its_copy_until_another_one_is_complete() -> None:
     assert chosen(1, [node("n1"), node("n2"), with_copy(node("n3", down_for=60))], "n3") == ["n3"]
-    gone = with_copy(node("n3", down_for=PATIENCE + 1))
+    gone = with_copy(node("n3", down_for=DOWN_GRACE_PERIOD + 1))
     assert chosen(1, [node("n1"), node("n2"), gone], "n3") == ["n2", "n3"]
     assert chosen(1, [node("n1"), with_copy(node("n2")), gone], "n2", "n3") == ["n2"]
     assert chosen(1, [node("n1"), node("n2"), with_copy(node("n3"))], "n2", "n3") == ["n3"], "fewer copies are wanted"

@@ -153,7 +153,7 @@ async def test_the_watermark_waits_only_for_nodes_that_hold_the_stopping_task(mo
     world = await world_of(3)
     await world.commit(*(Create(task(f"t{n}", "n1", INGRESS, address=n + 3)) for n in range(8)))
     async with swarm_of(world.store, "m1", "m2") as swarm:
-        home, user, other = agents = [Agent(swarm, f"n{n}") for n in (1, 2, 3)]
+        primary, user, other = agents = [Agent(swarm, f"n{n}") for n in (1, 2, 3)]
         for agent in agents:
             agent.hello.holdings.interest.SetInParent()
         leader, follower = swarm.managers.values()
@@ -161,7 +161,7 @@ async def test_the_watermark_waits_only_for_nodes_that_hold_the_stopping_task(mo
         def held(agent: Agent) -> set[str]:
             return agent.mirror.names(dispatcher.ASSIGNED_KIND_ENDPOINT)
 
-        async with home.connected(leader), user.connected(follower), other.connected(follower):
+        async with primary.connected(leader), user.connected(follower), other.connected(follower):
             await user.until(lambda: len(held(user)) == BACKENDS)
             await other.until(lambda: len(held(other)) == BACKENDS)
             user.say(dispatcher.AgentMessage(interest=dispatcher.Interest(services=[f"{INGRESS}/web"])))
@@ -176,9 +176,9 @@ async def test_the_watermark_waits_only_for_nodes_that_hold_the_stopping_task(mo
             await user.until(lambda: user.mirror.position[1] >= index)
             user.report(1)  # a round trip to the leader
             await user.until(lambda: user.acknowledged == 1)
-            assert home.watermark < index
+            assert primary.watermark < index
             user.say(dispatcher.AgentMessage(network_ack=dispatcher.NetworkAck(index=user.mirror.position[1])))
-            await home.until(lambda: home.watermark >= index)
+            await primary.until(lambda: primary.watermark >= index)
 
 
 def test_a_host_wants_a_service_while_it_uses_it() -> None:

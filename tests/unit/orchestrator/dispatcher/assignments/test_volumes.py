@@ -15,10 +15,10 @@ from tests.unit.orchestrator.dispatcher.worlds import ReferenceMirror, World
 NODES = ("n1", "n2", "n3")
 
 
-def volume(home: str = "", *copies: str, next_node: str = "") -> types.Volume:
+def volume(primary: str = "", *copies: str, next_node: str = "") -> types.Volume:
     made = types.Volume(id="v1", spec=types.VolumeSpec(name="data"))
-    if home:
-        made.home.node_id, made.home.next_node_id, made.home.generation = home, next_node, 1
+    if primary:
+        made.home.node_id, made.home.next_node_id, made.home.generation = primary, next_node, 1
     made.copies.extend(types.VolumeCopy(node_id=node_id) for node_id in copies)
     return made
 

@@ -17,8 +17,8 @@ from tests.unit.orchestrator.dispatcher.managers import Agent, swarm_of
 from tests.unit.orchestrator.dispatcher.worlds import World
 
 
-def volume(id_: str, home: str, *, failover: bool = True, leaving: bool = False) -> types.Volume:
-    made = types.Volume(id=id_, spec=types.VolumeSpec(name=id_), home=types.VolumeHome(node_id=home, generation=1))
+def volume(id_: str, primary: str, *, failover: bool = True, leaving: bool = False) -> types.Volume:
+    made = types.Volume(id=id_, spec=types.VolumeSpec(name=id_), home=types.VolumeHome(node_id=primary, generation=1))
     made.spec.copies.count = 1
     if failover:
         made.spec.copies.failover.CopyFrom(duration(60))

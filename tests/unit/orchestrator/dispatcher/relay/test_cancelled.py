@@ -65,7 +65,7 @@ async def test_it_ends_while_the_connection_comes_up() -> None:
 
 
 async def test_who_does_not_notice_is_cancelled_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cancellation, "_PATIENCE", 0.05)
+    monkeypatch.setattr(cancellation, "_CLEANUP_GRACE_PERIOD", 0.05)
 
     async def deaf(times: int) -> str:
         for _ in range(times):

@@ -15,7 +15,7 @@ from orchestrator.store.states import is_live
 from tests.simulation.control_plane.copying import CopyingWorld
 
 
-def home_of(world: CopyingWorld) -> str:
+def primary_of(world: CopyingWorld) -> str:
     (task,) = world.serving(world.db)
     assert task.node_id == world.volume.home.node_id
     return task.node_id
@@ -27,10 +27,10 @@ def waits(world: CopyingWorld) -> str:
     return task.status.message
 
 
-def decide(world: CopyingWorld, **home: str) -> None:
+def decide(world: CopyingWorld, **primary: str) -> None:
     """Writes what somebody decided, as the API does."""
     changed = copy_of(world.volume)
-    for name, value in home.items():
+    for name, value in primary.items():
         setattr(changed.home, name, value)
     world.commit("api", [Update(changed)])
 
@@ -38,52 +38,52 @@ def decide(world: CopyingWorld, **home: str) -> None:
 def test_a_volume_has_one_home_and_copies_elsewhere() -> None:
     world = CopyingWorld(1, copies=2)
     world.run(200)
-    home = home_of(world)
+    primary = primary_of(world)
     copies = [copy.node_id for copy in world.volume.copies]
-    assert len(copies) == 2 and home not in copies
+    assert len(copies) == 2 and primary not in copies
     assert all(len(world.records(node_id)) > 100 for node_id in copies)
 
 
 def test_without_a_failover_time_the_tasks_wait_until_somebody_decides() -> None:
     world = CopyingWorld(1)
     world.run(200)
-    home = home_of(world)
+    primary = primary_of(world)
     (copy,) = [copy.node_id for copy in world.volume.copies]
-    world.cut(home)
+    world.cut(primary)
     world.run(3600)
-    assert f"its volume data is on {home}, which is not ready" in waits(world)
+    assert f"its volume data is on {primary}, which is not ready" in waits(world)
     assert "swarmctl volume promote data (continues from the copy of 1970-01-12" in waits(world)
     decide(world, promoted_node_id=copy)
     world.run(30)
-    assert home_of(world) == copy and world.volume.home.generation == 2
-    world.heal(home)
+    assert primary_of(world) == copy and world.volume.home.generation == 2
+    world.heal(primary)
     world.run(30)
-    assert home_of(world) == copy and world.users() == [copy], "the old home has stopped its tasks"
+    assert primary_of(world) == copy and world.users() == [copy], "the old home has stopped its tasks"
 
 
 def test_a_home_that_returns_goes_on() -> None:
     world = CopyingWorld(1, failover=600)
     world.run(200)
-    home = home_of(world)
-    world.cut(home)
+    primary = primary_of(world)
+    world.cut(primary)
     world.run(300)
     assert not world.users(), "the lease has ended"
-    world.heal(home)
+    world.heal(primary)
     world.run(30)
-    assert home_of(world) == home and world.volume.home.generation == 1
+    assert primary_of(world) == primary and world.volume.home.generation == 1
 
 
 @pytest.mark.parametrize("failover", [0.0, 60.0])
 def test_the_newest_copy_takes_over_after_the_failover_time(failover: float) -> None:
     world = CopyingWorld(1, failover=failover)
     world.run(200)
-    home = home_of(world)
-    world.cut(home)
+    primary = primary_of(world)
+    world.cut(primary)
     world.run(max(failover, LEASE) - 1)
     assert not world.serving(world.db)
     world.run(20)
-    assert home_of(world) != home
-    assert home not in [copy.node_id for copy in world.volume.copies]
+    assert primary_of(world) != primary
+    assert primary not in [copy.node_id for copy in world.volume.copies]
 
 
 def test_a_drained_node_sends_its_volume_away_while_the_tasks_run() -> None:
@@ -92,26 +92,26 @@ def test_a_drained_node_sends_its_volume_away_while_the_tasks_run() -> None:
     changed.spec.backups.target = "/backups"
     world.commit("api", [Update(changed)])
     world.run(100)
-    home = home_of(world)
-    world.set_availability(home, AVAILABILITY_DRAIN)
+    primary = primary_of(world)
+    world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(4)
-    assert home_of(world) == home, "there is no copy yet"
+    assert primary_of(world) == primary, "there is no copy yet"
     world.run(30)
-    assert home_of(world) != home
+    assert primary_of(world) != primary
     assert not world.volume.home.HasField("contents_at"), "nothing was lost"
 
 
 def test_a_move_whose_target_is_lost_leaves_the_service_where_it_is() -> None:
     world = CopyingWorld(1)
     world.run(100)
-    home = home_of(world)
-    target = next(node_id for node_id in sorted(world.agents) if node_id != home)
+    primary = primary_of(world)
+    target = next(node_id for node_id in sorted(world.agents) if node_id != primary)
     decide(world, next_node_id=target)
     while not world.volume.home.HasField("leaving_since"):
         world.run(0.5)
     world.cut(target)
     world.run(30)
-    assert home_of(world) == home and not world.volume.home.next_node_id
+    assert primary_of(world) == primary and not world.volume.home.next_node_id
 
 
 def live(seed: int, **defects: bool) -> None:
@@ -150,7 +150,7 @@ def live(seed: int, **defects: bool) -> None:
         if not world.agents[node_id].reachable:
             world.heal(node_id)
     world.run(700)
-    home_of(world)
+    primary_of(world)
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -168,10 +168,10 @@ def test_a_lease_that_is_counted_wrongly_is_noticed(defect: str) -> None:
 def test_a_leader_that_does_not_wait_anew_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     def since_written(_: object, volume: Volume, steady: float) -> float:
         """By its own clock, since the time that its predecessor wrote."""
-        home = volume.home
-        return min(steady - seconds_of(home.leaving_since), 500.0) if home.HasField("leaving_since") else 0.0
+        primary = volume.home
+        return min(steady - seconds_of(primary.leaving_since), 500.0) if primary.HasField("leaving_since") else 0.0
 
-    monkeypatch.setattr(primaries.VolumeHomes, "_waited", since_written)
+    monkeypatch.setattr(primaries.VolumePrimaries, "_waited", since_written)
     with pytest.raises(AssertionError, match="use the volume at once"):
         for seed in range(60):
             live(seed)

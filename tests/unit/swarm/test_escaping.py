@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from swarm.visible import is_word, visible, visible_in_json, visible_output
+from swarm.escaping import is_word, visible, visible_in_json, visible_output
 
 STEERING = ["\x00", "\x08", "\r", "\x1b[2J", "\x1b]0;t\x07", "\x7f", "\x85", "\x9b2J", "\u2028", "\ufeff", "\u200b"]
 STEERING += [*"\u061c\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"]

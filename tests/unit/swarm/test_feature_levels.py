@@ -11,7 +11,7 @@ import pytest
 from google.protobuf import descriptor_pb2
 from grpc_tools import protoc
 from swarm.errors import FailedPrecondition
-from swarm.since import Need, check_managers, known_to_nodes, level_of_node, needed_level
+from swarm.feature_levels import Need, check_managers, known_to_nodes, level_of_node, needed_level
 from swarm.v1 import control_pb2, inside_pb2, overview_pb2, system_pb2, types_pb2
 from swarm.v1.options_pb2 import known_since
 

@@ -191,7 +191,7 @@ def term_of(volume: Volume, epoch: int) -> Term:
     return Term(series=series, number=volume.home.generation)
 
 
-def at_home(version: ContentsVersion, volume: Volume, epoch: int) -> ContentsVersion:
+def on_primary(version: ContentsVersion, volume: Volume, epoch: int) -> ContentsVersion:
     """The version that contents have once the volume's home has taken them up."""
     return in_term(version, term_of(volume, epoch), volume.home.supersedes)
 
@@ -200,15 +200,15 @@ def choose(volume: Volume, own: Versioned | None, copy: Versioned | None) -> Sou
     """What the volume's home takes up. `own`: what lies in the volume's place. `copy`: the node's complete copy.
 
     Raises FailedPrecondition if the managers count on a copy that is gone."""
-    home = volume.home
-    if home.keeps_own or (own is not None and own.volume_id == volume.id and own.generation >= home.generation):
+    primary = volume.home
+    if primary.keeps_own or (own is not None and own.volume_id == volume.id and own.generation >= primary.generation):
         return Source.OWN
-    if home.HasField("contents_at") and not home.contents_at.ToNanoseconds():
+    if primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds():
         return Source.EMPTY
     # After a snapshot restore the volume may have a new id. The managers have then compared the copy's version.
-    if copy is not None and (copy.volume_id == volume.id or (has_version(copy) and home.HasField("contents_at"))):
+    if copy is not None and (copy.volume_id == volume.id or (has_version(copy) and primary.HasField("contents_at"))):
         return Source.COPY
-    if home.HasField("contents_at"):
+    if primary.HasField("contents_at"):
         raise FailedPrecondition(f"this node no longer has its copy of the volume {volume.spec.name}")
     return Source.OWN
 
