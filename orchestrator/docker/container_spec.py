@@ -19,8 +19,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.docker import mount_syntax
 from orchestrator.docker.loose import Loose, parse, put, taken
 from orchestrator.docker.parts import Json, refuse_unknown, says_something, understood
-from orchestrator.docker.paths import assign, value_at
-from orchestrator.docker.table import CONTAINER_FIELDS
+from orchestrator.docker.table import CONTAINER_FIELDS, assign, value_at
 
 BRIDGE = "bridge"
 NO_NEW_PRIVILEGES = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 import json
 import shlex
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -424,4 +425,16 @@ def _endpoint(one: containers.LocalEndpoint, asked: containers.LocalEndpointSpec
         "GlobalIPv6Address": address6,
         "GlobalIPv6PrefixLen": int(length6 or 0),
         "DNSNames": list(one.names) or None,
+    }
+
+
+def counted(found: Iterable[containers.LocalContainer]) -> Json:
+    """The numbers of containers in `docker info`."""
+    states = Counter(each.state for each in found)
+    running, paused = states[containers.LOCAL_CONTAINER_STATE_RUNNING], states[containers.LOCAL_CONTAINER_STATE_PAUSED]
+    return {
+        "Containers": states.total(),
+        "ContainersRunning": running,
+        "ContainersPaused": paused,
+        "ContainersStopped": states.total() - running - paused,
     }

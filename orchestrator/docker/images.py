@@ -13,6 +13,7 @@ from datetime import datetime
 
 from swarm.clock import seconds_of
 from swarm.filters import Filters, has_reference, is_true, matches
+from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker.loose import Loose
@@ -216,3 +217,10 @@ def build_failure(sentence: str) -> bytes:
     if found is None:
         return failure(sentence)
     return failure(f"The command '/bin/sh -c {found[1]}' returned a non-zero code: {found[2]}", int(found[2]))
+
+
+def distribution(found: control.CheckImagesResponse.Image | node.ResolveImageResponse) -> Json:
+    return {
+        "Descriptor": {"mediaType": "", "digest": found.digest, "size": 0},
+        "Platforms": [{"architecture": each.architecture, "os": each.os} for each in found.platforms],
+    }

@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import copy
 import json
+from collections.abc import Iterator
 
 from google.protobuf.message import Message
 from swarm.errors import InvalidArgument
+from swarm.specs.constraints import check_key
 from swarm.specs.modes import mode_name
+from swarm.specs.ports import port_key
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.loose import Loose, parse, put, taken
 from orchestrator.docker.parts import BOX, NETWORKS, WITHOUT_EFFECT, Json, refuse_unknown, says_something, understood
-from orchestrator.docker.paths import assign, value_at
-from orchestrator.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS
+from orchestrator.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS, assign, value_at
 
 _TRANSLATED = tuple(field for field in FIELDS if field.path)
 
@@ -140,3 +142,35 @@ def _read_mode(spec: types.ServiceSpec, mode: Loose) -> None:
         spec.mode.replicated_job.max_concurrent = concurrent
         spec.mode.replicated_job.total_completions = fields.pop("TotalCompletions") or concurrent
     refuse_unknown(fields)
+
+
+def ignored_settings(spec: types.ServiceSpec) -> Iterator[str]:
+    """Warns of settings that Docker accepts and ignores. They may be typing errors."""
+    for key in spec.task.placement.spread:
+        try:
+            check_key(key)
+        except InvalidArgument as error:
+            yield f"a placement preference has no effect: {error}"
+    for network in spec.task.networks:
+        for key in sorted(network.driver_options):
+            yield f'the network option "{key}" has no effect'
+
+
+def updated_spec(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.ServiceSpec:
+    """Restores the fields that the client did not change. Any difference in the spec of tasks would replace them, and
+    run jobs again."""
+    unchanged = as_sent_back(before)
+    mounts, read = spec.task.container.mounts, list(unchanged.task.container.mounts)
+    if len(mounts) == len(read) and all(mount in read for mount in mounts):  # Docker's command line sorts them
+        del mounts[:]
+        mounts.extend(read)
+    names_platforms = bool(spec.task.placement.platforms)
+    keep_unchanged(spec, unchanged, before)
+    spec.hides_platforms = not names_platforms
+    is_new = spec.task.container.image_digest != before.task.container.image_digest
+    if is_new and spec.hides_platforms and spec.task.placement.platforms:
+        del spec.task.placement.platforms[:]  # they belong to the old image
+    addresses = {port_key(port): port.host_ip for port in before.ports}
+    for port in spec.ports:
+        port.host_ip = addresses.get(port_key(port), "")
+    return spec

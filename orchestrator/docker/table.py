@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from google.protobuf.message import Message
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.container_parts import (
@@ -200,3 +201,31 @@ CONTAINER_FIELDS = (
 )  # fmt: skip
 # Modes, as the API calls them and as everybody writes them.
 MODES = {"Replicated": "replicated", "Global": "global", "ReplicatedJob": "replicated-job", "GlobalJob": "global-job"}
+
+
+def value_at(message: Message, path: str) -> Any:
+    """None if the field is not set."""
+    holder, name = _holder(message, path)
+    value = getattr(holder, name)
+    if holder.DESCRIPTOR.fields_by_name[name].has_presence:
+        return value if holder.HasField(name) else None
+    return value or None
+
+
+def assign(message: Message, path: str, value: Any) -> None:
+    holder, name = _holder(message, path)
+    if isinstance(value, Message):
+        getattr(holder, name).CopyFrom(value)
+    elif isinstance(value, list):
+        getattr(holder, name).extend(value)
+    elif isinstance(value, dict):
+        getattr(holder, name).update(value)
+    else:
+        setattr(holder, name, value)
+
+
+def _holder(message: Any, path: str) -> tuple[Any, str]:
+    *parents, name = path.split(".")
+    for parent in parents:
+        message = getattr(message, parent)
+    return message, name

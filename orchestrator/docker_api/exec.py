@@ -9,7 +9,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from swarm.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound, SwarmError
+from swarm.errors import Conflict, FailedPrecondition, NotFound, SwarmError
 from swarm.http.connection import RawStream
 from swarm.http.messages import Document
 from swarm.identity.authorization import Action, allowed
@@ -18,7 +18,8 @@ from swarm.v1.containers_pb2 import LocalContainer
 
 from orchestrator.client import detach_keys
 from orchestrator.docker.containers import docker_id
-from orchestrator.docker.parts import Json, refuse_unknown, understood
+from orchestrator.docker.exec import inspected, read_exec
+from orchestrator.docker.parts import Json, understood
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec_client import CommandSession, Connect
 from orchestrator.docker_api.remote import acting
@@ -27,21 +28,6 @@ from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_st
 MAX_KNOWN = 1000  # commands; the oldest are forgotten
 KEYS = "ctrl-p,ctrl-q"
 NO_CODE = 126  # Docker's exit code for a command that could not start
-_KNOWN = {
-    "container",  # docker-py repeats the name that is in the path
-    "attachstdin",
-    "attachstdout",
-    "attachstderr",
-    "detachkeys",
-    "privileged",
-    "tty",
-    "env",
-    "cmd",
-    "user",
-    "workingdir",
-    "consolesize",
-    "detach",
-}
 
 
 @dataclass
@@ -49,10 +35,16 @@ class Command:
     """A command of `docker exec`."""
 
     opening: inside.Opening  # its reference is the container
-    keys: str
+    keys: bytes
     container_id: str  # as clients see it
     session: CommandSession | None = None  # once it was started
     exit_code: int | None = None
+
+    def shown(self, id_: str) -> Json:
+        started, arguments = self.session is not None, allowed(acting.get(), Action.SEE_SENSITIVE)
+        return inspected(
+            id_, self.container_id, self.opening, started=started, exit_code=self.exit_code, arguments=arguments
+        )
 
 
 class _Client:
@@ -94,7 +86,10 @@ def exec_routes(
 
     @routes.add("POST", "/containers/{name}/exec", status=201)
     async def create(call: Call) -> Json:
-        opening, keys = read_exec(await call.json())
+        body = await call.json()
+        opening = read_exec(body)
+        with understood("the command"):
+            keys = detach_keys.keys(body.get("DetachKeys") or KEYS)
         container = await prepare(call, opening)
         opening.reference = container.id
         while len(known) >= MAX_KNOWN:
@@ -114,14 +109,9 @@ def exec_routes(
                 opening.terminal.rows, opening.terminal.columns = size
         is_detached = bool(body.get("Detach"))
         opening.stdin = opening.stdin and not is_detached
-        keys = detach_keys.keys(command.keys)
-        command.session = session = CommandSession(connect(call), opening, keys, detached=is_detached)
+        command.session = session = CommandSession(connect(call), opening, command.keys, detached=is_detached)
         if is_detached:
-            nobody = _Nobody()
-            command.exit_code = await session.run(nobody)
-            if command.exit_code:
-                complaint = nobody.said.decode(errors="replace").removeprefix("Error: ").strip()
-                raise FailedPrecondition(complaint or "the command failed")
+            await _run_detached(command, session)
             return None
 
         is_raw = bool(body.get("Tty"))  # the client says how it reads, whatever the command has
@@ -147,52 +137,15 @@ def exec_routes(
 
     @routes.add("GET", "/exec/{name}/json")
     async def inspect(call: Call) -> Json:
-        return _shown(call.name, get(call))
+        return get(call).shown(call.name)
 
     return routes
 
 
-def read_exec(body: Json) -> tuple[inside.Opening, str]:
-    """Returns the command and its detach keys. Raises InvalidArgument."""
-    with understood("the command"):
-        refuse_unknown(body, _KNOWN)
-        opening = inside.Opening(
-            stdin=bool(body.get("AttachStdin")),
-            exec=inside.ExecCommand(
-                arguments=body.get("Cmd") or (),
-                environment=body.get("Env") or (),
-                directory=body.get("WorkingDir") or "",
-                user=body.get("User") or "",
-                privileged=bool(body.get("Privileged")),
-            ),
-        )
-        keys = body.get("DetachKeys") or KEYS
-        detach_keys.keys(keys)
-        if body.get("Tty"):
-            opening.terminal.rows, opening.terminal.columns = body.get("ConsoleSize") or (24, 80)
-    if not opening.exec.arguments:
-        raise InvalidArgument("No exec command specified")
-    return opening, keys
-
-
-def _shown(id_: str, command: Command) -> Json:
-    words = list(command.opening.exec.arguments)
-    return {
-        "ID": id_,
-        "ContainerID": command.container_id,
-        "Running": command.session is not None and command.exit_code is None,
-        "ExitCode": command.exit_code,
-        "OpenStdin": command.opening.stdin,
-        "OpenStdout": True,
-        "OpenStderr": True,
-        "CanRemove": False,
-        "DetachKeys": "",
-        "Pid": 0,
-        "ProcessConfig": {
-            "tty": command.opening.HasField("terminal"),
-            "entrypoint": words[0],
-            "arguments": words[1:] if allowed(acting.get(), Action.SEE_SENSITIVE) else [],
-            "privileged": command.opening.exec.privileged,
-            "user": command.opening.exec.user,
-        },
-    }
+async def _run_detached(command: Command, session: CommandSession) -> None:
+    """Raises FailedPrecondition if the command cannot start."""
+    nobody = _Nobody()
+    command.exit_code = await session.run(nobody)
+    if command.exit_code:
+        message = nobody.said.decode(errors="replace").removeprefix("Error: ").strip()
+        raise FailedPrecondition(message or "the command failed")

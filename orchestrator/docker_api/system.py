@@ -13,10 +13,11 @@ from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
 from orchestrator.docker import swarm_objects
+from orchestrator.docker.containers import counted
+from orchestrator.docker.credentials import login_in
 from orchestrator.docker.parts import Json
-from orchestrator.docker_api import host_info
 from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
-from orchestrator.docker_api.credentials import login_in
+from orchestrator.docker_api.node import host_info
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import ENGINE_VERSION, Routes, refusal
 from orchestrator.docker_api.swarm import lookup
@@ -96,8 +97,8 @@ async def _counts(call: Call) -> Json:
         images = (await call.node.images.List(ListImagesRequest(nameless=True))).images
         containers = (await call.node.containers.List(ListContainersRequest())).containers
     except SwarmError as error:
-        return {**host_info.counted(()), "Images": 0, "Warnings": [str(error)]}
-    return {**host_info.counted(containers), "Images": len(images)}
+        return {**counted(()), "Images": 0, "Warnings": [str(error)]}
+    return {**counted(containers), "Images": len(images)}
 
 
 async def _of_swarm(call: Call) -> Json:

@@ -9,3 +9,5 @@ we call the client, which has the files, logins and secrets (`sessions`, `direct
 
 The work is done by the same build as for `POST /build`: `Images.Build` of `swarmd`.
 """
+
+ID_HEADER = "x-docker-expose-session-uuid"  # names a session

@@ -11,6 +11,7 @@ from swarm.http.connection import RawStream
 from swarm.http.messages import Document
 
 from orchestrator.docker.parts import understood
+from orchestrator.docker_api.buildkit import ID_HEADER
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes, streamed
 
@@ -18,7 +19,6 @@ if TYPE_CHECKING:
     from orchestrator.docker_api.buildkit.sessions import Sessions
 
 routes = Routes()
-ID_HEADER = "x-docker-expose-session-uuid"
 
 # Most clients never build, so the modules with the stubs are imported late.
 

@@ -13,9 +13,9 @@ from swarm.buildkit.control_pb2 import Exporter, SolveRequest, StatusResponse
 from swarm.errors import FailedPrecondition, SwarmError
 from swarm.rpc.cancellation import cancelled
 
+from orchestrator.docker.buildkit.progress import BuildProgress
 from orchestrator.docker.images import failure, line_of
 from orchestrator.docker_api.buildkit import solving
-from orchestrator.docker_api.buildkit.progress import BuildProgress
 from orchestrator.docker_api.buildkit.sessions import Sessions
 from orchestrator.docker_api.call import Call
 

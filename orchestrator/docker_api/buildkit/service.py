@@ -13,10 +13,10 @@ from swarm.buildkit.control_pb2_grpc import ControlServicer, add_ControlServicer
 from swarm.buildkit.gateway_pb2_grpc import LLBBridgeServicer, add_LLBBridgeServicer_to_server
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 
-from orchestrator.docker_api.buildkit import frontend, solving
-from orchestrator.docker_api.buildkit.definitions import definition_of, place_of
-from orchestrator.docker_api.buildkit.endpoints import ID_HEADER
-from orchestrator.docker_api.buildkit.progress import BuildProgress
+from orchestrator.docker.buildkit import frontend
+from orchestrator.docker.buildkit.frontend import definition_of, place_of
+from orchestrator.docker.buildkit.progress import BuildProgress
+from orchestrator.docker_api.buildkit import ID_HEADER, solving
 from orchestrator.docker_api.buildkit.sessions import Sessions
 from orchestrator.docker_api.remote import Node
 

@@ -12,8 +12,8 @@ from swarm.errors import NotFound, SwarmError, Unavailable
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.v1.node_pb2 import BuildRequest, ImageProgress
 
-from orchestrator.docker_api.buildkit import frontend
-from orchestrator.docker_api.buildkit.progress import BuildProgress
+from orchestrator.docker.buildkit import frontend
+from orchestrator.docker.buildkit.progress import BuildProgress
 from orchestrator.docker_api.buildkit.sessions import Session, Sessions
 from orchestrator.docker_api.remote import Node
 

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
-import json
-import stat
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import Any
@@ -15,9 +12,9 @@ from swarm.http.messages import Document
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
 
+from orchestrator.docker.files import path_stat
 from orchestrator.docker.images import tagged
 from orchestrator.docker.parts import Json
-from orchestrator.docker.times import when
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node.images import TAR
 from orchestrator.docker_api.node.pipes import Pipe
@@ -25,32 +22,6 @@ from orchestrator.docker_api.router import Routes, streamed
 
 routes = Routes()
 COMMITTING = 1800.0  # seconds
-# Modes of files as Go has them.
-_KINDS = {
-    stat.S_IFDIR: 1 << 31,
-    stat.S_IFLNK: 1 << 27,
-    stat.S_IFBLK: 1 << 26,
-    stat.S_IFIFO: 1 << 25,
-    stat.S_IFSOCK: 1 << 24,
-    stat.S_IFCHR: 1 << 26 | 1 << 21,
-}
-_BITS = {stat.S_ISUID: 1 << 23, stat.S_ISGID: 1 << 22, stat.S_ISVTX: 1 << 20}
-
-
-def go_mode(mode: int) -> int:
-    bits = sum(theirs for ours, theirs in _BITS.items() if mode & ours)
-    return mode & 0o777 | bits | _KINDS.get(stat.S_IFMT(mode), 0)
-
-
-def _status(found: containers.FileStatus) -> dict[str, str]:
-    shown = {
-        "name": found.name,
-        "size": found.size,
-        "mode": go_mode(found.mode),
-        "mtime": when(found.modified_at),
-        "linkTarget": found.link_target,
-    }
-    return {"X-Docker-Container-Path-Stat": base64.b64encode(json.dumps(shown).encode()).decode()}
 
 
 def _path(call: Call) -> str:
@@ -78,7 +49,7 @@ async def read(call: Call) -> Document:
             request.pipe = pipe.path
             answers: Any = call.node.containers.ReadFiles(request)
             async with aclosing(answers):
-                headers.update(_status((await anext(answers)).status))
+                headers["X-Docker-Container-Path-Stat"] = path_stat((await anext(answers)).status)
                 yield b""
                 while part := await pipe.read():
                     yield part

@@ -9,12 +9,12 @@ from swarm.errors import InvalidArgument, NotFound, SwarmError
 from swarm.http.messages import Document
 from swarm.v1 import node_pb2 as node
 
+from orchestrator.docker.credentials import logins_in
 from orchestrator.docker.images import as_typed, build_failure, build_step, line_of
 from orchestrator.docker.loose import parse
 from orchestrator.docker.parts import Json, understood
 from orchestrator.docker_api.buildkit import endpoints as buildkit
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.credentials import logins_in
 from orchestrator.docker_api.node.images import refuse_other_platform
 from orchestrator.docker_api.router import Routes, streamed
 

@@ -14,6 +14,7 @@ from swarm.http.messages import Document
 from swarm.specs.platforms import check_image_platform, is_platform
 from swarm.v1 import node_pb2 as node
 
+from orchestrator.docker.credentials import login_in_header
 from orchestrator.docker.images import (
     FILTERS,
     as_typed,
@@ -31,8 +32,7 @@ from orchestrator.docker.images import (
 from orchestrator.docker.parts import Json
 from orchestrator.docker.times import moment
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.credentials import login_in_header
-from orchestrator.docker_api.node.registry import default_registry
+from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import Routes, streamed
 
 routes = Routes()
@@ -48,6 +48,11 @@ def known(name: str) -> Iterator[None]:
         yield
     except NotFound as error:
         raise NotFound(f"No such image: {name}") from error
+
+
+async def default_registry(call: Call) -> str:
+    """The registry that short image names refer to. Empty for Docker Hub."""
+    return (await state_of(call.node)).default_registry
 
 
 def _login(call: Call, image: str) -> str:

@@ -20,7 +20,7 @@ from orchestrator.docker.containers import chosen, is_up, listed
 from orchestrator.docker.images import line_of
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.node.registry import default_registry
+from orchestrator.docker_api.node.images import default_registry
 from orchestrator.docker_api.remote import acting
 from orchestrator.docker_api.router import JSON, Routes
 

@@ -6,11 +6,10 @@ import asyncio
 import re
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from swarm.errors import AlreadyExists, Conflict, InUse, InvalidArgument
 
-from orchestrator.docker.parts import Json, choice_of
 from orchestrator.docker_api.call import Call
 
 T = TypeVar("T")
@@ -26,11 +25,6 @@ def index(call: Call) -> int:
     if not re.fullmatch("[0-9]{1,19}", number):
         raise InvalidArgument("the number of the object's version is needed: ?version=N")
     return int(number)
-
-
-def word(enum: Any, body: Json, key: str) -> Any:
-    """The value of an enum that the body names."""
-    return choice_of(enum).read(body[key]) if body.get(key) else 0
 
 
 async def in_sequence(change: Awaitable[T]) -> T:

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from swarm.errors import InvalidArgument
-from swarm.specs.networks import set_options
 from swarm.v1 import control_pb2 as control
-from swarm.v1 import types_pb2 as types
 
-from orchestrator.docker import swarm_objects
+from orchestrator.docker import swarm_objects, swarm_specs
 from orchestrator.docker.parts import Json, understood
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes
@@ -15,30 +12,6 @@ from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import once_stopped
 
 routes = Routes()
-
-
-def _spec(body: Json) -> types.NetworkSpec:
-    driver, ranges = body.get("Driver") or "overlay", (body.get("IPAM") or {}).get("Config") or [{}]
-    if driver != "overlay" or len(ranges) > 1:
-        raise InvalidArgument(
-            f"driver {driver}: the swarm has overlay networks only; say --driver overlay"
-            if driver != "overlay"
-            else "a network has one subnet"
-        )
-    if body.get("EnableIPv6"):
-        raise InvalidArgument("overlay networks have addresses of IPv4 only")
-    spec = types.NetworkSpec(
-        name=body.get("Name", ""),
-        labels=body.get("Labels") or {},
-        driver=driver,
-        subnet=ranges[0].get("Subnet", ""),
-        gateway=ranges[0].get("Gateway", ""),
-        internal=body.get("Internal", False),
-        attachable=body.get("Attachable", False),
-        ingress=body.get("Ingress", False),
-    )
-    set_options(spec, body.get("Options") or {})
-    return spec
 
 
 @routes.add("GET", "/networks")
@@ -54,7 +27,7 @@ async def network(call: Call) -> Json:
 @routes.add("POST", "/networks/create", status=201)
 async def create(call: Call) -> Json:
     with understood("the network"):
-        spec = _spec(await call.json())
+        spec = swarm_specs.read_overlay(await call.json())
     made = (await call.managers.control.CreateNetwork(control.CreateNetworkRequest(spec=spec))).network
     return {"Id": made.id, "Warning": ""}
 

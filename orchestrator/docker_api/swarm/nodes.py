@@ -5,12 +5,12 @@ from __future__ import annotations
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.docker import swarm_objects
-from orchestrator.docker.parts import Json, understood
+from orchestrator.docker import swarm_objects, swarm_specs
+from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes
 from orchestrator.docker_api.swarm import lookup
-from orchestrator.docker_api.swarm.changes import in_sequence, index, word
+from orchestrator.docker_api.swarm.changes import in_sequence, index
 
 routes = Routes()
 
@@ -31,13 +31,7 @@ async def node(call: Call) -> Json:
 @routes.add("POST", "/nodes/{name}/update")
 async def update(call: Call) -> None:
     found, body = await lookup.node(call.managers, call.name), await call.json()
-    with understood("the node"):
-        spec = types.NodeSpec(
-            name=body.get("Name") or found.spec.name,
-            labels=body.get("Labels") or {},
-            desired_role=word(types.NodeRole, body, "Role"),
-            availability=word(types.Availability, body, "Availability"),
-        )
+    spec = swarm_specs.read_node(body, found.spec.name)
     request = control.UpdateNodeRequest(reference=found.id, spec=spec, version=index(call))
     await in_sequence(call.managers.control.UpdateNode(request))
 

@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator
 from typing import Any
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarm.errors import FailedPrecondition, NotFound
 from swarm.ids import container_id
-from swarm.specs.constraints import check_key
-from swarm.specs.ports import port_key
 from swarm.specs.services import name_of_image
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.docker import swarm_objects
+from orchestrator.docker import images, swarm_objects
+from orchestrator.docker.credentials import login_in_header
 from orchestrator.docker.images import as_typed
 from orchestrator.docker.parts import Json
-from orchestrator.docker.service_spec import as_sent_back, keep_unchanged, read_spec, shown_spec, with_defaults
+from orchestrator.docker.service_spec import (
+    ignored_settings,
+    read_spec,
+    shown_spec,
+    updated_spec,
+    with_defaults,
+)
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.credentials import login_in_header
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import Routes
 from orchestrator.docker_api.swarm import lookup
@@ -64,7 +67,7 @@ async def create(call: Call) -> Json:
         lambda: _also_unpushed(call.managers.control.CreateService, request),
         lambda: lookup.is_removing(call.managers, spec.name),
     )
-    return {"ID": answer.service.id, "Warnings": [*answer.warnings, *_ignored(spec)]}
+    return {"ID": answer.service.id, "Warnings": [*answer.warnings, *ignored_settings(spec)]}
 
 
 @routes.add("POST", "/services/{name}/update")
@@ -74,13 +77,13 @@ async def update(call: Call) -> Json:
     if call.query.get("rollback") == "previous":
         request.rollback = True
     else:
-        request.spec.CopyFrom(_kept(read_spec(await call.json()), found.spec))
+        request.spec.CopyFrom(updated_spec(read_spec(await call.json()), found.spec))
         request.no_resolve_image = bool(request.spec.task.container.image_digest)
         login = _login(call, request.spec)
         if login is not None:  # otherwise the service keeps its logins, whatever `registryAuthFrom` says
             request.login.CopyFrom(login)
     answer = await in_sequence(_also_unpushed(call.managers.control.UpdateService, request))
-    return {"Warnings": [*answer.warnings, *_ignored(request.spec)]}
+    return {"Warnings": [*answer.warnings, *ignored_settings(request.spec)]}
 
 
 async def _also_unpushed(method: Any, request: control.CreateServiceRequest | control.UpdateServiceRequest) -> Any:
@@ -95,41 +98,9 @@ async def _also_unpushed(method: Any, request: control.CreateServiceRequest | co
     return answer
 
 
-def _ignored(spec: types.ServiceSpec) -> Iterator[str]:
-    """Warns of settings that Docker accepts and ignores. They may be typing errors."""
-    for key in spec.task.placement.spread:
-        try:
-            check_key(key)
-        except InvalidArgument as error:
-            yield f"a placement preference has no effect: {error}"
-    for network in spec.task.networks:
-        for key in sorted(network.driver_options):
-            yield f'the network option "{key}" has no effect'
-
-
 def _login(call: Call, spec: types.ServiceSpec) -> types.LoginSpec | None:
     """The client's login for the image of the service."""
     return login_in_header(call.request.headers.get("x-registry-auth", ""), spec.task.container.image)
-
-
-def _kept(spec: types.ServiceSpec, before: types.ServiceSpec) -> types.ServiceSpec:
-    """Restores the fields that the client did not change. Any difference in the spec of tasks would replace them, and
-    run jobs again."""
-    unchanged = as_sent_back(before)
-    mounts, read = spec.task.container.mounts, list(unchanged.task.container.mounts)
-    if len(mounts) == len(read) and all(mount in read for mount in mounts):  # Docker's command line sorts them
-        del mounts[:]
-        mounts.extend(read)
-    names_platforms = bool(spec.task.placement.platforms)
-    keep_unchanged(spec, unchanged, before)
-    spec.hides_platforms = not names_platforms
-    is_new = spec.task.container.image_digest != before.task.container.image_digest
-    if is_new and spec.hides_platforms and spec.task.placement.platforms:
-        del spec.task.placement.platforms[:]  # they belong to the old image
-    addresses = {port_key(port): port.host_ip for port in before.ports}
-    for port in spec.ports:
-        port.host_ip = addresses.get(port_key(port), "")
-    return spec
 
 
 @routes.add("DELETE", "/services/{name}")
@@ -163,16 +134,9 @@ async def distribution(call: Call) -> Json:
     """Clients write the digest and the platforms into the spec. If a registry does not answer, both are empty here, so that
     the managers ask again and warn."""
     if call.host is not None and not (await state_of(call.host)).control_socket:
-        return _distributed(await call.host.images.Resolve(node.ImageRequest(reference=as_typed(call.name))))
+        return images.distribution(await call.host.images.Resolve(node.ImageRequest(reference=as_typed(call.name))))
     request = control.CheckImagesRequest(images=[call.name])
     answer = await call.managers.control.CheckImages(request, timeout=RESOLVE_TIMEOUT)
     if answer.missing:
         raise FailedPrecondition(answer.missing[0])
-    return _distributed(answer.found[0] if answer.found else control.CheckImagesResponse.Image())
-
-
-def _distributed(found: control.CheckImagesResponse.Image | node.ResolveImageResponse) -> Json:
-    return {
-        "Descriptor": {"mediaType": "", "digest": found.digest, "size": 0},
-        "Platforms": [{"architecture": each.architecture, "os": each.os} for each in found.platforms],
-    }
+    return images.distribution(answer.found[0] if answer.found else control.CheckImagesResponse.Image())

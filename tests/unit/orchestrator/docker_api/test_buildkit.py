@@ -17,9 +17,10 @@ from swarm.errors import InternalError, SwarmError
 from swarm.http.server import HttpServer
 from swarm.v1.node_pb2 import BuildRequest, ImageProgress
 
+from orchestrator.docker.buildkit import frontend
+from orchestrator.docker.buildkit.progress import BuildProgress
 from orchestrator.docker_api.apis import LIMITS
-from orchestrator.docker_api.buildkit import endpoints, frontend
-from orchestrator.docker_api.buildkit.progress import BuildProgress
+from orchestrator.docker_api.buildkit import endpoints
 from orchestrator.docker_api.node import build
 from orchestrator.docker_api.remote import Managers
 from orchestrator.docker_api.router import DockerApi

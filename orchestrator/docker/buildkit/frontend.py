@@ -7,17 +7,19 @@ import posixpath
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from hashlib import sha256
 
 from swarm.buildkit.control_pb2 import Exporter, SolveRequest
+from swarm.buildkit.gateway_pb2 import Definition, Input, Op, OpMetadata, SourceOp
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.registries import registry_of
 from swarm.v1.node_pb2 import BuildRequest
 
 from orchestrator.docker.images import as_typed
 from orchestrator.docker.swarm_objects import MACHINES
-from orchestrator.docker_api.buildkit.definitions import IMAGE
 
 FRONTEND = "dockerfile.v0"
+IMAGE = "docker-image://"
 UPLOAD = "http://buildkit-session/"  # the client has the context as an archive
 _OF_BUILDKIT = "BUILDKIT_"  # build arguments that steer BuildKit and not the instructions
 _EXPORTERS = ("", "moby")  # nothing, and the host's images
@@ -161,3 +163,17 @@ def secrets(instructions: str) -> set[str]:
             target = fields.get("target") or fields.get("dst") or fields.get("destination") or ""
             found.add(fields.get("id") or posixpath.basename(target))
     return found - {""}
+
+
+def definition_of(image: str) -> Definition:
+    """Names an image by its id (`sha256:…`) in LLB, with which clients pass the result of one build to another."""
+    step = Op(source=SourceOp(identifier=IMAGE + image.removeprefix("sha256:"))).SerializeToString()
+    digest = f"sha256:{sha256(step).hexdigest()}"
+    result = Op(inputs=[Input(digest=digest)]).SerializeToString()
+    return Definition(**{"def": [step, result]}, metadata={digest: OpMetadata()})  # `def` is a keyword of Python
+
+
+def place_of(definition: Definition) -> str:
+    """Where the steps begin: `docker-image://…` for one of ours."""
+    steps = [Op.FromString(step) for step in getattr(definition, "def")]
+    return next((step.source.identifier for step in steps if step.source.identifier), "")

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections import Counter
-from collections.abc import Iterable
+import platform
 from pathlib import Path
 
 from swarm.clock import timestamp
 from swarm.names import PREDEFINED_NETWORKS, STATE_DIRECTORY
-from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.parts import Json
 from orchestrator.docker.times import when
@@ -54,22 +52,8 @@ def described(now: float) -> Json:
     }
 
 
-def counted(found: Iterable[containers.LocalContainer]) -> Json:
-    """The containers by state."""
-    states = Counter(each.state for each in found)
-    running, paused = states[containers.LOCAL_CONTAINER_STATE_RUNNING], states[containers.LOCAL_CONTAINER_STATE_PAUSED]
-    return {
-        "Containers": states.total(),
-        "ContainersRunning": running,
-        "ContainersPaused": paused,
-        "ContainersStopped": states.total() - running - paused,
-    }
-
-
 def _release() -> dict[str, str]:
-    """os-release(5)."""
     try:
-        lines = Path("/etc/os-release").read_text().splitlines()
+        return platform.freedesktop_os_release()
     except OSError:
         return {}
-    return {key: value.strip("\"'") for key, _, value in (line.partition("=") for line in lines)}

@@ -1,0 +1,1 @@
+"""BuildKit's messages, translated: what a client wants built (`frontend`), and the steps that it sees (`progress`)."""

@@ -1,0 +1,137 @@
+"""Reads the requests that create or change the swarm, nodes, overlay networks, secrets and configs. Pure.
+
+All functions raise InvalidArgument for bad values. `swarm_objects` is the other direction.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from typing import Any
+
+from swarm.errors import InvalidArgument
+from swarm.names import ENROLMENT_PORT
+from swarm.specs.networks import set_options
+from swarm.v1 import node_pb2 as node
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.docker import swarm_objects
+from orchestrator.docker.parts import SPAN, Json, choice_of, understood
+
+_DOCKERS_PREFIX_LENGTH = 24
+
+
+_DOCKERS_PERIOD = 5_000_000_000  # what Docker's command line sends if nobody chose a period
+
+
+def _enum(enum: Any, body: Json, key: str) -> Any:
+    """The value of an enum that the body names."""
+    return choice_of(enum).read(body[key]) if body.get(key) else 0
+
+
+def apply_cluster_spec(spec: types.ClusterSpec, body: Json) -> None:
+    """Changes the settings that the body has. A client sends back defaults, which must stay unset."""
+    current = swarm_objects.swarm(types.Cluster(spec=spec))["Spec"]
+    if "Labels" in body:
+        spec.labels.clear()
+        spec.labels.update(body["Labels"] or {})
+    limit = (body.get("Orchestration") or {}).get("TaskHistoryRetentionLimit")
+    if limit is not None and limit != current["Orchestration"]["TaskHistoryRetentionLimit"]:
+        spec.task_history_limit = limit
+    period = (body.get("Dispatcher") or {}).get("HeartbeatPeriod")
+    if period and period not in (current["Dispatcher"]["HeartbeatPeriod"], _DOCKERS_PERIOD):
+        spec.heartbeat_period.CopyFrom(SPAN.read(period))
+    expiry = (body.get("CAConfig") or {}).get("NodeCertExpiry")
+    if expiry and expiry != current["CAConfig"]["NodeCertExpiry"]:
+        spec.node_certificate_validity.CopyFrom(SPAN.read(expiry))
+    spec.force_rotate = (body.get("CAConfig") or {}).get("ForceRotate") or spec.force_rotate
+    for key, name in swarm_objects.RAFT.items():
+        value = (body.get("Raft") or {}).get(key)
+        if value is not None and value != getattr(spec.raft, name):
+            setattr(spec.raft, name, value)
+    locked = (body.get("EncryptionConfig") or {}).get("AutoLockManagers")
+    if locked is not None:
+        spec.autolock = locked
+
+
+def read_init(body: Json) -> node.InitRequest:
+    with understood("the swarm"):
+        spec = types.ClusterSpec(
+            address_pools=body.get("DefaultAddrPool") or (),
+            subnet_prefix_length=body.get("SubnetSize") or _DOCKERS_PREFIX_LENGTH,
+            data_path_port=body.get("DataPathPort") or 0,
+        )
+        apply_cluster_spec(spec, body.get("Spec") or {})
+        spec.autolock = spec.autolock or bool(body.get("AutoLockManagers"))
+        return node.InitRequest(
+            advertise_address=body.get("AdvertiseAddr") or "",
+            listen_address=_listen_address(body),
+            spec=spec,
+            availability=_enum(types.Availability, body, "Availability"),
+        )
+
+
+def read_join(body: Json) -> node.LocalJoinRequest:
+    with understood("the request"):
+        return node.LocalJoinRequest(
+            token=body.get("JoinToken") or "",
+            addresses=body.get("RemoteAddrs") or (),
+            advertise_address=body.get("AdvertiseAddr") or "",
+            listen_address=_listen_address(body),
+            availability=_enum(types.Availability, body, "Availability"),
+        )
+
+
+def _listen_address(body: Json) -> str:
+    """Without the port, which is fixed, and empty for all addresses."""
+    host = str(body.get("ListenAddr") or "").removesuffix(f":{ENROLMENT_PORT}")
+    if str(body.get("AdvertiseAddr")).startswith("127."):  # no other host can come, so the port does not matter
+        host = re.sub(r"^([0-9.]+):[0-9]+$", r"\1", host)
+    return "" if host in ("0.0.0.0", "[::]") else host
+
+
+def read_node(body: Json, current_name: str) -> types.NodeSpec:
+    with understood("the node"):
+        return types.NodeSpec(
+            name=body.get("Name") or current_name,
+            labels=body.get("Labels") or {},
+            desired_role=_enum(types.NodeRole, body, "Role"),
+            availability=_enum(types.Availability, body, "Availability"),
+        )
+
+
+def read_overlay(body: Json) -> types.NetworkSpec:
+    driver, ranges = body.get("Driver") or "overlay", (body.get("IPAM") or {}).get("Config") or [{}]
+    if driver != "overlay" or len(ranges) > 1:
+        raise InvalidArgument(
+            f"driver {driver}: the swarm has overlay networks only; say --driver overlay"
+            if driver != "overlay"
+            else "a network has one subnet"
+        )
+    if body.get("EnableIPv6"):
+        raise InvalidArgument("overlay networks have addresses of IPv4 only")
+    spec = types.NetworkSpec(
+        name=body.get("Name", ""),
+        labels=body.get("Labels") or {},
+        driver=driver,
+        subnet=ranges[0].get("Subnet", ""),
+        gateway=ranges[0].get("Gateway", ""),
+        internal=body.get("Internal", False),
+        attachable=body.get("Attachable", False),
+        ingress=body.get("Ingress", False),
+    )
+    set_options(spec, body.get("Options") or {})
+    return spec
+
+
+def read_file(body: Json) -> types.FileSpec:
+    """A secret or a config."""
+    with understood("the content"):
+        if (body.get("Driver") or {}).get("Name"):
+            raise InvalidArgument("the managers keep it themselves; leave out the driver")
+        return types.FileSpec(
+            name=body.get("Name", ""),
+            labels=body.get("Labels") or {},
+            data=base64.b64decode(body.get("Data") or "", validate=True),
+            template_driver=(body.get("Templating") or {}).get("Name", ""),
+        )
