@@ -15,8 +15,9 @@ from typing import Any
 import grpc
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError, Unavailable, from_rpc
 from swarm.identity.redaction import action_without_arguments
-from swarm.rpc.cancellation import cancelled, raise_if_cancelled
+from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.servers import current_peer, first_request
+from swarm.rpc.streams import relayed
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
@@ -84,7 +85,8 @@ class InsideService(InsideServicer):
         if not opening.resume:
             self._note(use_of(current_peer().name, opening, task, self._store.snapshot()))
         opening.reference = task.id
-        async for answer in _passed_on(first, requests, NodeInsideStub(self._agent_channel(node)), opened.node_name):
+        connect, agent = NodeInsideStub(self._agent_channel(node)).Connect, f'the agent of node "{opened.node_name}"'
+        async for answer in relayed(connect, first, requests, agent, handshake=True):
             if answer.HasField("opened"):
                 answer.opened.CopyFrom(opened)
             yield answer
@@ -210,42 +212,3 @@ def use_of(who: str, opening: inside.Opening, task: types_pb2.Task, snapshot: Sn
     elif what == "forward":
         attributes["port"] = str(opening.forward.port)
     return types_pb2.Event(type="task", action=action, id=task.id, attributes=attributes)
-
-
-async def _passed_on(
-    first: inside.ConnectRequest, requests: AsyncIterator[inside.ConnectRequest], agent: NodeInsideStub, node: str
-) -> AsyncIterator[inside.ConnectResponse]:
-    connect: Any = agent.Connect  # the generated types do not allow writing requests one by one
-    call = connect()
-    opened = asyncio.Event()
-    sending = asyncio.create_task(_send(first, requests, call, opened))
-    try:
-        async for answer in call:
-            opened.set()
-            yield answer
-    except grpc.aio.AioRpcError as error:
-        raise_if_cancelled()
-        raise from_rpc(error, f'the agent of node "{node}"') from error
-    except asyncio.CancelledError:  # the connection was closed, for example after our certificate was renewed
-        raise_if_cancelled()
-        raise Unavailable(f'the connection to node "{node}" was replaced; connect again') from None
-    finally:
-        call.cancel()
-        await cancelled(sending)
-
-
-async def _send(
-    first: inside.ConnectRequest, requests: AsyncIterator[inside.ConnectRequest], call: Any, opened: asyncio.Event
-) -> None:
-    """Sends all requests. Ignores connection errors, because reading the answers raises them too.
-
-    Sends only the first request before the first answer. If the agent refused that request while we write another one, gRPC
-    could report a broken connection instead of the reason."""
-    try:
-        await call.write(first)
-        await opened.wait()
-        async for request in requests:
-            await call.write(request)
-        await call.done_writing()
-    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-        raise_if_cancelled()

@@ -19,7 +19,7 @@ from swarm.errors import InvalidArgument, Unavailable, from_rpc
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 
 T = TypeVar("T")
-AnswerT = TypeVar("AnswerT")
+ResponseT = TypeVar("ResponseT")
 
 
 @dataclass(frozen=True)
@@ -98,28 +98,46 @@ async def first_of(requests: AsyncIterator[T], part: str) -> T:
 
 
 async def relayed(
-    method: Callable[[AsyncIterator[T]], grpc.aio.StreamStreamCall[T, AnswerT]],
+    method: Callable[..., grpc.aio.StreamStreamCall[T, ResponseT]],
     first: T,
     requests: AsyncIterator[T],
     peer: str,
-) -> AsyncGenerator[AnswerT, None]:
-    """Calls `method` of `peer` with `first` and then `requests`, and yields its answers. A slow reader on either
-    side slows down the other side. Raises the peer's error, or Unavailable if the connection breaks."""
+    *,
+    handshake: bool = False,
+) -> AsyncGenerator[ResponseT, None]:
+    """Calls `method` of `peer` with `first` and then `requests`, and yields its responses. A slow reader on either
+    side slows down the other side. Raises the peer's error, or Unavailable if the connection breaks.
 
-    async def sent() -> AsyncIterator[T]:
-        yield first
-        async for request in requests:
-            yield request
+    With `handshake`, `requests` wait for the response to `first`. If the peer refuses `first` while we write another
+    request, gRPC may report a broken connection instead of the reason."""
+    call = method()
+    responded = asyncio.Event()
 
-    call = method(sent())
+    async def send() -> None:
+        try:
+            await call.write(first)
+            if handshake:
+                await responded.wait()
+            async for request in requests:
+                await call.write(request)
+            await call.done_writing()
+        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # reading the responses raises the reason
+            raise_if_cancelled()
+        except BaseException:
+            call.cancel()  # the peer must neither wait for the rest nor take a part for the whole
+            raise
+
+    sending = asyncio.create_task(send())
     try:
-        async for answer in call:
-            yield answer
+        async for response in call:
+            responded.set()
+            yield response
     except grpc.aio.AioRpcError as error:
         raise_if_cancelled()
         raise from_rpc(error, peer) from error
-    except asyncio.CancelledError:
+    except asyncio.CancelledError:  # the channel was closed, for example after our certificate was renewed
         raise_if_cancelled()
-        raise Unavailable(f"the connection to {peer} was replaced; repeat") from None
+        raise Unavailable(f"the connection to {peer} was replaced; try again") from None
     finally:
         call.cancel()
+        await cancelled(sending)
