@@ -11,18 +11,16 @@ import os
 import signal
 import socket
 
-from swarm.host.monitor_packets import INPUT_BYTES, PACKET_BYTES, STDERR, write_size
+from swarm.host import attaching
 from swarm.rpc import conversation as talk
 from swarm.rpc.conversation import MAX_CONTENT, Frame
-
-_PACKETS = 32  # to read at once
 
 
 class Attached:
     """See `holder.Command`, which has the same interface. `pid` is the container's first process."""
 
     outlives_us = True
-    patience = 30.0
+    patience = attaching.STALL_TIMEOUT
 
     def __init__(self, connection: socket.socket, control: str, pid: int, *, stdin: bool, terminal: bool) -> None:
         connection.setblocking(False)
@@ -42,24 +40,11 @@ class Attached:
         return 1 if self.complaint else 0
 
     def read(self, _: int) -> list[Frame]:
-        """Joins the monitor's small packets."""
-        frames: list[Frame] = []
-        for _ in range(_PACKETS):
-            try:
-                packet = self._connection.recv(PACKET_BYTES)
-            except BlockingIOError:
-                break
-            except OSError:  # the monitor was killed
-                packet = b""
-            if not packet:
-                self._end()
-                break
-            kind, data = (talk.ERROR_OUTPUT if packet[0] == STDERR else talk.OUTPUT), packet[1:]
-            if frames and frames[-1].kind == kind and len(frames[-1].content) + len(data) <= MAX_CONTENT:
-                frames[-1] = Frame(kind, frames[-1].content + data)
-            else:
-                frames.append(Frame(kind, data))
-        return frames
+        output = attaching.Output()
+        _, ended = attaching.receive(self._connection, output, MAX_CONTENT)
+        if ended:
+            self._end()
+        return [Frame(talk.OUTPUT if stream == 1 else talk.ERROR_OUTPUT, bytes(data)) for stream, data in output]
 
     def leave(self) -> None:
         """Gives up, because nobody reads the output. Does nothing if the output has ended."""
@@ -80,7 +65,7 @@ class Attached:
         if self.stdin is None:
             return len(data)
         try:
-            return self._connection.send(data[:INPUT_BYTES])
+            return self._connection.send(data[: attaching.INPUT_BYTES])
         except BlockingIOError:
             return 0
         except OSError:  # the container has ended, which `read` notices
@@ -89,14 +74,13 @@ class Attached:
 
     def close_input(self) -> None:
         if self.stdin is not None:
-            with contextlib.suppress(OSError):
-                self._connection.shutdown(socket.SHUT_WR)
+            attaching.close_input(self._connection)
         self.stdin = None
 
     def resize(self, rows: int, columns: int) -> None:
         if self.terminal:
             with contextlib.suppress(OSError):  # it has ended
-                write_size(self._control, rows, columns)
+                attaching.resize(self._control, rows, columns)
 
     def signal(self, number: int) -> None:
         """Sends a signal to the container's first process. SIGHUP only means that the client has gone."""

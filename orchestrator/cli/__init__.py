@@ -1,6 +1,6 @@
 """The program `swarmctl`. This package imports typer first, without the modules that typer rarely needs."""
 
-from swarm.host.footprint import postponed
+from orchestrator.cli.imports import postponed
 
 # Libraries import these modules, but commands rarely use them. Postponing them makes each command start sooner.
 RARELY_USED = (

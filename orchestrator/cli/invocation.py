@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
-from swarm.host.footprint import postponed
 
 from orchestrator.cli import RARELY_USED, completion
+from orchestrator.cli.imports import postponed
 from orchestrator.client.target import Target
 
 if TYPE_CHECKING:

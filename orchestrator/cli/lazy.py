@@ -15,10 +15,10 @@ from dataclasses import MISSING, Field, dataclass, fields
 from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
 
 import typer
-from swarm.host.footprint import postponed, without
 from typer.core import TyperCommand, TyperGroup
 
 from orchestrator.cli import RARELY_USED, completion
+from orchestrator.cli.imports import postponed, without
 
 if TYPE_CHECKING:
     from swarm.specs.setting import Flag

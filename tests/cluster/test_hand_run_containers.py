@@ -21,6 +21,7 @@ from swarm.v1.containers_pb2 import HostAccess
 from agent.runtime import cgroups
 from agent.runtime.interface import BindMount, ContainerPhase, ContainerSettings
 from agent.runtime.oci import OciRuntime
+from orchestrator.docker_api.node import monitor
 from tests.cluster.runtime_bench import Bench, call, opened, printed
 from tests.support.lab import eventually
 
@@ -40,12 +41,12 @@ async def bench(request: pytest.FixtureRequest) -> AsyncIterator[Bench]:
         yield found
 
 
-async def attached(bench: Bench, container_id: str, **options: float) -> attaching.Attachment:
+async def attached(bench: Bench, container_id: str, **options: float) -> monitor.Attachment:
     streams = bench.runtime.streams(container_id)
-    return await attaching.connect(streams.socket, streams.control, **options)
+    return await monitor.connect(streams.socket, **options)
 
 
-async def everything(attachment: attaching.Attachment) -> dict[int, bytes]:
+async def everything(attachment: monitor.Attachment) -> dict[int, bytes]:
     found = {1: b"", 2: b""}
     async with asyncio.timeout(60):
         while (piece := await attachment.read()) is not None:
@@ -85,7 +86,7 @@ async def test_a_terminal_has_the_size_that_its_client_wants(bench: Bench) -> No
     with await attached(bench, "c") as client:
         await bench.runtime.start("c")
         assert await client.read() == (1, b"ready\r\n")
-        client.resize(33, 77)
+        attaching.resize(bench.runtime.streams("c").control, 33, 77)
         assert await client.read() == (1, b"33 77\r\n")
         await client.write(b"hello\n")
         async with asyncio.timeout(10):
@@ -97,7 +98,7 @@ async def test_a_terminal_has_the_size_that_its_client_wants(bench: Bench) -> No
 async def test_a_client_that_stops_reading_is_left_behind(bench: Bench) -> None:
     script = "dd if=/dev/zero bs=1M count=40 2>/dev/null; echo end >&2"
     await bench.runtime.create(replace(bench.settings("c", "sh", "-c", script), log_limit=1 << 20))
-    with await attached(bench, "c", patience=0.3) as client:
+    with await attached(bench, "c", stall_timeout=0.3) as client:
         await bench.runtime.start("c")
         async with asyncio.timeout(30):
             assert (await bench.runtime.wait("c")).exit_code == 0

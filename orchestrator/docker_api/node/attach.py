@@ -14,8 +14,6 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
-from swarm.host import attaching
-from swarm.host.attaching import Attachment
 from swarm.http.messages import Document, Pairs
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
@@ -25,6 +23,7 @@ from orchestrator.client.detach_keys import DetachKeys
 from orchestrator.docker.containers import is_up
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node.logs import lines_before
+from orchestrator.docker_api.node.monitor import Attachment, connect, resize_terminal
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream
 
 routes = Routes()
@@ -89,7 +88,7 @@ async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awai
             second = await anext(answers, None)
             if second is None:
                 return  # the container was removed
-            with await attaching.connect(second.socket, second.control) as monitor:
+            with await connect(second.socket) as monitor:
                 connected.set()
                 typing = DetachKeys(keys if terminal else b"") if call.says("stdin") and first.stdin else None
                 await _connected(stream, monitor, write, typing)
@@ -150,5 +149,5 @@ async def resize(call: Call) -> None:
     async with asyncio.timeout(ATTACH_TIMEOUT), aclosing(answers):
         async for answer in answers:
             if answer.control:
-                attaching.resize(Path(answer.control), rows, columns)
+                resize_terminal(Path(answer.control), rows, columns)
                 return

@@ -1,169 +1,83 @@
-"""The client of a container's monitor: it reads the output of a running container, and writes to its standard input.
+"""The client side of conmon's attach protocol, which carries the standard streams of a container.
 
-If a client does not read, conmon waits for it, and the container waits for conmon. So this client always reads, into a
-buffer. If the buffer is full and nobody takes anything from it for `PATIENCE`, the client leaves.
+conmon, the container's monitor, serves a packet socket. The first byte of a packet names the stream that the rest came from.
+What clients send goes unchanged to the standard input. A FIFO takes the size of the terminal. While a client does not read,
+conmon blocks, and so does the container.
+
+This module imports little, because each attached client has a process of its own (`agent.exec.holder`).
 """
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import os
 import socket
 from collections import deque
-from pathlib import Path
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition
-from swarm.host.monitor_packets import INPUT_BYTES, PACKET_BYTES, STDERR, STDOUT, write_size
+STDOUT, STDERR = 2, 3  # the first byte of a packet
+INPUT_BYTES = 1 << 15  # conmon truncates longer packets
+STALL_TIMEOUT = 30.0  # seconds for which a client that does not read may block the container
+_PACKET_BYTES = 1 << 16  # more than conmon sends at once
+_PACKETS = 32  # to read in one call
 
-BUFFER_BYTES = 8 << 20
-PATIENCE = 30.0  # seconds
-MAX_PIECE = 1 << 18  # bytes that `read` returns at once, unless a packet is larger
-_PACKETS = 32  # to read before other tasks may run
-_STREAMS = {STDOUT: 1, STDERR: 2}  # conmon's number → file descriptor
+Output = deque[tuple[int, bytearray]]  # 1 for standard output or 2 for standard error, and the bytes
 
 
-class Attachment:
-    """A connection with the monitor of one container. Use it as a context, or call `close`."""
+async def open_socket(path: str | os.PathLike[str]) -> socket.socket:
+    """A non-blocking connection with a container's monitor. Raises FailedPrecondition if the container has exited."""
+    import asyncio
 
-    def __init__(self, connection: socket.socket, control: Path, patience: float = PATIENCE) -> None:
-        self._connection = connection
-        self._control = control
-        self._patience = patience
-        self._loop = asyncio.get_running_loop()
-        self._pieces: deque[tuple[int, bytearray]] = deque()
-        self._size = 0
-        self._arrived = asyncio.Event()
-        self._over = False  # nothing more will arrive
-        self._dropped = False
-        self._leaving: asyncio.TimerHandle | None = None  # set while the buffer is full
-        self._loop.add_reader(connection, self._receive)
+    from swarm.errors import FailedPrecondition
 
-    def __enter__(self) -> Attachment:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        if self._leaving is not None:
-            self._leaving.cancel()
-        if self._connection.fileno() >= 0:
-            self._loop.remove_reader(self._connection)
-            self._connection.close()
-        self._over = True
-        self._arrived.set()
-
-    def _receive(self) -> None:
-        for _ in range(_PACKETS):
-            try:
-                packet = self._connection.recv(PACKET_BYTES)
-            except BlockingIOError:
-                break
-            except OSError:  # the monitor was killed
-                packet = b""
-            if not packet:
-                self._loop.remove_reader(self._connection)
-                self._over = True
-                break
-            self._add(_STREAMS.get(packet[0], 1), memoryview(packet)[1:])
-        if self._size >= BUFFER_BYTES and not self._over:
-            self._loop.remove_reader(self._connection)
-            self._leaving = self._loop.call_later(self._patience, self._leave)
-        self._arrived.set()
-
-    def _add(self, stream: int, data: memoryview) -> None:
-        if self._pieces and self._pieces[-1][0] == stream and len(self._pieces[-1][1]) < MAX_PIECE:
-            self._pieces[-1][1].extend(data)
-        else:
-            self._pieces.append((stream, bytearray(data)))
-        self._size += len(data)
-
-    def _leave(self) -> None:
-        self._dropped = True
-        self.close()
-
-    async def read(self) -> tuple[int, bytearray] | None:
-        """Returns what the container wrote next, with 1 for standard output and 2 for standard error. None: it has ended.
-
-        Raises DeadlineExceeded if nobody read for too long, so that output was lost."""
-        while not self._pieces:
-            if self._dropped:
-                raise DeadlineExceeded(
-                    f"nobody read the container's output for {self._patience:g} s, so the rest of it did not come"
-                )
-            if self._over:
-                return None
-            self._arrived.clear()
-            await self._arrived.wait()
-        stream, data = self._pieces.popleft()
-        self._size -= len(data)
-        if self._leaving is not None and not self._over:
-            self._leaving.cancel()
-            self._leaving = None
-            if self._size < BUFFER_BYTES:
-                self._loop.add_reader(self._connection, self._receive)
-            else:
-                self._leaving = self._loop.call_later(self._patience, self._leave)
-        return stream, data
-
-    async def write(self, data: bytes) -> None:
-        """Sends bytes to the container's standard input. Waits while the container does not read them.
-
-        Raises FailedPrecondition if the container has ended."""
-        view = memoryview(data)
+    parent, name = os.path.split(path)
+    with contextlib.ExitStack() as cleanup, contextlib.ExitStack() as on_failure:
+        connection = on_failure.enter_context(
+            socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+        )
         try:
-            for start in range(0, len(data), INPUT_BYTES):
-                await self._loop.sock_sendall(self._connection, view[start : start + INPUT_BYTES])
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)  # large input then seldom has to wait
+            directory = os.open(parent, os.O_PATH | os.O_DIRECTORY)  # the path of a socket is limited to 108 bytes
+            cleanup.callback(os.close, directory)
+            await asyncio.get_running_loop().sock_connect(connection, f"/proc/self/fd/{directory}/{name}")
         except OSError as error:
-            raise FailedPrecondition("the container has ended and reads nothing any more") from error
-
-    def end_input(self) -> None:
-        """Tells the container that nothing more comes. Its output continues. Does nothing if the container has ended."""
-        try:
-            self._connection.shutdown(socket.SHUT_WR)
-        except OSError:
-            return
-
-    def resize(self, rows: int, columns: int) -> None:
-        """Sets the size of the container's terminal. See `resize`."""
-        resize(self._control, rows, columns)
-
-
-def resize(control: Path, rows: int, columns: int) -> None:
-    """Sets the size of the terminal of the container whose monitor listens at `control`.
-
-    Raises FailedPrecondition if it does not run."""
-    try:
-        write_size(control, rows, columns)
-    except OSError as error:
-        raise FailedPrecondition(
-            f"the container does not run, so its terminal has no size: {error.strerror}"
-        ) from error
-
-
-async def connect(path: str | Path, control: str | Path, *, patience: float = PATIENCE) -> Attachment:
-    """Connects with a container's monitor. Raises FailedPrecondition if it has ended."""
-    return Attachment(await open_socket(path), Path(control), patience)
-
-
-async def open_socket(path: str | Path) -> socket.socket:
-    """A connection with a container's monitor. Raises FailedPrecondition if it has ended."""
-    connection = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
-    try:
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)  # large input then seldom has to wait
-        await _connected(connection, Path(path))
-        return connection
-    except BaseException as error:
-        connection.close()
-        if isinstance(error, OSError):
             raise FailedPrecondition(f"the container does not run: {error.strerror}") from error
-        raise
+        on_failure.pop_all()
+    return connection
 
 
-async def _connected(connection: socket.socket, path: Path) -> None:
-    """Goes through the open directory, because the path of a socket is limited to 108 bytes."""
-    directory = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
+def receive(connection: socket.socket, output: Output, piece_bytes: int) -> tuple[int, bool]:
+    """Appends the packets that have arrived to `output`, joined to pieces of up to `piece_bytes`.
+
+    Returns the number of bytes, and whether the output has ended."""
+    count = 0
+    for _ in range(_PACKETS):
+        try:
+            packet = connection.recv(_PACKET_BYTES)
+        except BlockingIOError:
+            break
+        except OSError:  # the monitor was killed
+            packet = b""
+        if not packet:
+            return count, True
+        stream, data = (2 if packet[0] == STDERR else 1), memoryview(packet)[1:]
+        if output and output[-1][0] == stream and len(output[-1][1]) + len(data) <= piece_bytes:
+            output[-1][1].extend(data)
+        else:
+            output.append((stream, bytearray(data)))
+        count += len(data)
+    return count, False
+
+
+def close_input(connection: socket.socket) -> None:
+    """Closes the container's standard input. Its output continues. Does nothing if the container has exited."""
+    with contextlib.suppress(OSError):
+        connection.shutdown(socket.SHUT_WR)
+
+
+def resize(control: str | os.PathLike[str], rows: int, columns: int) -> None:
+    """Sets the size of a container's terminal. Raises OSError if the container does not run."""
+    descriptor = os.open(control, os.O_WRONLY | os.O_NONBLOCK)
     try:
-        await asyncio.get_running_loop().sock_connect(connection, f"/proc/self/fd/{directory}/{path.name}")
+        os.write(descriptor, f"1 {rows} {columns}\n".encode())
     finally:
-        os.close(directory)
+        os.close(descriptor)

@@ -9,7 +9,7 @@ import socket
 import subprocess
 from pathlib import Path
 
-from swarm.host.monitor_packets import STDERR, STDOUT
+from swarm.host.attaching import STDERR, STDOUT
 from swarm.rpc import conversation as talk
 
 from agent.exec.attached import Attached

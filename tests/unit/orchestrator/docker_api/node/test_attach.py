@@ -12,10 +12,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 from swarm.errors import DeadlineExceeded
-from swarm.host.attaching import Attachment
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker_api.node.attach import routes
+from orchestrator.docker_api.node.monitor import Attachment
 from tests.unit.orchestrator.docker_api.support import api_with, document
 
 
