@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 from swarm.filters import Filters, has_name, is_true, matches
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -42,10 +44,15 @@ def shown_volume(each: control.VolumeOnNode) -> Json:
     }
 
 
-def is_wanted(each: control.VolumeOnNode, filters: Filters) -> bool:
+def is_dangling(each: control.VolumeOnNode, unconfirmed: Container[str]) -> bool:
+    """Whether nothing uses the volume. `unconfirmed` names the volumes for which no manager could confirm that."""
+    return not (each.tasks or each.services or each.spec.name in unconfirmed)
+
+
+def is_wanted(each: control.VolumeOnNode, filters: Filters, unconfirmed: Container[str] = ()) -> bool:
     """Raises InvalidArgument."""
     fits = {
         "driver": lambda driver: driver == (each.spec.driver or "local"),
-        "dangling": lambda word: is_true(word) == (not each.tasks and not each.services),
+        "dangling": lambda word: is_true(word) == is_dangling(each, unconfirmed),
     }
     return has_name(filters, each.spec.name) and matches(filters, fits, each.spec.labels)

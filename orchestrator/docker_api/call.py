@@ -5,16 +5,21 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import time
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from google.protobuf.timestamp_pb2 import Timestamp
+from swarm.clock import timestamp
 from swarm.errors import InvalidArgument
+from swarm.filters import Filters
 from swarm.http.messages import HttpError, Pairs, Request
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 
 from orchestrator.docker.loose import Loose, read_body
 from orchestrator.docker.parts import understood
+from orchestrator.docker.times import moment
 
 if TYPE_CHECKING:
     from orchestrator.docker_api.remote import Managers, Node
@@ -23,9 +28,8 @@ NEWEST, OLDEST = (1, 45), (1, 24)  # versions of the API
 MAX_BODY_BYTES = MAX_MESSAGE_BYTES  # of a request that is not an upload; no daemon would take more
 BODY_TIMEOUT = 60.0  # seconds for such a body to arrive
 MAX_FILTER_VALUES = 10_000
+MAX_TAIL = 10**9  # lines
 _FALSE = ("", "0", "no", "false", "none")
-
-Filters = dict[str, list[str]]
 
 
 def version_text(version: tuple[int, int]) -> str:
@@ -62,6 +66,22 @@ class Call:
         if not re.fullmatch("-?[0-9]{1,18}", text):
             raise InvalidArgument(f"{key}: {text!r} is not a number")
         return int(text)
+
+    def time(self, key: str) -> Timestamp | None:
+        """A time in the query: `SECONDS.NANOSECONDS`, a date, or an age. None if it is missing or 0. Raises InvalidArgument."""
+        text = self.query.get(key) or "0"
+        try:
+            seconds = moment(text, time.time())
+            return timestamp(seconds) if seconds else None
+        except (ValueError, OverflowError, InvalidArgument) as error:
+            raise InvalidArgument(f"{key}: {text[:80]!r} is not a time in seconds since 1970") from error
+
+    def tail(self) -> int:
+        """How many of the last log lines the client wants; -1 for all. Raises InvalidArgument."""
+        text = self.query.get("tail") or "all"
+        if not re.fullmatch("all|-1|[0-9]{1,18}", text):
+            raise InvalidArgument(f"tail: {text[:80]!r} is not a number of lines")
+        return -1 if text == "all" else min(int(text), MAX_TAIL)
 
     def filters(self, known: Collection[str] | None = None) -> Filters:
         """`{"label": {"a=b": true}}` and `{"label": ["a=b"]}` mean the same. Raises InvalidArgument, also for keys that are

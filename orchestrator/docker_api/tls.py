@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from swarm.errors import SwarmError, Unauthenticated, Unavailable
 from swarm.http.messages import PIECE, Document, Request
@@ -43,19 +43,29 @@ log = logging.getLogger(__name__)
 
 HANDSHAKE_TIMEOUT = 10.0  # seconds
 MAX_CLIENTS = 1000
-CHECK_PERIOD = 1.0  # seconds between two checks of an open connection's certificate
-CHECK_TIMEOUT = 10.0  # seconds for the managers to say which certificates are revoked
-MAX_UNCHECKED = 60.0  # seconds that a connection stays open while they cannot, so that it survives an election
 
 T = TypeVar("T")
+
+
+class CheckTimes(NamedTuple):
+    """The timing of certificate checks, in seconds."""
+
+    period: float = 1.0  # between two checks of an open connection
+    timeout: float = 10.0  # for the managers to list the revoked certificates
+    grace_period: float = 60.0  # an open connection lasts this long without that list, so that it survives an election
+
+
+DEFAULT_TIMES = CheckTimes()
 
 
 class TlsListener:
     """Accepts clients, and hands their requests to `server`. `own`: key and certificate of this server. `authority`: the
     certificate of the swarm's CA, which clients must be from."""
 
-    def __init__(self, server: HttpServer, managers: Managers, own: TlsFiles, authority: Path) -> None:
-        self._server, self._certificates = server, _Certificates(managers)
+    def __init__(
+        self, server: HttpServer, managers: Managers, own: TlsFiles, authority: Path, times: CheckTimes = DEFAULT_TIMES
+    ) -> None:
+        self._server, self._certificates = server, _Certificates(managers, times)
         self._own, self._authority = own, authority
         self._listener: asyncio.Server | None = None
         self._clients: set[asyncio.Task[Any] | None] = set()  # Python frees tasks that only the loop knows
@@ -139,8 +149,8 @@ class TlsListener:
 class _Certificates:
     """Checks the certificates of clients as the managers do. All connections share the answers of the managers."""
 
-    def __init__(self, managers: Managers) -> None:
-        self._managers = managers
+    def __init__(self, managers: Managers, times: CheckTimes) -> None:
+        self._managers, self._times = managers, times
         self._asking = asyncio.Lock()
         self._cluster, self._asked_at = Cluster(), float("-inf")
 
@@ -150,7 +160,7 @@ class _Certificates:
         check_not_expired(peer, time.time())
         oldest = time.monotonic() - max_age
         try:
-            async with asyncio.timeout(CHECK_TIMEOUT), self._asking:
+            async with asyncio.timeout(self._times.timeout), self._asking:
                 if self._asked_at <= oldest:
                     asked_at = time.monotonic()
                     self._cluster = (await self._managers.control.GetCluster(GetClusterRequest())).cluster
@@ -163,12 +173,12 @@ class _Certificates:
     async def watch(self, peer: Peer) -> None:
         """Checks again and again. Ends only with an error of `check`."""
         while True:
-            await asyncio.sleep(CHECK_PERIOD)
+            await asyncio.sleep(self._times.period)
             try:
-                await self.check(peer, CHECK_PERIOD)
+                await self.check(peer, self._times.period)
             except SwarmError as error:
                 raise_if_cancelled()
-                if isinstance(error, Unauthenticated) or time.monotonic() - self._asked_at > MAX_UNCHECKED:
+                if isinstance(error, Unauthenticated) or time.monotonic() - self._asked_at > self._times.grace_period:
                     raise
 
 

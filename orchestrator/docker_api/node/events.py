@@ -13,7 +13,6 @@ from swarm.v1 import containers_pb2 as containers
 from orchestrator.docker.events import FILTERS, is_wanted, shown_event
 from orchestrator.docker.images import line_of
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.node.logs import time_of
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import Routes, streamed
 from orchestrator.docker_api.swarm.events import swarm_events
@@ -38,7 +37,7 @@ async def events(call: Call) -> Document:
 
 
 async def _own(call: Call, filters: dict[str, list[str]]) -> AsyncGenerator[bytes, None]:
-    request = containers.LocalEventsRequest(since=time_of(call, "since"), until=time_of(call, "until"))
+    request = containers.LocalEventsRequest(since=call.time("since"), until=call.time("until"))
     async for event in call.node.containers.Events(request):
         if not event.type:
             yield b""

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import re
-import time
 from collections.abc import AsyncGenerator
 
-from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import rfc3339_fixed, timestamp
+from swarm.clock import rfc3339_fixed
 from swarm.errors import InvalidArgument
 from swarm.http.messages import Document
 from swarm.log_lines import lines_of
@@ -17,13 +14,11 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker.containers import labels_of
-from orchestrator.docker.times import moment
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, stream_type
 
 routes = Routes()
 _NUMBERS = {control.LOG_STREAM_STDOUT: 1, control.LOG_STREAM_STDERR: 2}
-_MAX_TAIL = 10**9
 
 
 @routes.add("GET", "/containers/{name}/logs")
@@ -37,9 +32,9 @@ async def logs(call: Call) -> Document:
     request = node.TaskLogsRequest(
         task_ids=[found.id],
         follow=call.says("follow"),
-        tail=_tail(call.query.get("tail") or "all"),
-        since=time_of(call, "since"),
-        until=time_of(call, "until"),
+        tail=call.tail(),
+        since=call.time("since"),
+        until=call.time("until"),
         in_runs=True,
     )
 
@@ -72,18 +67,3 @@ async def lines_before(call: Call, container_id: str) -> AsyncGenerator[tuple[in
         for _, source, text in lines_of(record):
             if not source.notice:
                 yield _NUMBERS.get(source.stream, 1), text + (b"\n" if source.whole else b"")
-
-
-def _tail(text: str) -> int:
-    if text in ("all", "-1"):
-        return -1
-    if not re.fullmatch("[0-9]{1,18}", text):
-        raise InvalidArgument(f"tail: {text[:80]!r} is not a number of lines")
-    return min(int(text), _MAX_TAIL)
-
-
-def time_of(call: Call, key: str) -> Timestamp | None:
-    """From `SECONDS.NANOSECONDS`; 0 means that it is not set."""
-    text = call.query.get(key) or "0"
-    seconds = moment(text, time.time())
-    return timestamp(seconds) if seconds else None

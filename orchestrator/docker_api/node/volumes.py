@@ -11,34 +11,33 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker.parts import Json
-from orchestrator.docker.volumes import ANONYMOUS, FILTERS, is_wanted, read_volume, shown_volume
+from orchestrator.docker.volumes import ANONYMOUS, FILTERS, is_dangling, is_wanted, read_volume, shown_volume
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes
 
 routes = Routes()
 CHANGING = 300.0  # seconds
-UNKNOWN = "?"  # in place of a service
 
 
-async def _volumes(call: Call, *, sizes: bool = False, services: bool = False) -> list[control.VolumeOnNode]:
-    """`services`: also find out which services use them. If no manager answers, any volume of a task may be in use."""
-    answer = await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=sizes, services=services))
-    for each in answer.volumes:
-        if each.spec.name in answer.unconfirmed:
-            each.services.append(UNKNOWN)
-    return sorted(answer.volumes, key=lambda each: each.spec.name)
+async def _list(call: Call, *, sizes: bool = False, services: bool = False) -> node.ListNodeVolumesResponse:
+    """With `services`, the node asks the managers which services use the volumes. If no manager responds, the volumes that
+    tasks have used are `unconfirmed`: they may still be in use."""
+    found = await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=sizes, services=services))
+    found.volumes.sort(key=lambda each: each.spec.name)
+    return found
 
 
 @routes.add("GET", "/volumes")
 async def list_volumes(call: Call) -> Json:
     filters = call.filters(FILTERS)
-    found = await _volumes(call, services="dangling" in filters)
-    return {"Volumes": [shown_volume(each) for each in found if is_wanted(each, filters)], "Warnings": []}
+    found = await _list(call, services="dangling" in filters)
+    wanted = [each for each in found.volumes if is_wanted(each, filters, found.unconfirmed)]
+    return {"Volumes": list(map(shown_volume, wanted)), "Warnings": []}
 
 
 @routes.add("GET", "/volumes/{name}")
 async def inspect(call: Call) -> Json:
-    for each in await _volumes(call):
+    for each in (await _list(call)).volumes:
         if each.spec.name == call.name:
             return shown_volume(each)
     raise NotFound(f"get {call.name}: no such volume")
@@ -60,12 +59,12 @@ async def create(call: Call) -> Json:
 @routes.add("DELETE", "/volumes/{name}", status=204)
 async def remove(call: Call) -> None:
     """The node would wait for tasks that are about to end. Docker's clients expect an answer at once."""
-    for each in await _volumes(call, services=True):
-        if each.spec.name == call.name and (each.tasks or each.services):
+    found = await _list(call, services=True)
+    for each in found.volumes:
+        if each.spec.name == call.name and not is_dangling(each, found.unconfirmed):
             users = ", ".join(each.tasks or (f"service {name}" for name in each.services))
-            if not each.tasks and UNKNOWN in each.services:
-                users = "perhaps a stopped service: no manager answers; repeat later, or use swarmctl volume rm"
-            raise InUse(f"remove {call.name}: volume is in use - [{users}]")
+            unknown = "perhaps a stopped service: no manager answers; repeat later, or use swarmctl volume rm"
+            raise InUse(f"remove {call.name}: volume is in use - [{users or unknown}]")
         if each.spec.name == call.name and each.newest:
             raise InUse(
                 f"remove {call.name}: other nodes would keep older contents; use swarmctl volume rm {call.name}"
@@ -83,10 +82,16 @@ async def prune(call: Call) -> Json:
     filters = call.filters(("label", "label!", "all"))
     every = call.api < (1, 42) or any(word.lower() in ("1", "true") for word in filters.pop("all", ()))
     removed, space = [], 0
-    for each in await _volumes(call, sizes=True, services=True):
-        if each.tasks or each.services or not is_wanted(each, filters) or not (every or ANONYMOUS in each.spec.labels):
+    found = await _list(call, sizes=True, services=True)
+    for each in found.volumes:
+        if not is_dangling(each, found.unconfirmed) or not is_wanted(each, filters):
             continue
-        if is_kept_aside(each.spec.name) or each.spec.options or each.newest:
+        if (
+            not (every or ANONYMOUS in each.spec.labels)
+            or is_kept_aside(each.spec.name)
+            or each.spec.options
+            or each.newest
+        ):
             continue
         with suppress(NotFound, InUse, FailedPrecondition):
             request = node.RemoveNodeVolumeRequest(name=each.spec.name, keep_copy=True)

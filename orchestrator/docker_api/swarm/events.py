@@ -13,7 +13,6 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import resumed
 from orchestrator.docker_api.router import Routes, streamed
 from orchestrator.docker_api.swarm import lookup
-from orchestrator.docker_api.swarm.logs import moment
 
 routes = Routes()
 
@@ -28,8 +27,8 @@ async def swarm_events(call: Call) -> AsyncGenerator[bytes, None]:
     managers watch."""
     request = overview.ListEventsRequest(
         filters=lookup.messages({key: values for key, values in call.filters().items() if key != "scope"}),
-        since=moment(call, "since"),
-        until=moment(call, "until"),
+        since=call.time("since"),
+        until=call.time("until"),
         follow=True,
         only_new=not call.query.get("since") and not call.query.get("until"),
     )

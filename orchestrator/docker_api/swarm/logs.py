@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import re
-import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 
-from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import rfc3339_fixed, timestamp
+from swarm.clock import rfc3339_fixed
 from swarm.errors import InvalidArgument, NotFound
 from swarm.http.messages import Document
 from swarm.log_lines import Line, Source, lines_of
@@ -17,7 +14,6 @@ from swarm.specs import log_drivers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.docker import times
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import Managers, resumed
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, stream_type, streamed
@@ -36,15 +32,12 @@ async def logs_of(call: Call, reference: str) -> Document:
     """Lines in frames: stdout or stderr, and the length."""
     if not call.says("stdout") and not call.says("stderr"):
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
-    tail = call.query.get("tail") or "all"
-    if not re.fullmatch("all|-1|[0-9]{1,9}", tail):
-        raise InvalidArgument(f"tail: {tail!r} is not a number of lines")
     request = control.ServiceLogsRequest(
         reference=reference,
         follow=call.says("follow"),
-        tail=-1 if tail == "all" else int(tail),
-        since=moment(call, "since"),
-        until=moment(call, "until"),
+        tail=call.tail(),
+        since=call.time("since"),
+        until=call.time("until"),
         ended=True,
         in_runs=True,
     )
@@ -110,13 +103,3 @@ async def _service_of(managers: Managers, reference: str) -> types.Service:
     with contextlib.suppress(NotFound):  # it is being removed
         return (await lookup.service(managers, task.service_id)).service
     return types.Service(id=task.service_id)
-
-
-def moment(call: Call, key: str) -> Timestamp | None:
-    """`SECONDS.NANOSECONDS`, a date, or an age; 0 means that it is not set. Raises InvalidArgument."""
-    text = call.query.get(key, "")
-    try:
-        seconds = times.moment(text, time.time()) if text else 0.0
-        return timestamp(seconds) if seconds else None
-    except (ValueError, OverflowError, InvalidArgument) as error:
-        raise InvalidArgument(f"{key}: {text!r} is not a time in seconds since 1970") from error

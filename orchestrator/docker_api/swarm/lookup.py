@@ -7,13 +7,13 @@ from contextlib import suppress
 from typing import Any
 
 from swarm.errors import NotFound
+from swarm.filters import Filters
 from swarm.packing import unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import swarm_objects
 from orchestrator.docker.parts import Json
-from orchestrator.docker_api.call import Filters
 from orchestrator.docker_api.remote import Managers
 
 PAGE_SIZE = 1000

@@ -288,3 +288,12 @@ async def test_volumes_of_tasks_stay_while_no_manager_says_who_uses_them(api: An
     assert pruned.json["VolumesDeleted"] == ["junk"]
     refused = await ask(api, "DELETE", "/volumes/data")
     assert refused.status == 409 and "no manager answers" in refused.json["message"]
+    dangling = await ask(api, "GET", "/volumes", filters='{"dangling": ["true"]}')
+    assert [each["Name"] for each in dangling.json["Volumes"]] == ["junk"]
+
+
+@pytest.mark.parametrize("query", ["since=nan", "until=soon", "tail=-2"])
+async def test_bad_times_and_line_counts_of_logs_are_refused(api: Any, query: str) -> None:
+    await created(api)
+    status, refusal = await ask(api, "GET", f"/containers/web/logs?stdout=1&{query}")
+    assert status == 400 and refusal["message"].startswith(query.partition("=")[0])

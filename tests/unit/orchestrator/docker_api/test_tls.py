@@ -6,27 +6,35 @@ import asyncio
 import socket
 import ssl
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+from swarm.errors import Unavailable
 from swarm.http.connection import RawStream
 from swarm.http.messages import Document
 from swarm.http.server import HttpServer
 from swarm.identity.peers import Role, TlsFiles
 from swarm.v1 import types_pb2 as types
+from swarm.v1.control_pb2 import GetClusterResponse
 
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import Endpoint, Managers, Node
 from orchestrator.docker_api.router import DockerApi, Routes, raw_stream
-from orchestrator.docker_api.tls import TlsListener
+from orchestrator.docker_api.tls import DEFAULT_TIMES, CheckTimes, TlsListener
 from orchestrator.identity.certificates import revoke_certificates
 from orchestrator.store import Update, copy_of
 from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.identity.certificates import TestAuthority
 
 routes = Routes()
+
+
+@routes.add("GET", "/_ping")
+async def ping(call: Call) -> str:
+    """Needs no manager."""
+    return "OK"
 
 
 @routes.add("GET", "/nodes")
@@ -77,13 +85,17 @@ class Served:
         files.write(made.key, made.certificate, made.ca)
         return files
 
-    async def ask(self, client: TlsFiles, request: str) -> bytes:
+    async def send(self, client: TlsFiles, request: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         context = ssl.create_default_context(cafile=client.ca)
         context.load_cert_chain(client.certificate, client.key)
         reader, writer = await asyncio.open_connection(
             "127.0.0.1", self._port, ssl=context, server_hostname="localhost"
         )
         writer.write(f"{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+        return reader, writer
+
+    async def ask(self, client: TlsFiles, request: str) -> bytes:
+        reader, writer = await self.send(client, request)
         try:
             return await reader.read()
         finally:
@@ -91,7 +103,10 @@ class Served:
 
 
 @asynccontextmanager
-async def serving(managers: ServedApi, directory: Path) -> AsyncIterator[Served]:
+async def serving(
+    managers: ServedApi, directory: Path, times: CheckTimes = DEFAULT_TIMES, checker: Any = None
+) -> AsyncIterator[Served]:
+    """`checker` replaces the managers for the checks of certificates."""
     endpoint = Endpoint("m1", managers.host.removeprefix("unix://"))
     known = Managers(lambda: [endpoint])
     listening = socket.create_server(("127.0.0.1", 0))
@@ -100,7 +115,7 @@ async def serving(managers: ServedApi, directory: Path) -> AsyncIterator[Served]
     node, made = TlsFiles(directory / "node"), served.authority.node("n1")
     node.write(made.key, made.certificate, made.ca)
     api = DockerApi([routes], known, Node(Endpoint("swarmd", str(directory / "none"))))
-    listener = TlsListener(HttpServer(api.answer), known, node, node.ca)
+    listener = TlsListener(HttpServer(api.answer), checker or known, node, node.ca, times)
     await listener.start(listening)
     try:
         async with asyncio.timeout(30):
@@ -129,6 +144,55 @@ async def test_a_revoked_certificate_is_refused(served: ServedApi, tmp_path: Pat
         served.commit([Update(changed)])
         answer = await api.ask(admin, "GET /nodes")
         assert b" 401 Unauthorized" in answer and b"was revoked" in answer
+
+
+async def test_clients_are_refused_while_the_managers_have_no_leader(served: ServedApi, tmp_path: Path) -> None:
+    served.run(served.api.log.stop())
+    async with serving(served, tmp_path, CheckTimes(timeout=0.3)) as api:
+        response = await api.ask(api.certificate("ann", Role.ADMIN), "GET /_ping")
+        assert b" 503 " in response and b"whether the certificate was revoked" in response
+
+
+class Checker:
+    """Managers that fail at once while they have no leader."""
+
+    def __init__(self, served: ServedApi) -> None:
+        self.control, self._cluster = self, served.api.snapshot.cluster
+        self.has_leader = True
+        self.failures: asyncio.Queue[None] = asyncio.Queue()
+
+    async def GetCluster(self, request: Any) -> GetClusterResponse:
+        if not self.has_leader:
+            self.failures.put_nowait(None)
+            raise Unavailable("no leader")
+        return GetClusterResponse(cluster=self._cluster)
+
+
+async def test_an_earlier_check_admits_no_request_while_there_is_no_leader(served: ServedApi, tmp_path: Path) -> None:
+    checker = Checker(served)
+    async with serving(served, tmp_path, checker=checker) as api:
+        admin = api.certificate("ann", Role.ADMIN)
+        for checker.has_leader, status in ((True, b" 200 "), (False, b" 503 "), (True, b" 200 ")):
+            assert status in await api.ask(admin, "GET /_ping")
+
+
+@pytest.mark.parametrize(("grace_period", "survives"), [(3600, True), (0, False)])
+async def test_without_a_leader_an_open_connection_lasts_for_the_grace_period(
+    served: ServedApi, tmp_path: Path, grace_period: float, survives: bool
+) -> None:
+    checker = Checker(served)
+    async with serving(served, tmp_path, CheckTimes(period=0.01, grace_period=grace_period), checker) as api:
+        reader, writer = await api.send(api.certificate("ann", Role.ADMIN), "POST /attach")
+        with closing(writer):
+            assert b" 200 " in await reader.readuntil(b"\r\n\r\n")
+            checker.has_leader = False
+            if survives:
+                for _ in range(3):
+                    await checker.failures.get()
+            else:
+                with suppress(ConnectionError):
+                    await reader.read()
+            assert (reader.at_eof() or reader.exception() is not None) != survives
 
 
 async def test_strangers_cannot_connect(served: ServedApi, tmp_path: Path) -> None:
