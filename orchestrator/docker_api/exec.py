@@ -17,11 +17,11 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1.containers_pb2 import LocalContainer
 
 from orchestrator.client import detach_keys
+from orchestrator.client.aio_exec import CommandSession, Connect
 from orchestrator.docker.containers import docker_id
 from orchestrator.docker.exec import inspected, read_exec
 from orchestrator.docker.parts import Json, understood
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.exec_client import CommandSession, Connect
 from orchestrator.docker_api.remote import acting
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream
 
