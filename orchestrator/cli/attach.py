@@ -1,4 +1,4 @@
-"""Is the terminal of a container's own command until it ends: for `run`, `start --attach` and `attach`."""
+"""Attaches the user's terminal to a standalone container until it exits: for `run`, `start --attach` and `attach`."""
 
 from __future__ import annotations
 
@@ -7,60 +7,62 @@ import sys
 import threading
 import time
 
-from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown, SwarmError, Unavailable
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli import terminal
 from orchestrator.cli.container_host import ContainerHost, check_running
-from orchestrator.cli.exec_client import PATIENCE, RECONNECT_PAUSE, Client
+from orchestrator.cli.exec_client import Client
 from orchestrator.client import detach_keys
+from orchestrator.client.exec_session import RESUME_TIMEOUT
+from orchestrator.client.failover import Outage
 
 KEYS = "ctrl-p,ctrl-q"
-ANSWER_TIMEOUT = (
-    30.0  # seconds until the node watches the container, and until it reports the end of one that printed its last
-)
+WAIT_TIMEOUT = 30.0  # seconds for the node to start watching, and to report the exit after the output has closed
 
 
-class _Ending:
-    """Learns the exit code of a container. It begins before the container, which may vanish with its end."""
+class _ExitWatcher:
+    """Gets a container's exit code. It starts before the container, which may be removed as soon as it exits."""
 
     def __init__(self, host: ContainerHost, container: containers.LocalContainer) -> None:
-        self._host = ContainerHost(host.session.at_once(), host.node)
+        self._host = ContainerHost(host.session.without_retries(), host.node)
         removed = container.spec.auto_remove
         condition = containers.WAIT_CONDITION_REMOVED if removed else containers.WAIT_CONDITION_NEXT_EXIT
         self._request = containers.WaitContainerRequest(reference=container.id, condition=condition)
-        self._watches, self._known = threading.Event(), threading.Event()
+        self._watching, self._known = threading.Event(), threading.Event()
         self._code: int | SwarmError = 0
         threading.Thread(target=self._watch, daemon=True).start()
-        self._watches.wait(ANSWER_TIMEOUT)
+        self._watching.wait(WAIT_TIMEOUT)
 
     def _watch(self) -> None:
-        lost_at = 0.0
-        while not self._known.is_set():
+        try:
+            self._code = self._wait()
+        except SwarmError as error:
+            self._code = error
+        self._watching.set()
+        self._known.set()
+
+    def _wait(self) -> int:
+        outage = Outage(RESUME_TIMEOUT)
+        while True:
             try:
-                for answer in self._host.containers.stream(lambda stub: stub.Wait, lambda: self._request):
-                    lost_at = 0.0
-                    self._watches.set()
-                    # If the connection breaks, the end may come before the next one.
+                for response in self._host.containers.stream(lambda stub: stub.Wait, lambda: self._request):
+                    outage.recovered()
+                    self._watching.set()
+                    # The container may exit while the connection is down.
                     self._request.condition = containers.WAIT_CONDITION_NOT_RUNNING
-                    if answer.ended:
-                        self._code = answer.exit_code
-                        self._known.set()
+                    if response.ended:
+                        return response.exit_code
             except SwarmError as error:
-                lost_at = lost_at or time.monotonic()
-                if not isinstance(error, Unavailable | OutcomeUnknown) or time.monotonic() - lost_at > PATIENCE:
-                    self._code = error
-                    self._watches.set()
-                    self._known.set()
-                time.sleep(RECONNECT_PAUSE)
+                time.sleep(outage.retry_delay(error))
 
     def exit_code(self) -> int:
-        """Raises SwarmError if nobody knows it."""
-        if not self._known.wait(ANSWER_TIMEOUT):
-            raise FailedPrecondition("the container's output has ended, but not the container")
+        """Raises SwarmError if it is unknown."""
+        if not self._known.wait(WAIT_TIMEOUT):
+            raise FailedPrecondition("the container closed its output, but has not exited")
         if isinstance(self._code, NotFound):
-            raise NotFound("the container was removed before its node could say how it ended")
+            raise NotFound("the container was removed before its node reported its exit code")
         if isinstance(self._code, SwarmError):
             raise self._code
         return self._code
@@ -79,7 +81,7 @@ def accompany(
     start: bool = False,
     stdin: bool = True,
     keys: str = KEYS,
-    takes_signals: bool = True,
+    forward_signals: bool = True,
 ) -> int:
     """Returns the container's exit code, or 0 if the user detached. With `start`, starts the container and misses nothing of
     its output. Raises SwarmError."""
@@ -92,8 +94,8 @@ def accompany(
     if has_terminal:
         rows, columns = terminal.size()
         opening.terminal.CopyFrom(inside.TerminalSize(rows=rows, columns=columns))
-    ending = _Ending(host, container)
-    client = Client(host.inside, opening, keys=detach_keys.keys(keys), takes_signals=takes_signals)
+    watcher = _ExitWatcher(host, container)
+    client = Client(host.inside, opening, keys=detach_keys.keys(keys), forward_signals=forward_signals)
     with terminal.raw(0) if has_terminal and stdin else contextlib.nullcontext():
         code = client.run()
-    return code if code or client.detached else ending.exit_code()
+    return code if code or client.detached else watcher.exit_code()

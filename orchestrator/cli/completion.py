@@ -145,7 +145,7 @@ def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], list[
         target = Target(
             **{name: chosen.get(name) for name in ("host", "tls", "lab", "node")}, context=chosen.get("named")
         )
-        made = Session(target.find(), patience=COMPLETION_TIMEOUT)
+        made = Session(target.find(), failover_timeout=COMPLETION_TIMEOUT)
         try:
             return sorted(name for name in fetch(made) if name.startswith(incomplete) and is_word(name))
         finally:

@@ -52,8 +52,8 @@ class ContainerHost:
         if self._is_here:
             from swarm.v1.containers_pb2_grpc import NodeContainersStub
 
-            return self.session.daemon(NodeContainersStub, final=True)
-        return cast("Caller[NodeContainersStub]", self._relayed(final=True))
+            return self.session.daemon(NodeContainersStub, at_most_once=True)
+        return cast("Caller[NodeContainersStub]", self._relayed(at_most_once=True))
 
     @cached_property
     def inside(self) -> Caller[InsideStub]:
@@ -68,10 +68,10 @@ class ContainerHost:
         if self._is_here:
             from swarm.v1.node_pb2_grpc import ImagesStub
 
-            return self.session.daemon(ImagesStub, final=True)
+            return self.session.daemon(ImagesStub, at_most_once=True)
         from swarm.v1.node_pb2_grpc import BuildHostStub
 
-        return cast("Caller[ImagesStub]", self.session.managers(self._to_node(BuildHostStub), final=True))
+        return cast("Caller[ImagesStub]", self.session.managers(self._to_node(BuildHostStub), at_most_once=True))
 
     @cached_property
     def logs(self) -> tuple[Caller[Any], Callable[[Any], Any]]:
@@ -80,12 +80,12 @@ class ContainerHost:
             from swarm.v1.node_pb2_grpc import NodeAgentStub
 
             return self.session.daemon(NodeAgentStub), lambda stub: stub.TaskLogs
-        return self._relayed(final=False), lambda stub: stub.Logs
+        return self._relayed(at_most_once=False), lambda stub: stub.Logs
 
-    def _relayed(self, *, final: bool) -> Caller[Any]:
+    def _relayed(self, *, at_most_once: bool) -> Caller[Any]:
         from swarm.v1.container_calls_pb2_grpc import ContainersStub
 
-        return self.session.managers(self._to_node(ContainersStub), final=final)
+        return self.session.managers(self._to_node(ContainersStub), at_most_once=at_most_once)
 
     def _to_node(self, make_stub: Callable[[Any], Any]) -> Callable[[grpc.Channel], Any]:
         return lambda channel: make_stub(_ToNode(channel, self.node) if self.node else channel)

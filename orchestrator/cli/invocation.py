@@ -64,10 +64,11 @@ def session(context: typer.Context) -> Session:
 def new_session(context: typer.Context) -> Session:
     """As `session`, but the caller closes it."""
     with postponed(*RARELY_USED):
+        from orchestrator.cli.formatting import output
         from orchestrator.client.session import Session
 
     target = context.find_root().obj
-    return Session((target if isinstance(target, Target) else Target()).find())
+    return Session((target if isinstance(target, Target) else Target()).find(), on_retry=output.waiting)
 
 
 def reading(context: typer.Context, stale: bool) -> Caller[ControlStub]:

@@ -1,0 +1,12 @@
+"""The gRPC client library that `swarmctl` and Docker's API share.
+
+    target, contexts, ssh, labs    which endpoints a command talks to
+    failover                       the retry policy: which errors are retried, where, and for how long (pure)
+    caller, session                runs that policy on blocking gRPC, for the CLI
+    aio                            runs it on grpc.aio, for Docker's API
+    exec_session, detach_keys      the client's state of an exec or attach session, which survives reconnects (pure)
+    aio_exec                       runs such a session on asyncio; `cli/exec_client.py` runs it on a terminal
+    reminders                      repeats a progress message during a long step
+
+It prints nothing and imports only `swarm`. Only the `aio` modules may load asyncio, which would slow down the CLI's start.
+"""

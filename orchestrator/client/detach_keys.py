@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from swarm.errors import InvalidArgument
 
-_CONTROL_SIGNS = "@[\\]^_"
+_CONTROL_CHARACTERS = "@[\\]^_"
 
 
 def keys(text: str) -> bytes:
     """Converts `ctrl-p,ctrl-q` to the bytes that these keys send. Raises InvalidArgument."""
     found = bytearray()
     for key in text.split(",") if text else ():
-        sign = key.removeprefix("ctrl-")
-        if len(sign) != 1 or not sign.isascii():
+        character = key.removeprefix("ctrl-")
+        if len(character) != 1 or not character.isascii():
             raise _bad_keys(text)
-        if sign == key:
+        if character == key:
             found += key.encode()
-        elif sign.isalpha() or sign in _CONTROL_SIGNS:
-            found.append(ord(sign.upper()) & 0x1F)
+        elif character.isalpha() or character in _CONTROL_CHARACTERS:
+            found.append(ord(character.upper()) & 0x1F)
         else:
             raise _bad_keys(text)
     return bytes(found)
@@ -36,7 +36,7 @@ class DetachKeys:
         self._sequence = sequence
         self._found = 0
 
-    def typed(self, data: bytes) -> tuple[bytes, bool]:
+    def feed(self, data: bytes) -> tuple[bytes, bool]:
         """Returns the input for the command, and whether the user typed all detach keys."""
         if not self._sequence:
             return data, False

@@ -40,7 +40,7 @@ class Endpoint:
 
 
 @dataclass(frozen=True)
-class Places:
+class Endpoints:
     """The endpoints to try, in this order. `lab` is the lab's name if they belong to a lab. `host` is the host's name
     if there is only one."""
 
@@ -68,7 +68,7 @@ class Target:
 
         return self.context or (contexts.DEFAULT if self.host or self.lab else contexts.current())
 
-    def find(self, run_directory: Path | None = None, lab_directory: Path | None = None) -> Places:
+    def find(self, run_directory: Path | None = None, lab_directory: Path | None = None) -> Endpoints:
         """Raises InvalidArgument for settings that contradict each other, NotFound if the lab or node does not exist,
         and FailedPrecondition if there are several labs to choose from."""
         run_directory = run_directory or RUN_DIRECTORY
@@ -101,12 +101,12 @@ class Target:
         return _lab(lab_directory, name, None) if name is not None else here
 
 
-def _named(host: str, tls: str | None) -> Places:
+def _named(host: str, tls: str | None) -> Endpoints:
     if host.startswith("ssh://"):
         from orchestrator.client.ssh import sockets_of
 
         found = {name: (Endpoint(host, str(path)),) for name, path in sockets_of(host).items()}
-        return Places(found.get(CONTROL_SOCKET, ()), found.get(NODE_SOCKET, ()))
+        return Endpoints(found.get(CONTROL_SOCKET, ()), found.get(NODE_SOCKET, ()))
     if host.startswith("unix://"):
         path = Path(host.removeprefix("unix://"))
         if not path.is_absolute():
@@ -117,7 +117,7 @@ def _named(host: str, tls: str | None) -> Places:
             return _host(str(path), path)
         daemon = path.with_name(NODE_SOCKET)
         daemons = (Endpoint(str(daemon), str(daemon)),) if daemon.exists() else ()
-        return Places((Endpoint(str(path), str(path)),), daemons)
+        return Endpoints((Endpoint(str(path), str(path)),), daemons)
     if host.startswith("/"):
         return _named(f"unix://{host}", tls)
     if "://" in host.replace("tcp://", ""):
@@ -130,7 +130,7 @@ def _named(host: str, tls: str | None) -> Places:
     addresses = [_with_port(word.strip().removeprefix("tcp://")) for word in host.split(",") if word.strip()]
     if not addresses:
         raise _invalid(f"--host {host!r} names no manager; write HOST:PORT or unix:///PATH/control.sock")
-    return Places(tuple(Endpoint(address, address, Path(tls)) for address in addresses), (), remote=True)
+    return Endpoints(tuple(Endpoint(address, address, Path(tls)) for address in addresses), (), remote=True)
 
 
 def _with_port(address: str) -> str:
@@ -143,15 +143,15 @@ def _with_port(address: str) -> str:
     return address
 
 
-def _host(name: str, directory: Path) -> Places:
+def _host(name: str, directory: Path) -> Endpoints:
     control, daemon = directory / CONTROL_SOCKET, directory / NODE_SOCKET
-    return Places(
+    return Endpoints(
         (Endpoint(name, str(control)),) if _exists(control) else (),
         (Endpoint(name, str(daemon)),) if _exists(daemon) else (),
     )
 
 
-def _lab(lab_directory: Path, name: str, node: str | None) -> Places:
+def _lab(lab_directory: Path, name: str, node: str | None) -> Endpoints:
     nodes = labs.read_hosts(name, lab_directory)
     if node is not None:
         chosen = [one for one in nodes if one.get("name") == node]
@@ -165,7 +165,7 @@ def _lab(lab_directory: Path, name: str, node: str | None) -> Places:
         places = _host(str(one.get("name")), Path(str(one.get("run_dir"))))
         control.extend(places.control)
         daemons.extend(places.daemons)
-    return Places(tuple(control), tuple(daemons), lab=name, host=node or "")
+    return Endpoints(tuple(control), tuple(daemons), lab=name, host=node or "")
 
 
 def _exists(path: Path) -> bool:

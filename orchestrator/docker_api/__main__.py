@@ -35,11 +35,12 @@ async def serve() -> None:
     from swarm.http.server import HttpServer
     from swarm.names import CONTROL_SOCKET, NODE_SOCKET
 
+    from orchestrator.client.target import THIS_HOST, Endpoint
     from orchestrator.docker_api.apis import LIMITS, api_of_node
-    from orchestrator.docker_api.remote import Endpoint, ManagersHere, Node
+    from orchestrator.docker_api.remote import ManagersHere, Node
 
     run_directory, ready = Path(OPTIONS["--run-dir"]), int(OPTIONS["--ready-fd"])
-    node = Node(Endpoint("swarmd of this host", str(run_directory / NODE_SOCKET)), OPTIONS["--hostname"])
+    node = Node(Endpoint(THIS_HOST, str(run_directory / NODE_SOCKET)), OPTIONS["--hostname"])
     managers = ManagersHere(run_directory / CONTROL_SOCKET, node)
     server = HttpServer(api_of_node(managers, node).answer, LIMITS)
     await server.start_socket(_socket("--socket-fd"))

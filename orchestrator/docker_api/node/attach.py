@@ -116,7 +116,7 @@ async def _connected(
         assert typing is not None
         with suppress(FailedPrecondition):  # the container has ended, which `show` notices
             while data := await stream.read():
-                passed, detached = typing.typed(data)
+                passed, detached = typing.feed(data)
                 await monitor.write(passed)
                 if detached:
                     return

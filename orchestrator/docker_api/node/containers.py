@@ -12,6 +12,7 @@ from swarm.http.messages import Document
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 
+from orchestrator.client.aio import resumed
 from orchestrator.docker.container_spec import changed_container, discarded, read_container
 from orchestrator.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
 from orchestrator.docker.images import as_typed, line_of
@@ -19,7 +20,6 @@ from orchestrator.docker.loose import Loose
 from orchestrator.docker.parts import Json, understood
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec import exec_routes
-from orchestrator.docker_api.remote import resumed
 from orchestrator.docker_api.router import Routes, refusal, streamed
 
 routes = Routes()

@@ -8,9 +8,9 @@ from collections.abc import AsyncGenerator
 from swarm.http.messages import Document
 from swarm.v1 import overview_pb2 as overview
 
+from orchestrator.client.aio import resumed
 from orchestrator.docker import swarm_objects
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.remote import resumed
 from orchestrator.docker_api.router import Routes, streamed
 from orchestrator.docker_api.swarm import lookup
 

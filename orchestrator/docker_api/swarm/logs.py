@@ -14,8 +14,9 @@ from swarm.specs import log_drivers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.client.aio import resumed
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.remote import Managers, resumed
+from orchestrator.docker_api.remote import Managers
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, stream_type, streamed
 from orchestrator.docker_api.swarm import lookup
 

@@ -34,8 +34,9 @@ from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
 from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.proxy import NodeCalls
 from orchestrator.api.nodes.system import SystemService
+from orchestrator.client.target import Endpoint
 from orchestrator.docker_api.apis import LIMITS, api_of_node
-from orchestrator.docker_api.remote import Endpoint, Managers, Node
+from orchestrator.docker_api.remote import Managers, Node
 from orchestrator.docker_api.tls import TlsListener
 from orchestrator.store import Create, Update, copy_of
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
@@ -207,8 +208,8 @@ async def running_world(directory: Path) -> AsyncIterator[World]:
 
         managers = Managers(lambda: [Endpoint("m1", str(directory / "manager"))])
         node = Node(Endpoint("swarmd", str(directory / "agent")))
-        stack.push_async_callback(managers.places.close)
-        stack.push_async_callback(node.places.close)
+        stack.push_async_callback(managers.caller.close)
+        stack.push_async_callback(node.caller.close)
         docker = api_of_node(managers, node)
         world.routes = [(route.method, route.path) for route in docker.routes]
         listening = socket.create_server(("127.0.0.1", 0))

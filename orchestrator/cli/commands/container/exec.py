@@ -107,9 +107,9 @@ def attach(
 
     made = session(context)
     if found := container_named(made, node, target):
-        raise typer.Exit(accompany(*found, stdin=not no_stdin, keys=detach_keys, takes_signals=sig_proxy))
+        raise typer.Exit(accompany(*found, stdin=not no_stdin, keys=detach_keys, forward_signals=sig_proxy))
     opening = inside.Opening(reference=target, attach=inside.AttachTask())
-    raise typer.Exit(Client(made.inside(), opening, takes_signals=sig_proxy).run())
+    raise typer.Exit(Client(made.inside(), opening, forward_signals=sig_proxy).run())
 
 
 def debug(

@@ -86,7 +86,7 @@ def forward_connection(
     try:
         with connection:
             here = connection.fileno()
-            Client(way_inside(made, opening, node), opening, stdin=here, stdout=here, takes_signals=False).run()
+            Client(way_inside(made, opening, node), opening, stdin=here, stdout=here, forward_signals=False).run()
     except ConnectionError:
         pass  # the local program has closed the connection
     except (SwarmError, OSError) as error:

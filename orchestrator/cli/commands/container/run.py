@@ -96,7 +96,7 @@ def _run(context: typer.Context, image: str, command: list[str], options: RunFla
         containers.LocalContainer(id=made, spec=spec),
         start=True,
         keys=options.detach_keys,
-        takes_signals=options.sig_proxy,
+        forward_signals=options.sig_proxy,
     )
 
 

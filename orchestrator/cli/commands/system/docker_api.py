@@ -7,7 +7,6 @@ import gc
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from dataclasses import astuple
 from pathlib import Path
 from typing import Annotated
 
@@ -18,9 +17,9 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import new_session
-from orchestrator.client.target import Target
+from orchestrator.client.target import Endpoint, Target
 from orchestrator.docker_api.apis import LIMITS, api_of_swarm
-from orchestrator.docker_api.remote import Endpoint, Managers
+from orchestrator.docker_api.remote import Managers
 
 SOCKET = "/run/swarm-docker.sock"
 
@@ -39,7 +38,7 @@ def docker_api(
         session.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     gc.enable()  # unlike other commands, this one runs for months
     target = context.find_root().obj or Target()
-    asyncio.run(_serve(lambda: [Endpoint(*each) for each in map(astuple, target.find().control)], socket))
+    asyncio.run(_serve(lambda: target.find().control, socket))
 
 
 async def _serve(managers: Callable[[], Sequence[Endpoint]], socket: Path) -> None:

@@ -49,7 +49,7 @@ def text_width() -> int:
 def _status(context: typer.Context) -> overview.GetStatusResponse:
     """The leader's answer. Without a leader, that of any manager, which still knows what is missing."""
     target: Target = context.find_root().obj
-    made = Session(target.find(), patience=LEADER_TIMEOUT)
+    made = Session(target.find(), failover_timeout=LEADER_TIMEOUT)
     context.call_on_close(made.close)
     managers = made.overview()
     try:

@@ -41,7 +41,7 @@ def watch(
     target: Target = context.find_root().obj
     use_for_children(target)
     WatchApp(
-        Swarm(Session(target.find(), patience=MANAGER_TIMEOUT)),
+        Swarm(Session(target.find(), failover_timeout=MANAGER_TIMEOUT)),
         lambda *words: [*_PROGRAM, *words],
         run_shell,
         interval=interval,

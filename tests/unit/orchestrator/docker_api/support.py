@@ -8,8 +8,9 @@ from urllib.parse import parse_qsl
 
 from swarm.http.messages import Document, Pairs, Request, sent
 
+from orchestrator.client.target import Endpoint
 from orchestrator.docker_api.apis import api_of_swarm
-from orchestrator.docker_api.remote import Endpoint, Managers
+from orchestrator.docker_api.remote import Managers
 from orchestrator.docker_api.router import DockerApi, Routes
 from tests.unit.orchestrator.api.support import ServedApi
 

@@ -11,7 +11,9 @@ from swarm.errors import InvalidArgument, NotFound, NotManager, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1.containers_pb2 import CreateContainerRequest
 
-from orchestrator.docker_api.remote import Endpoint, Managers, ManagersHere, Node, resumed
+from orchestrator.client.aio import resumed
+from orchestrator.client.target import Endpoint
+from orchestrator.docker_api.remote import Managers, ManagersHere, Node
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 
@@ -27,10 +29,10 @@ async def test_a_lost_manager_is_replaced_by_another_one(served: ServedApi, tmp_
     managers = Managers(lambda: [dead, alive])
     created = await managers.control.CreateService(control.CreateServiceRequest(spec=web()))
     assert [each.id for each in served.api.snapshot.services] == [created.service.id]
-    assert managers.places.endpoints() == [alive, dead]
+    assert managers.caller.endpoints() == [alive, dead]
     with pytest.raises(NotFound):
         await managers.control.GetService(control.GetRequest(reference="none"))
-    await managers.places.close()
+    await managers.caller.close()
 
 
 async def test_a_host_without_a_manager_says_so(tmp_path: Path) -> None:
@@ -63,4 +65,4 @@ async def test_a_request_that_no_daemon_would_take_is_the_clients_mistake(tmp_pa
     node = Node(Endpoint("swarmd", str(tmp_path / "none")))
     with pytest.raises(InvalidArgument, match="at most 4194304 are allowed"):
         await node.containers.Create(CreateContainerRequest(name="x" * (5 << 20)))
-    await node.places.close()
+    await node.caller.close()

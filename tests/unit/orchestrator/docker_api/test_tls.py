@@ -19,8 +19,9 @@ from swarm.identity.peers import Role, TlsFiles
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import GetClusterResponse
 
+from orchestrator.client.target import Endpoint
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.remote import Endpoint, Managers, Node
+from orchestrator.docker_api.remote import Managers, Node
 from orchestrator.docker_api.router import DockerApi, Routes, raw_stream
 from orchestrator.docker_api.tls import DEFAULT_TIMES, CheckTimes, TlsListener
 from orchestrator.identity.certificates import revoke_certificates
@@ -122,7 +123,7 @@ async def serving(
             yield served
     finally:
         listener.stop()
-        await known.places.close()
+        await known.caller.close()
 
 
 async def test_viewers_read_and_administrators_do_everything(served: ServedApi, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from orchestrator.cli.dashboard.guard import Guard
 from orchestrator.cli.dashboard.layout import PAGES
 from orchestrator.cli.dashboard.site import Site
 from orchestrator.client.session import Session
-from orchestrator.client.target import Places, Target
+from orchestrator.client.target import Endpoints, Target
 from tests.unit.orchestrator.api.support import ServedApi, web
 
 HOST = "127.0.0.1:8080"
@@ -170,7 +170,7 @@ async def test_lines_go_on_after_a_lost_connection(browser: Browser, guard: Guar
 
 
 async def test_an_open_page_says_that_no_manager_runs(guard: Guard) -> None:
-    browser = Browser(Site(guard, lambda: Session(Places((), ()))))
+    browser = Browser(Site(guard, lambda: Session(Endpoints((), ()))))
     await browser.open(guard.link(8080))
     events = (await browser.get("live/")).body
     assert not isinstance(events, bytes)

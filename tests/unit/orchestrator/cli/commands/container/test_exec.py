@@ -230,9 +230,9 @@ def test_a_terminal_is_restored_after_an_error() -> None:
 def test_detach_keys_are_found_across_reads_and_others_pass() -> None:
     assert keys("ctrl-p,ctrl-q") == b"\x10\x11" and keys("a,ctrl-[") == b"a\x1b" and keys("") == b""
     found = DetachKeys(b"\x10\x11")
-    assert found.typed(b"ab\x10") == (b"ab", False)
-    assert found.typed(b"c\x10\x10") == (b"\x10c\x10", False)
-    assert found.typed(b"\x11rest") == (b"", True)
+    assert found.feed(b"ab\x10") == (b"ab", False)
+    assert found.feed(b"c\x10\x10") == (b"\x10c\x10", False)
+    assert found.feed(b"\x11rest") == (b"", True)
     for wrong in ("ctrl-", "ctrl-1", "ab", "é"):
         with pytest.raises(InvalidArgument):
             keys(wrong)

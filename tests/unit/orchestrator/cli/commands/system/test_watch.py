@@ -69,7 +69,7 @@ class Screen:
 @asynccontextmanager
 async def watching(managers: ServedApi, command: Sequence[str] = ("true",)) -> AsyncIterator[Screen]:
     shells: list[Sequence[str]] = []
-    session = Session(Target(host=managers.host).find(), patience=1.0)
+    session = Session(Target(host=managers.host).find(), failover_timeout=1.0)
     app = HeadlessApp(Swarm(session), lambda *words: [*command, *words], shells.append, interval=0.2)
     async with app.run_test(size=(80, 24)) as pilot:
         screen = Screen(pilot, shells)

@@ -1,0 +1,129 @@
+"""grpc.aio calls that follow the policy in `failover`.
+
+Its users are long-running servers, which outlive restarts of the daemons. So unlike a command, a call does not probe for a
+listener first: it waits for one until the failover timeout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import grpc
+from google.protobuf.message import Message
+from swarm.errors import SwarmError, Unavailable, from_rpc
+from swarm.identity.peers import TlsFiles
+from swarm.names import MANAGER_TLS_NAME
+from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.rpc.channels import open_channel, open_local
+
+from orchestrator.client.failover import (
+    FAILOVER_TIMEOUT,
+    Attempt,
+    Effects,
+    Failover,
+    Outage,
+    Policy,
+    Wait,
+    assign_request_id,
+    classify,
+    is_from_server,
+)
+from orchestrator.client.target import Endpoint
+
+Method = Callable[[grpc.aio.Channel], Any]  # returns a method of a stub on that channel
+
+
+class AsyncCaller:
+    """Calls the endpoints that `find` returns at the time of the call. Prefers the endpoint that responded last."""
+
+    def __init__(
+        self, find: Callable[[], Sequence[Endpoint]], policy: Policy = Policy(), effects: Effects = Effects()
+    ) -> None:
+        self._find, self._policy, self._effects = find, policy, effects
+        self._preferred: Endpoint | None = None
+        self._channels: dict[Endpoint, grpc.aio.Channel] = {}
+
+    def endpoints(self) -> list[Endpoint]:
+        """The preferred endpoint comes first. Raises SwarmError if there is none."""
+        found = sorted(self._find(), key=lambda endpoint: endpoint != self._preferred)
+        if not found:
+            raise Unavailable(f"no {self._policy.server} is running here")
+        return found
+
+    def channel(self, endpoint: Endpoint) -> grpc.aio.Channel:
+        if endpoint not in self._channels:
+            self._channels[endpoint] = (
+                open_channel(endpoint.address, TlsFiles(endpoint.tls).read(), MANAGER_TLS_NAME)
+                if endpoint.tls
+                else open_local(Path(endpoint.address))
+            )
+        return self._channels[endpoint]
+
+    async def close(self) -> None:
+        for channel in self._channels.values():
+            await channel.close()
+
+    async def call(self, method: Method, request: Any, timeout: float | None = None) -> Any:
+        """Makes a call with one response. `request` is a message or a stream of messages. Raises SwarmError."""
+        is_write = isinstance(request, Message) and assign_request_id(request, self._effects.new_id)
+        failover = Failover(self._policy, self.endpoints, self._effects, timeout=timeout, is_write=is_write)
+        while True:
+            attempt = await _next_attempt(failover)
+            try:
+                response = await method(self.channel(attempt.endpoint))(request, timeout=attempt.timeout)
+            except grpc.aio.AioRpcError as error:
+                self._failed(failover, attempt, error, can_repeat=isinstance(request, Message))
+            else:
+                self._preferred = attempt.endpoint
+                return response
+
+    async def stream(self, method: Method, request: Any, timeout: float | None = None) -> AsyncGenerator[Any, None]:
+        """Yields the responses of a stream. After the first response, a lost connection is an error; see `resumed`."""
+        failover = Failover(self._policy, self.endpoints, self._effects, timeout=timeout)
+        while True:
+            attempt = await _next_attempt(failover)
+            call = method(self.channel(attempt.endpoint))(request, timeout=timeout)
+            can_repeat = isinstance(request, Message)  # a stream of requests can be read only once
+            try:
+                async for response in call:
+                    can_repeat, self._preferred = False, attempt.endpoint
+                    yield response
+                return
+            except grpc.aio.AioRpcError as error:
+                self._failed(failover, attempt, error, can_repeat=can_repeat)
+            finally:
+                call.cancel()
+
+    def _failed(self, failover: Failover, attempt: Attempt, error: grpc.aio.AioRpcError, *, can_repeat: bool) -> None:
+        raise_if_cancelled()
+        if not is_from_server(error):
+            # The next call reconnects and reads the certificate again. The channel stays open for calls in progress.
+            self._channels.pop(attempt.endpoint, None)
+        if not can_repeat:
+            raise from_rpc(error, self._policy.describe(attempt.endpoint)) from error
+        failover.failed(classify(error, attempt, self._policy))
+
+
+async def _next_attempt(failover: Failover) -> Attempt:
+    while isinstance(step := failover.next(), Wait):  # noqa: ASYNC110 – backoff, not polling
+        await asyncio.sleep(step.seconds)
+    return step
+
+
+async def resumed(
+    method: Callable[[Any], AsyncIterable[Any]], request: Any, timeout: float = FAILOVER_TIMEOUT
+) -> AsyncIterator[Any]:
+    """Yields the responses of a stream. If it breaks, sends `request` again; the caller keeps its position up to date there.
+    Gives up if no response arrives for `timeout` seconds after a failure."""
+    outage = Outage(timeout)
+    while True:
+        try:
+            async for response in method(request):
+                outage.recovered()
+                yield response
+            return
+        except SwarmError as error:
+            await asyncio.sleep(outage.retry_delay(error))
