@@ -90,7 +90,7 @@ GROUPS: dict[str, Group] = {
             "ps": Entry(".stack.listing:ps", "List the tasks of a stack"),
             "logs": Entry(".stack.listing:logs", "Show the output of a stack"),
             "diff": Entry(".stack.diff:diff", "Show what a deployment would change"),
-            "config": Entry(".stack.listing:config", "Print what Compose files say together"),
+            "config": Entry(".stack.listing:config", "Print the merged Compose files"),
             "rm": Entry(".stack.removal:rm", "Remove stacks"),
         },
     ),

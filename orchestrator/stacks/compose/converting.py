@@ -6,7 +6,6 @@ For most keys, `keys` names a flag of `service create`. This module converts the
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
 from typing import Any
 
 from swarm.errors import InvalidArgument
@@ -19,13 +18,14 @@ from swarm.specs.setting import Field, Surroundings
 from swarm.specs.volumes import DRIVER, check_volume_spec, failover_warning
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.stacks.compose.finishing import dependencies, in_order
+from orchestrator.stacks.compose.finishing import dependencies
 from orchestrator.stacks.compose.keys import MODEL, SERVICE
 from orchestrator.stacks.compose.loading import Project
 from orchestrator.stacks.compose.mounts import Mounts
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
 from orchestrator.stacks.compose.project_files import Files, ProjectFiles
 from orchestrator.stacks.compose.shapes import Items, Names, Record, Shape, Table
+from orchestrator.stacks.model import Build, Kind, Stack, in_order
 
 IMAGE = "com.docker.stack.image"
 _RESTARTS = {"no": "none", "always": "any", "unless-stopped": "any", "on-failure": "on-failure"}
@@ -34,34 +34,6 @@ _CONDITIONS = {
     "service_healthy": "healthy",
     "service_completed_successfully": "completed",
 }
-
-
-@dataclass(frozen=True)
-class Build:
-    """An image that is built before the services are deployed."""
-
-    image: str
-    context: str  # a directory
-    dockerfile: str  # in the context; empty: the usual name
-    text: str  # instead of a dockerfile
-    arguments: Mapping[str, str]
-    target: str
-    no_cache: bool
-    tags: tuple[str, ...]
-
-
-@dataclass
-class Stack:
-    """The specs of a project. `external`: (kind, name) of objects that must exist already."""
-
-    name: str
-    builds: list[Build] = field(default_factory=list)
-    networks: list[types.NetworkSpec] = field(default_factory=list)
-    volumes: list[types.VolumeSpec] = field(default_factory=list)  # those that say something about copies or backups
-    secrets: list[types.FileSpec] = field(default_factory=list)
-    configs: list[types.FileSpec] = field(default_factory=list)
-    services: list[types.ServiceSpec] = field(default_factory=list)  # each after those that it depends on
-    external: list[tuple[str, str]] = field(default_factory=list)
 
 
 def converted(project: Project, environment: Mapping[str, str], files: Files, problems: Problems) -> Stack:
@@ -90,10 +62,11 @@ def converted(project: Project, environment: Mapping[str, str], files: Files, pr
                 if warning := failover_warning(stack.volumes[-1].copies):
                     problems.warn(entry, warning)
     stack.external += [("secret", volume.backups.secret) for volume in stack.volumes if volume.backups.secret]
-    for kind, specs in (("secrets", stack.secrets), ("configs", stack.configs)):
-        for entry in model.value.get(kind, Node({})).value.values():
+    file_specs: dict[Kind, list[types.FileSpec]] = {"secret": stack.secrets, "config": stack.configs}
+    for kind, specs in file_specs.items():
+        for entry in model.value.get(f"{kind}s", Node({})).value.values():
             if entry.get("external"):
-                stack.external.append((kind[:-1], entry.get("name")))
+                stack.external.append((kind, entry.get("name")))
                 continue
             with problems.at(entry):
                 specs.append(_file(entry, project.name, environment, files))
@@ -175,6 +148,8 @@ def _volume(entry: Node, stack: str) -> types.VolumeSpec:
             if key in copies:
                 getattr(spec.copies, key).CopyFrom(duration(copies[key], key))
     check_volume_spec(spec)
+    if copies:
+        spec.copies.SetInParent()  # a count of 0 turns copies off; without the key they stay as they are
     return spec
 
 

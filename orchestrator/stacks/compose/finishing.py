@@ -3,12 +3,13 @@ services refer to."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from swarm.errors import InvalidArgument
 
 from orchestrator.stacks.compose.interpolation import environment_file
 from orchestrator.stacks.compose.nodes import Node, Problems
+from orchestrator.stacks.model import in_order
 
 NAMED = ("networks", "volumes", "secrets", "configs")
 ReadText = Callable[[str], str | None]
@@ -125,16 +126,6 @@ def dependencies(services: Mapping[str, Node]) -> dict[str, set[str]]:
         name: {other for other in service.value.get("depends_on", Node({})).value if other in services}
         for name, service in services.items()
     }
-
-
-def in_order(waits_for: Mapping[str, Collection[str]]) -> list[str]:
-    """Sorts the names: each comes after those that it waits for. Leaves out names that wait for each other in a circle."""
-    left = {name: set(others) for name, others in waits_for.items()}
-    found: list[str] = []
-    while ready := [name for name, others in left.items() if not others & left.keys()]:
-        found += ready
-        left = {name: others for name, others in left.items() if name not in ready}
-    return found
 
 
 def _check_circles(services: Mapping[str, Node], problems: Problems) -> None:

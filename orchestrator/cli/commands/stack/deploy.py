@@ -3,32 +3,27 @@
 from __future__ import annotations
 
 import math
-import os
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument
+from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
+from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.stack.changes import put_all
-from orchestrator.cli.commands.stack.checks import check_accepted, examined, tell_bound, warn_of_shared_names
+from orchestrator.cli.commands.stack.execution import execute
+from orchestrator.cli.commands.stack.files import FileFlags, StackName, read_stack
 from orchestrator.cli.commands.stack.images import build_images, check_images, note_build
-from orchestrator.cli.commands.stack.listing import (
-    LOCAL_FILES,
-    FileFlags,
-    StackName,
-    read_project,
-    tell,
-)
-from orchestrator.cli.commands.stack.removal import begin_removal, remove_rest
+from orchestrator.cli.commands.stack.present import check_with_managers, read_present
+from orchestrator.cli.commands.stack.removal import begin_removal, finish_removal
+from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import for_each, retry_conflicts, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress import wait as progress
-from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 from orchestrator.cli.user_credentials import service_login
-from orchestrator.stacks.compose.converting import converted
-from orchestrator.stacks.compose.nodes import Problems
+from orchestrator.stacks.plan import plan
 
 
 @dataclass
@@ -36,7 +31,7 @@ class DeployFlags(FileFlags, WaitFlags):
     """The flags of `deploy`."""
 
     prune: Annotated[
-        bool, typer.Option("--prune", help="Remove what the stack has and the files do not name; never volumes")
+        bool, typer.Option("--prune", help="Remove objects that the files no longer name, except volumes")
     ] = False
     no_build: Annotated[bool, typer.Option("--no-build", help="Use images that were built before")] = False
     resolve_image: Annotated[
@@ -44,12 +39,12 @@ class DeployFlags(FileFlags, WaitFlags):
         typer.Option(
             "--resolve-image",
             metavar="always|changed|never",
-            help="When to ask the registry what a tag means: always, if the text changed, or never",
+            help="When to resolve tags in the registry: always, if the image name changed, or never",
         ),
     ] = "always"
     with_registry_auth: Annotated[
         bool,
-        typer.Option("--with-registry-auth", help="Nodes pull the images with your own logins for their registries"),
+        typer.Option("--with-registry-auth", help="Nodes pull the images with your registry credentials"),
     ] = False
 
     def __post_init__(self) -> None:
@@ -65,41 +60,51 @@ def deploy(context: typer.Context, name: StackName, *, options: DeployFlags) -> 
 
     A service starts when those that it depends on run and are healthy.
     """
-    seconds, problems = wait_seconds(options), Problems()
-    try:
-        stack = converted(read_project(options, problems, name), os.environ, LOCAL_FILES, problems)
-    finally:
-        tell(problems)
+    seconds, stack = wait_seconds(options), read_stack(options, name)
     if not (stack.services or stack.networks or stack.secrets or stack.configs):
         raise InvalidArgument(
             "the files name nothing to deploy; if their services have profiles, choose one with --profile"
         )
     made = session(context)
     managers = made.control()
-    found = examined(managers, stack, prune=options.prune)
-    check_accepted(managers, stack, found)
-    warn_of_shared_names(managers, stack, found.others)
+    present = read_present(managers)
+    first = plan(stack, present, prune=options.prune)
+    _refuse(first.refusals, "Nothing was deployed.")
+    if checked := check_with_managers(managers, stack, first):
+        _refuse([FailedPrecondition(problem) for problem in checked.problems], "Nothing was deployed.")
+    show_warnings(first.warnings)
     built = build_images(made, stack.builds, quiet=options.quiet) if stack.builds and not options.no_build else {}
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}
-    check_images(managers, stack, resolving, found.services)
-    # Builds and registries take minutes, and others may deploy meanwhile. So look again, each time that somebody was quicker.
-    running = retry_conflicts(lambda: put_all(managers, stack, resolving, logins, prune=options.prune), AlreadyExists)
-    tell_bound(managers, stack, {service.spec.name for service in found.services})
+    check_images(managers, stack, resolving, present)
+
+    def attempt() -> dict[str, types.Service]:
+        # Builds and registries take minutes, and others may deploy meanwhile. So plan again, and after each conflict.
+        current = plan(stack, read_present(managers), prune=options.prune)
+        _refuse(current.refusals)
+        return execute(managers, current.steps, resolving, logins)
+
+    running = retry_conflicts(attempt, AlreadyExists)
+    for note in first.notes:
+        output.note(note)
     deadline = None if seconds is None else time.monotonic() + seconds
 
     def wait(one: str) -> None:
         left = None if deadline is None else math.ceil(deadline - time.monotonic())
         if left is not None and left <= 0:
             raise DeadlineExceeded(
-                f"the time is up, and service {one} was not waited for; it goes on in the background"
+                f"timed out before waiting for service {one}; its deployment continues in the background"
             )
         progress.wait(managers, running[one], quiet=options.quiet, timeout=left)
 
     if not options.detach:
         for_each(running, wait)
     if options.prune:
-        kept: list[Any] = [*stack.services, *stack.networks, *stack.secrets, *stack.configs]
-        names = {spec.name for spec in kept}
-        remove_rest(managers, name, names, begin_removal(managers, name, names))
+        finish_removal(managers, stack, begin_removal(managers, stack))
+
+
+def _refuse(refusals: Sequence[SwarmError], *closing: str) -> None:
+    """Raises the refusals as one error, with the exit code of the first."""
+    if refusals:
+        raise type(refusals[0])("\n".join([*map(str, refusals), *closing]))

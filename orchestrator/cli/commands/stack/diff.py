@@ -1,28 +1,27 @@
-"""`swarmctl stack diff`: what `deploy` would change."""
+"""`swarmctl stack diff`: prints the plan that `deploy` would execute."""
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import typer
+from google.protobuf.message import Message
 from swarm.errors import PermissionDenied
 from swarm.escaping import visible
-from swarm.names import STACK_LABEL
-from swarm.v1 import types_pb2 as types
+from swarm.packing import unpacked
+from swarm.v1 import control_pb2 as control
 
-from orchestrator.cli.commands.service.listing import network_names
-from orchestrator.cli.commands.stack.changes import as_stored
-from orchestrator.cli.commands.stack.checks import checked_stack, network_difference
-from orchestrator.cli.commands.stack.listing import LOCAL_FILES, FileFlags, StackName, read_project, services_of, tell
-from orchestrator.cli.commands.stack.removal import files_of, networks_of
+from orchestrator.cli.commands.stack.files import FileFlags, StackName, read_stack
+from orchestrator.cli.commands.stack.present import check_with_managers, read_present
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.spec_diff import shown_differences
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
-from orchestrator.stacks.compose.converting import Stack, converted
-from orchestrator.stacks.compose.nodes import Problems
+from orchestrator.cli.progress.flags import show_warnings
+from orchestrator.stacks.model import KINDS, Kind, Present, Stack
+from orchestrator.stacks.plan import Create, Remove, Step, Update, plan, removals
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -36,88 +35,68 @@ def diff(context: typer.Context, name: StackName, *, options: FileFlags) -> None
 
     Images are neither built nor looked up.
     """
-    problems = Problems()
-    try:
-        stack = converted(read_project(options, problems, name), os.environ, LOCAL_FILES, problems)
-    finally:
-        tell(problems)
+    stack = read_stack(options, name)
     managers = session(context).control()
-    taken = {spec.name for spec in stack.networks}  # perhaps by networks that the stack did not make
-    configs = {config.spec.name: config for config in files_of(managers, "config", name, content=True)}
-    changed = {
-        f"config {spec.name}"
-        for spec in stack.configs
-        if spec.name in configs and spec.data != configs[spec.name].spec.data
-    } | _changed_secrets(managers, stack)
-    newest = {
-        (kind, one.spec.name): one.id
-        for kind in ("secret", "config")
-        for one in files_of(managers, kind)
-        if f"{kind} {one.spec.name}" not in changed
-    }
-    names = network_names(managers)
-
-    def change(kind: str, spec: Any, present: Any) -> Iterator[str]:
-        if kind == "network" and (difference := network_difference(spec, present.spec)):
-            yield visible(f"Refused: {difference}")
-        elif f"{kind} {spec.name}" in changed:
-            yield f"Changed {kind} {spec.name}: it has new content, and the tasks that use it are replaced"
-        elif kind == "service":
-            lines = list(shown_differences(present.spec, _as_deployed(spec, present.spec, newest), names))
-            if lines:
-                yield f"Changed service {spec.name}"
-                yield from (f"  {line}" for line in lines)
-
-    lines = [
-        *_differences("network", stack.networks, [
-            network for network in networks_of(managers)
-            if network.spec.name in taken or network.spec.labels.get(STACK_LABEL) == name
-        ], change),
-        *_differences("secret", stack.secrets, files_of(managers, "secret", name), change),
-        *_differences("config", stack.configs, configs.values(), change),
-        *_differences("service", stack.services, services_of(managers, name), change),
-    ]  # fmt: skip
+    present = read_present(managers)
+    checked = _checked(managers, stack, present)
+    planned = plan(stack, replace(present, same_content=set(_same_content(managers, stack, present, checked))))
+    show_warnings(planned.warnings)
+    names = {network.id: network.spec.name for network in present.networks}
+    lines = [visible(f"Refused: {refusal}") for refusal in planned.refusals or checked.problems]
+    for step in sorted([*planned.changes, *removals(stack, present)], key=lambda step: KINDS.index(step.kind)):
+        lines += _lines(step, names)
     for line in lines or ("No difference",):
         output.finished_line(line)
 
 
-def _changed_secrets(managers: Caller[ControlStub], stack: Stack) -> set[str]:
-    """Those with new content. The managers compare them, because they never show the content."""
-    if not stack.secrets:
-        return set()
+def _checked(managers: Caller[ControlStub], stack: Stack, present: Present) -> control.CheckStackResponse:
+    """The managers' check of the stack. If they cannot check it, secrets count as unchanged."""
     try:
-        answer = checked_stack(managers, stack, ())
-        reason = "the managers are too old for that"
+        checked, reason = (
+            check_with_managers(managers, stack, plan(stack, present)),
+            "the managers are too old for that",
+        )
     except PermissionDenied:
-        answer, reason = None, "only administrators may ask for that"
-    if answer is None:
+        checked, reason = None, "only administrators may ask for that"
+    if checked is None and stack.secrets:
         output.note(f"Warning: the contents of secrets were not compared: {reason}")
-        return set()
-    return set(answer.changed)
+    return checked or control.CheckStackResponse()
 
 
-def _differences(
-    kind: str, wanted: Iterable[Any], present: Iterable[Any], change: Callable[[str, Any, Any], Iterator[str]]
-) -> Iterator[str]:
-    """What is new, changed, or no longer in the files. `change` says how an object differs from its new spec."""
-    left = {one.spec.name: one for one in present}
-    for spec in wanted:
-        if spec.name in left:
-            yield from change(kind, spec, left.pop(spec.name))
-        else:
-            yield f"New {kind} {spec.name}"
-    for name in sorted(left):
-        yield f"Not in the files: {kind} {name} (`stack deploy --prune` removes it)"
+def _same_content(
+    managers: Caller[ControlStub], stack: Stack, present: Present, checked: control.CheckStackResponse
+) -> Iterator[tuple[Kind, str]]:
+    """Only the managers can compare secrets. Configs are compared here, so that this also works for viewers."""
+    yield from (("secret", spec.name) for spec in stack.secrets if f"secret {spec.name}" not in checked.changed)
+    configs = present.by_name("config")
+    for spec in stack.configs:
+        if spec.name in configs:
+            request = control.GetRequest(kind="config", reference=configs[spec.name].id)
+            config: Any = unpacked(managers.call(lambda stub: stub.GetObject, request).object)
+            if config.spec.data == spec.data:
+                yield "config", spec.name
 
 
-def _as_deployed(
-    spec: types.ServiceSpec, stored: types.ServiceSpec, newest: Mapping[tuple[str, str], str]
-) -> types.ServiceSpec:
-    """The spec as the managers would store it. `newest`: the ids of secrets and configs, which a service gets in their newest
-    version."""
-    made = as_stored(spec, stored)
-    container = made.task.container
-    for kind, references in (("secret", container.secrets), ("config", container.configs)):
-        for reference in references:
-            reference.id = newest.get((kind, reference.name), "")
-    return made
+def _lines(step: Step, names: Mapping[str, str]) -> Iterator[str]:
+    """`names`: of networks, by id."""
+    match step:
+        case Create():
+            yield f"New {step.kind} {step.spec.name}"
+        case Update(new_version=True):
+            yield f"Changed {step.kind} {step.spec.name}: it has new content, and the tasks that use it are replaced"
+        case Update():
+            yield f"Changed {step.kind} {step.spec.name}"
+            shown = list(shown_differences(step.stored.spec, step.result, names)) if step.kind == "service" else []
+            yield from (f"  {line}" for line in shown or _changed_fields(step.stored.spec, step.result))
+        case Remove() if not (step.kind == "service" and step.stored.removing):
+            yield f"Not in the files: {step.kind} {step.stored.spec.name} (`stack deploy --prune` removes it)"
+
+
+def _changed_fields(old: Message, new: Message, prefix: str = "") -> Iterator[str]:
+    """Names the fields that differ. For changes that `inspect --pretty` does not show, such as network aliases."""
+    for field in old.DESCRIPTOR.fields:
+        before, after = getattr(old, field.name), getattr(new, field.name)
+        if before != after and isinstance(before, Message):
+            yield from _changed_fields(before, after, f"{prefix}{field.name}.")
+        elif before != after:
+            yield f"~ {prefix}{field.name}"

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 
-from orchestrator.cli.commands.stack.listing import as_compose_file
+from orchestrator.cli.commands.stack.files import as_compose_file
 from orchestrator.cli.formatting import output
 from orchestrator.cli.text_files import read_text_if_there
 from orchestrator.stacks.compose.converting import converted

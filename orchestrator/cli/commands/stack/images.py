@@ -19,14 +19,13 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
 from orchestrator.cli.text_files import read_text_if_there
 from orchestrator.client.session import Session
-from orchestrator.stacks.compose.converting import Build, Stack
+from orchestrator.stacks.model import Build, Present, Stack
+from orchestrator.stacks.plan import BUILT
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
     from orchestrator.client.caller import Caller
-
-BUILT = "com.docker.stack.built"  # label with the id of an image that is in no registry
 
 
 def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapping[str, str]:
@@ -76,11 +75,9 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, str], resolve: str) 
     return "never"
 
 
-def check_images(
-    managers: Caller[ControlStub], stack: Stack, resolving: Mapping[str, str], present: Iterable[types.Service]
-) -> None:
+def check_images(managers: Caller[ControlStub], stack: Stack, resolving: Mapping[str, str], present: Present) -> None:
     """Raises NotFound if registries lack images of the stack. `resolving`: see the flag --resolve-image, for each service."""
-    used = {service.spec.name: service.spec.task.container.image for service in present}
+    used = {name: service.spec.task.container.image for name, service in present.by_name("service").items()}
     images = {
         spec.task.container.image
         for spec in stack.services

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
 
 import typer
-from swarm.errors import NotFound, SwarmError
-from swarm.packing import unpacked
-from swarm.v1 import control_pb2 as control
-from swarm.v1 import types_pb2 as types
+from swarm.errors import SwarmError
 
 from orchestrator.cli.commands.service.listing import wait_until_gone
-from orchestrator.cli.commands.stack.listing import of_stack
+from orchestrator.cli.commands.stack.execution import remove
+from orchestrator.cli.commands.stack.present import of_stack, read_present, read_services
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import for_each, listed, session
+from orchestrator.cli.invocation import for_each, session
+from orchestrator.stacks.model import Present, Stack
+from orchestrator.stacks.plan import Remove, removals
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -32,74 +31,36 @@ def rm(
 ) -> None:
     """Remove stacks: services, networks, secrets and configs. Their volumes stay."""
     managers = session(context).control()
-    ending = {name: begin_removal(managers, name, ()) for name in names}
+    stopping = {name: begin_removal(managers, Stack(name)) for name in names}  # the tasks of all stacks stop together
 
-    def remove(name: str) -> None:
-        if not remove_rest(managers, name, (), ending[name]):
+    def finish(name: str) -> None:
+        if not finish_removal(managers, Stack(name), stopping[name]):
             output.note(f"Nothing found in stack: {name}")
 
-    for_each(ending, remove)
+    for_each(stopping, finish)
 
 
-def begin_removal(managers: Caller[ControlStub], stack: str, kept: Collection[str]) -> list[types.Service]:
-    """Begins to remove the services of a stack that are not kept. Returns them, and those that were being removed already."""
-    pages = listed(managers, lambda stub: stub.ListServices, [of_stack(stack)])
-    services = [summary.service for page in pages for summary in page.services if summary.service.spec.name not in kept]
-    remove_services(managers, services)
-    return services
+def begin_removal(managers: Caller[ControlStub], stack: Stack) -> list[Remove]:
+    """Starts to remove the services that `stack` does not name, and returns these steps."""
+    steps = removals(stack, Present(services=read_services(managers, [of_stack(stack.name)])))
+    for step in steps:
+        remove(managers, step)
+    return steps
 
 
-def remove_services(managers: Caller[ControlStub], services: Iterable[types.Service]) -> None:
-    for service in services:
-        if not service.removing:
-            with suppress(NotFound):  # another command was quicker
-                managers.call(lambda stub: stub.RemoveService, control.RemoveRequest(reference=service.id))
-            output.line(f"Removing service {service.spec.name}")
-
-
-def remove_rest(
-    managers: Caller[ControlStub], stack: str, kept: Collection[str], services: Sequence[types.Service]
-) -> bool:
-    """Waits until the services are gone, and removes what they needed. Says whether there was anything to remove.
+def finish_removal(managers: Caller[ControlStub], stack: Stack, services: Sequence[Remove]) -> bool:
+    """Waits until the services are gone, then removes the other objects. Returns whether there was anything to remove.
 
     Removes what it can. Then raises the errors of the rest, as one."""
-    for service in services:
-        wait_until_gone(managers, service.id)
-    objects = [("network", one) for one in networks_of(managers, stack)]
-    objects += [(kind, one) for kind in ("secret", "config") for one in files_of(managers, kind, stack)]
-    unneeded = [(kind, one) for kind, one in objects if one.spec.name not in kept]
+    for step in services:
+        wait_until_gone(managers, step.stored.id)
+    steps = [step for step in removals(stack, read_present(managers, of_stack(stack.name))) if step.kind != "service"]
     failures: list[SwarmError] = []
-    for kind, one in unneeded:
+    for step in steps:
         try:
-            with suppress(NotFound):  # as above
-                _remove(managers, kind, one.id)
-            output.line(f"Removing {kind} {one.spec.name}")
+            remove(managers, step)
         except SwarmError as error:
             failures.append(error)
     if failures:
         raise type(failures[0])("\n".join(map(str, failures)))
-    return bool(services or unneeded)
-
-
-def _remove(managers: Caller[ControlStub], kind: str, id_: str) -> None:
-    if kind == "network":
-        managers.call(lambda stub: stub.RemoveNetwork, control.RemoveRequest(reference=id_))
-    else:
-        managers.call(lambda stub: stub.RemoveObject, control.RemoveRequest(kind=kind, reference=id_))
-
-
-def networks_of(managers: Caller[ControlStub], stack: str = "") -> list[types.Network]:
-    """The networks of a stack, or all."""
-    pages = listed(managers, lambda stub: stub.ListNetworks, [of_stack(stack)] if stack else [])
-    return [network for page in pages for network in page.networks]
-
-
-def files_of(managers: Caller[ControlStub], kind: str, stack: str = "", *, content: bool = False) -> list[Any]:
-    """The secrets or configs of a stack, or all. Lists have no content, so that is asked for one by one."""
-    wanted = [of_stack(stack)] if stack else []
-    pages = listed(managers, lambda stub: stub.ListObjects, wanted, kind=kind)
-    found: list[Any] = [unpacked(one) for page in pages for one in page.objects]
-    if not content:
-        return found
-    requests = [control.GetRequest(kind=kind, reference=one.id) for one in found]
-    return [unpacked(managers.call(lambda stub: stub.GetObject, request).object) for request in requests]
+    return bool(services or steps)

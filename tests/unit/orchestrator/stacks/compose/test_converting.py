@@ -11,10 +11,11 @@ from swarm.errors import InvalidArgument
 from swarm.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.stacks.compose.converting import Stack, converted
+from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Place, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import MAX_BYTES, MAX_FILES, Files
+from orchestrator.stacks.model import Stack
 
 
 def stack(text: str, problems: Problems | None = None, files: Mapping[str, bytes] | None = None) -> Stack:

@@ -366,7 +366,7 @@ def test_what_is_printed_is_a_compose_file_that_says_the_same() -> None:
         deploy: {replicas: 2, placement: {constraints: [node.role==worker]}}
     volumes: {data: }
     """
-    from orchestrator.cli.commands.stack.listing import as_compose_file
+    from orchestrator.cli.commands.stack.files import as_compose_file
 
     first = loaded({"a.yaml": text})
     printed = as_compose_file(first)

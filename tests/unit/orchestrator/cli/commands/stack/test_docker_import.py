@@ -16,10 +16,11 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import main as program
 from orchestrator.docker.loose import parse
 from orchestrator.docker.service_spec import read_spec
-from orchestrator.stacks.compose.converting import Stack, converted
+from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Place, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Files
+from orchestrator.stacks.model import Stack
 from tests.unit.orchestrator.cli.conftest import Result
 
 RECORDED = json.loads((Path(__file__).parent / "docker_swarm.json").read_text())

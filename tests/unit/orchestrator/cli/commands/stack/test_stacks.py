@@ -16,12 +16,13 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.image.build import INLINE
-from orchestrator.cli.commands.stack.images import BUILT
-from orchestrator.cli.commands.stack.listing import find_files
+from orchestrator.cli.commands.stack.files import find_files
+from orchestrator.stacks.plan import BUILT
 from orchestrator.store import features
 from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
+OWN = {STACK_LABEL: "s"}
 COMPOSE = """\
 services:
   web:
@@ -72,18 +73,19 @@ def test_a_stack_without_active_services_is_told(swarmctl: Run, script: Script, 
 
 
 def test_a_volume_keeps_the_options_that_it_was_made_with(swarmctl: Run, script: Script, compose: Path) -> None:
-    script.answers["ListServices"] = control.ListServicesResponse(services=[stored("s_web", device="other")])
+    script.answers = swarm(stored("s_web", device="other"))
     done = swarmctl("stack", "deploy", "-c", str(compose), "s")
     assert 'volume "s_data" keeps the driver_opts' in done.err
-    assert {method for method, _ in script.requests} == {"ListServices"}
+    assert all(method.startswith("List") for method, _ in script.requests)
 
 
 def test_prune_removes_what_the_files_no_longer_name(swarmctl: Run, script: Script, compose: Path) -> None:
     web, old = stored("s_web"), stored("s_old")
-    networks = [types.Network(id=name, spec=types.NetworkSpec(name=name)) for name in ("s_default", "s_old_network")]
+    networks = [
+        types.Network(id=name, spec=types.NetworkSpec(name=name, labels=OWN)) for name in ("s_default", "s_old_network")
+    ]
     networks[0].spec.driver = "overlay"
-    networks[0].spec.labels["com.docker.stack.namespace"] = "s"
-    secret = packed(types.Secret(id="k", spec=types.FileSpec(name="s_old_key")))
+    secret = packed(types.Secret(id="k", spec=types.FileSpec(name="s_old_key", labels=OWN)))
     script.answers = {
         "GetCluster": control.GetClusterResponse(cluster=types.Cluster(feature_level=features.SUPPORTED)),
         "ListServices": control.ListServicesResponse(services=[web, old]),
@@ -147,7 +149,7 @@ def test_a_port_that_another_service_has_is_told_before_anything_changes(
     done = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
     assert 'port 80/tcp is already published by service "other_web"; choose another' in done.err
     assert 'port 81/tcp is already published by service "s_old"; the files no longer name that one' in done.err
-    assert {method for method, _ in script.requests} == {"ListServices"}
+    assert all(method.startswith("List") for method, _ in script.requests)
 
 
 def test_a_renamed_service_keeps_its_port(swarmctl: Run, script: Script, compose: Path) -> None:
@@ -239,7 +241,7 @@ def test_deploy_says_which_new_services_are_bound_to_the_node_with_their_volumes
     assert done.err == "s_db stays on the node where it first runs, with its data: s_rows\n"
 
 
-def test_somebody_else_may_deploy_at_the_same_time(swarmctl: Run, script: Script, compose: Path) -> None:
+def test_another_user_may_deploy_at_the_same_time(swarmctl: Run, script: Script, compose: Path) -> None:
     compose.write_text("services: {web: {image: x, network_mode: host}}")
     changed = control.UpdateServiceResponse(service=stored("s_web").service)
     script.answers = swarm(stored("s_web"), UpdateService=[Conflict("changed since it was read"), changed])
@@ -247,7 +249,7 @@ def test_somebody_else_may_deploy_at_the_same_time(swarmctl: Run, script: Script
     assert len(script.asked("GetService")) == 2
 
 
-def test_two_people_may_create_a_stack_at_the_same_time(swarmctl: Run, script: Script, compose: Path) -> None:
+def test_two_users_may_create_a_stack_at_the_same_time(swarmctl: Run, script: Script, compose: Path) -> None:
     """The other one creates the service first. So this one changes it."""
     compose.write_text("services: {web: {image: x, network_mode: host}}")
     services: list[control.ServiceSummary] = []
@@ -281,7 +283,7 @@ def test_external_objects_that_are_missing_are_told_together(swarmctl: Run, scri
 
 
 @pytest.mark.parametrize(
-    ("stack", "reason"), [("s", "has another internal than the files say"), ("t", "this stack did not make it")]
+    ("stack", "reason"), [("s", "differs from the files in internal"), ("t", "this stack did not create it")]
 )
 def test_networks_cannot_change(swarmctl: Run, script: Script, compose: Path, stack: str, reason: str) -> None:
     compose.write_text("services: {web: {image: x}}\nnetworks: {default: {internal: true}}")
@@ -299,8 +301,8 @@ def test_networks_cannot_change(swarmctl: Run, script: Script, compose: Path, st
 def test_a_removal_that_was_interrupted_goes_on(swarmctl: Run, script: Script) -> None:
     ending = stored("s_web")
     ending.service.removing = True
-    network = types.Network(id="n", spec=types.NetworkSpec(name="s_default"))
-    secret = packed(types.Secret(id="k", spec=types.FileSpec(name="s_key")))
+    network = types.Network(id="n", spec=types.NetworkSpec(name="s_default", labels=OWN))
+    secret = packed(types.Secret(id="k", spec=types.FileSpec(name="s_key", labels=OWN)))
     script.answers = swarm(
         ending,
         WatchService=[NotFound("it is gone")],
@@ -430,7 +432,7 @@ def test_names_that_others_cannot_tell_apart_are_told(swarmctl: Run, script: Scr
         "CreateService": control.CreateServiceResponse(service=stored("s_db").service),
     }
     done = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
-    assert done.code == 0 and "find more than one service as db; they should use whole names, as s_db" in done.err
+    assert done.code == 0 and "find more than one service as db; they should use full names, such as s_db" in done.err
 
 
 def test_a_stack_that_the_managers_refuse_leaves_nothing_behind(
@@ -470,6 +472,7 @@ def test_diff_shows_what_a_deployment_would_change(swarmctl: Run, script: Script
     site = types.Config(id="c", spec=types.FileSpec(name="s_site", data=b"old"))
     script.answers |= {
         "ListServices": control.ListServicesResponse(services=[web, old]),
+        "GetCluster": control.GetClusterResponse(),
         "ListNetworks": control.ListNetworksResponse(),
         "ListObjects": lambda request: control.ListObjectsResponse(
             objects=[packed(site)] if request.kind == "config" else []

@@ -1,0 +1,114 @@
+"""Reads and writes Compose files on the user's machine."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+from swarm.errors import InvalidArgument
+
+from orchestrator.cli.commands.files import read_content
+from orchestrator.cli.formatting import output
+from orchestrator.cli.text_files import read_text_if_there
+from orchestrator.stacks.compose.converting import converted
+from orchestrator.stacks.compose.loading import Place, Project, load
+from orchestrator.stacks.compose.nodes import Problems
+from orchestrator.stacks.compose.project_files import MAX_FILES, Files
+from orchestrator.stacks.model import Stack
+
+StackName = Annotated[str, typer.Argument(metavar="STACK", help="Name of the stack")]
+
+
+@dataclass
+class FileFlags:
+    """Which files describe a stack."""
+
+    compose_file: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--compose-file",
+            "-c",
+            metavar="FILE",
+            help="Compose file, - for standard input; later files override",
+        ),
+    ] = None
+    profile: Annotated[
+        list[str] | None,
+        typer.Option("--profile", metavar="NAME", help="Include the services of this profile; * for all"),
+    ] = None
+
+
+def as_compose_file(document: Any) -> str:
+    """The model as the text of a Compose file."""
+    import yaml
+
+    dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+    return yaml.dump(escaped(document), Dumper=dumper, sort_keys=False, allow_unicode=True, width=120)
+
+
+def read_project(options: FileFlags, problems: Problems, name: str = "") -> Project:
+    """The model of the files that the flags name. Errors go to `problems`; see `load`."""
+    place = Place(Path.cwd(), os.environ, read_text_if_there)
+    return load(options.compose_file or (), place, problems, name=name, profiles=options.profile or ())
+
+
+def read_stack(options: FileFlags, name: str) -> Stack:
+    """Prints the warnings. Raises InvalidArgument with all errors in the files."""
+    with reported_problems() as problems:
+        return converted(read_project(options, problems, name), os.environ, Files(read_content, find_files), problems)
+
+
+@contextmanager
+def reported_problems() -> Iterator[Problems]:
+    """Prints the collected warnings at the end, also if there are errors."""
+    problems = Problems()
+    try:
+        yield problems
+    finally:
+        for warning in problems.warnings:
+            output.note(f"Warning: {warning}")
+
+
+def find_files(path: str) -> dict[str, int]:
+    """The user's files below a directory, for `Files.find`."""
+    here = Path(path)
+    try:
+        if here.is_dir():
+            return dict(itertools.islice(_files_below(path), MAX_FILES + 1))
+        if here.exists() and not here.is_file():
+            raise InvalidArgument(f"{path} is neither a file nor a directory")
+        return {"": here.stat().st_mode} if here.exists() else {}
+    except OSError as error:
+        raise InvalidArgument(f"{error.filename} cannot be read: {(error.strerror or str(error)).lower()}") from error
+
+
+def _files_below(top: str) -> Iterator[tuple[str, int]]:
+    """Path and permissions. Other users can read a file only if they can also enter its directories."""
+    closed: set[str] = set()
+    for directory, below, names in os.walk(top, onerror=_raised, followlinks=True):
+        if str(Path(directory).parent) in closed or not Path(directory).stat().st_mode & 0o001:
+            closed.add(directory)
+        here = Path(directory).resolve()
+        below[:] = [name for name in below if not here.is_relative_to((here / name).resolve())]  # links to a parent
+        for file in (Path(directory) / name for name in names if name not in (".gitkeep", ".gitignore")):
+            if file.is_file():
+                yield str(file.relative_to(top)), file.stat().st_mode & (~0o007 if directory in closed else ~0)
+
+
+def _raised(error: OSError) -> None:
+    raise error
+
+
+def escaped(value: Any) -> Any:
+    """With `$$` for each dollar sign, so that the output can be read as a Compose file again."""
+    if isinstance(value, dict):
+        return {key: escaped(child) for key, child in value.items()}
+    if isinstance(value, list):
+        return [escaped(child) for child in value]
+    return value.replace("$", "$$") if isinstance(value, str) else value

@@ -1,0 +1,134 @@
+"""Why a stack cannot be deployed, and what the user should know about it. The managers check each spec again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.errors import AlreadyExists, FailedPrecondition, NotFound, SwarmError
+from swarm.specs.modes import mode_name
+from swarm.specs.volumes import binds
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.stacks.handover import overlap, port_conflicts
+from orchestrator.stacks.model import Present, Stack
+
+_PRUNE = "the files no longer name that one, so --prune removes it"
+
+
+def refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:
+    """An error for each reason why the stack cannot be deployed."""
+    yield from _volume_refusals(stack, present)
+    yield from _service_refusals(stack, present, prune=prune)
+    for kind, name in dict.fromkeys(stack.external):
+        if name not in present.by_name(kind):
+            yield NotFound(
+                f'{kind} "{name}" is external, and it is not there; create it first (`swarmctl {kind} create`)'
+            )
+    yield from _network_refusals(stack, present, prune=prune)
+    for secret in stack.secrets:
+        if not secret.data:  # an update without content would keep the old one
+            yield FailedPrecondition(f'secret "{secret.name}" is empty; a secret needs at least one byte')
+
+
+def _volume_refusals(stack: Stack, present: Present) -> Iterator[SwarmError]:
+    options = {
+        mount.source: mount.volume.spec.options
+        for service in present.by_name("service").values()
+        if stack.owns(service.spec)
+        for mount in _volume_mounts(service.spec)
+    }
+    mounts = (mount for spec in stack.services for mount in _volume_mounts(spec))
+    for name in sorted(
+        {m.source for m in mounts if m.source in options and m.volume.spec.options != options[m.source]}
+    ):
+        yield FailedPrecondition(
+            f'volume "{name}" keeps the driver_opts that it was created with; give the new one another name'
+        )
+
+
+def _service_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:
+    others = {name: service.spec for name, service in present.by_name("service").items()}
+    for spec in stack.services:
+        stored = others.pop(spec.name, spec)
+        if not stack.owns(stored):
+            yield AlreadyExists(
+                f'service "{spec.name}" exists already, and this stack did not create it; remove it, or choose another name'
+            )
+        elif mode_name(spec) != mode_name(stored):
+            yield FailedPrecondition(
+                f'service "{spec.name}" is {mode_name(stored)} and cannot become {mode_name(spec)}; '
+                f"remove it first (`swarmctl service rm {spec.name}`)"
+            )
+    for spec in stack.services:
+        for (protocol, port), holder in port_conflicts(spec, others.values()):
+            if not (prune and stack.owns(holder)):
+                advice = _PRUNE if stack.owns(holder) else "choose another port or remove that one"
+                yield AlreadyExists(
+                    f'service "{spec.name}": port {port}/{protocol} is already published by service "{holder.name}"; {advice}'
+                )
+
+
+def _network_refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmError]:
+    networks = present.by_name("network")
+    for spec in stack.networks:
+        stored = networks[spec.name].spec if spec.name in networks else spec
+        fields = [one.name for one in spec.DESCRIPTOR.fields if getattr(spec, one.name) != getattr(stored, one.name)]
+        if not stack.owns(stored):
+            yield FailedPrecondition(
+                f'network "{spec.name}" exists already, and this stack did not create it; write external: true to use it'
+            )
+        elif fields:
+            yield FailedPrecondition(
+                f'network "{spec.name}" differs from the files in {" and ".join(fields)}, and networks cannot change; '
+                "remove the stack first, or name another network"
+            )
+    for old in () if prune else present.unused(stack, "network"):
+        for spec in stack.networks:
+            if overlap(spec.subnet, old.subnet):
+                yield AlreadyExists(
+                    f'network "{spec.name}": subnet {spec.subnet} overlaps with {old.subnet} of network "{old.spec.name}"; '
+                    f"{_PRUNE}, and its services have no tasks meanwhile"
+                )
+
+
+def warnings(stack: Stack, present: Present) -> Iterator[str]:
+    """Ambiguous names on shared networks. Tasks of a stack find its own `db`, but other tasks find that of every stack."""
+    names = {network.id: network.spec.name for network in present.networks}
+    taken = {
+        (names.get(config.network, ""), alias)
+        for service in present.by_name("service").values()
+        if not stack.owns(service.spec)
+        for config in service.spec.task.networks
+        for alias in config.aliases
+    }
+    for network in sorted({name for kind, name in stack.external if kind == "network"}):
+        ambiguous = {
+            alias: spec.name
+            for spec in stack.services
+            for config in spec.task.networks
+            for alias in config.aliases
+            if config.network == network and (network, alias) in taken
+        }
+        if ambiguous:
+            yield (
+                f'services of other stacks on network "{network}" find more than one service as '
+                f"{', '.join(ambiguous)}; they should use full names, such as {next(iter(ambiguous.values()))}"
+            )
+
+
+def notes(stack: Stack, present: Present) -> Iterator[str]:
+    """The new services that their volumes will bind to a node."""
+    declared = {spec.name: spec for spec in (*(volume.spec for volume in present.volumes), *stack.volumes)}
+    existing = present.by_name("service")
+    for spec in stack.services:
+        names = dict.fromkeys(
+            mount.source
+            for mount in _volume_mounts(spec)
+            if binds(mount.volume.spec, declared.get(mount.source, types.VolumeSpec()))
+        )
+        if names and spec.name not in existing and not mode_name(spec).startswith("global"):
+            yield f"{spec.name} stays on the node where it first runs, with its data: {', '.join(names)}"
+
+
+def _volume_mounts(spec: types.ServiceSpec) -> list[types.Mount]:
+    return [mount for mount in spec.task.container.mounts if mount.type == types.MOUNT_TYPE_VOLUME and mount.source]

@@ -1,0 +1,87 @@
+"""A stack as its files describe it, and the objects that the swarm has now."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from swarm.names import STACK_LABEL
+from swarm.v1 import types_pb2 as types
+
+Kind = Literal["network", "volume", "secret", "config", "service"]
+KINDS: tuple[Kind, ...] = ("network", "volume", "secret", "config", "service")  # in the order of creation
+
+
+@dataclass(frozen=True)
+class Build:
+    """An image that is built before the services are deployed."""
+
+    image: str
+    context: str  # a directory
+    dockerfile: str  # relative to the context; empty: the default name
+    text: str  # instead of a dockerfile
+    arguments: Mapping[str, str]
+    target: str
+    no_cache: bool
+    tags: tuple[str, ...]
+
+
+@dataclass
+class Stack:
+    """The specs of a project. `external`: (kind, name) of objects that must exist already."""
+
+    name: str
+    builds: list[Build] = field(default_factory=list)
+    networks: list[types.NetworkSpec] = field(default_factory=list)
+    volumes: list[types.VolumeSpec] = field(default_factory=list)  # only those with x-copies or x-backups
+    secrets: list[types.FileSpec] = field(default_factory=list)
+    configs: list[types.FileSpec] = field(default_factory=list)
+    services: list[types.ServiceSpec] = field(default_factory=list)  # each after those that it depends on
+    external: list[tuple[Kind, str]] = field(default_factory=list)
+
+    def specs(self, kind: Kind) -> Sequence[Any]:
+        specs: Sequence[Any] = getattr(self, f"{kind}s")
+        return specs
+
+    def owns(self, spec: Any) -> bool:
+        """Whether the object with this spec belongs to the stack."""
+        return bool(spec.labels.get(STACK_LABEL) == self.name)
+
+
+@dataclass(frozen=True)
+class Present:
+    """The objects of the swarm, including those of other stacks. Of secrets and configs, only the newest versions.
+
+    The managers never send the content of a secret, so the caller compares contents. `same_content` has the (kind, name) of
+    the secrets and configs that are known to have the stack's content. All others count as changed."""
+
+    networks: Sequence[types.Network] = ()
+    volumes: Sequence[types.Volume] = ()
+    secrets: Sequence[types.Secret] = ()
+    configs: Sequence[types.Config] = ()
+    services: Sequence[types.Service] = ()
+    same_content: Collection[tuple[Kind, str]] = ()
+
+    def objects(self, kind: Kind) -> Sequence[Any]:
+        objects: Sequence[Any] = getattr(self, f"{kind}s")
+        return objects
+
+    def by_name(self, kind: Kind) -> dict[str, Any]:
+        """Leaves out services that are being removed, because their names and ports are free again."""
+        return {one.spec.name: one for one in self.objects(kind) if not (kind == "service" and one.removing)}
+
+    def unused(self, stack: Stack, kind: Kind) -> list[Any]:
+        """The objects of the stack that its files no longer name, not even as external."""
+        named = {spec.name for spec in stack.specs(kind)} | {name for of, name in stack.external if of == kind}
+        return [one for one in self.objects(kind) if stack.owns(one.spec) and one.spec.name not in named]
+
+
+def in_order(waits_for: Mapping[str, Collection[str]]) -> list[str]:
+    """Sorts the names: each comes after those that it waits for. Leaves out names in a dependency cycle."""
+    left = {name: set(others) for name, others in waits_for.items()}
+    found: list[str] = []
+    while ready := [name for name, others in left.items() if not others & left.keys()]:
+        found += ready
+        left = {name: others for name, others in left.items() if name not in ready}
+    return found

@@ -1,0 +1,238 @@
+"""Plans the steps that turn the present objects of the swarm into a stack.
+
+`stack deploy` executes the plan and `stack diff` prints it. The order of the steps makes each one valid when it runs. A plan
+keeps no state: after an interruption or a conflict, the caller reads the objects again and plans again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+from swarm.errors import SwarmError
+from swarm.specs.ports import PortKey
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.stacks import checks
+from orchestrator.stacks.handover import deployment_order, interim, overlap, port_conflicts, uses
+from orchestrator.stacks.model import Kind, Present, Stack
+
+BUILT = "com.docker.stack.built"  # label with the id of an image that is in no registry
+
+
+@dataclass(frozen=True)
+class Create:
+    kind: Kind
+    spec: Any
+
+
+@dataclass(frozen=True)
+class Update:
+    """Writes `spec` to an existing object. For a service, write `merged(spec, …)` of its newest stored spec.
+
+    `result` is the spec that the managers will store, if the image's tag has not moved and without the content of files.
+    `new_version`: a secret or config gets a new version, which replaces the tasks that use it."""
+
+    kind: Kind
+    stored: Any
+    spec: Any
+    result: Any
+    new_version: bool = False
+
+    @property
+    def is_change(self) -> bool:
+        """False for a service that is up to date. It is written anyway: that resolves its tag again, stores registry
+        credentials, and clears the status of a completed rollback."""
+        return self.new_version or bool(self.result != self.stored.spec)
+
+
+@dataclass(frozen=True)
+class Release:
+    """Takes ports and networks from a service until its own update, because earlier steps need them."""
+
+    kind: ClassVar[Kind] = "service"
+    stored: types.Service
+    ports: Collection[PortKey]
+    network_ids: Collection[str]
+
+    def applied_to(self, stored: types.ServiceSpec) -> types.ServiceSpec:
+        return interim(stored, self.ports, self.network_ids)
+
+    @property
+    def spec(self) -> types.ServiceSpec:
+        return self.applied_to(self.stored.spec)
+
+    @property
+    def stops_tasks(self) -> bool:
+        return uses(self.stored.spec, self.network_ids)
+
+
+@dataclass(frozen=True)
+class Remove:
+    """A network, secret or config can be removed only after the tasks that used it have stopped."""
+
+    kind: Kind
+    stored: Any
+
+
+Step = Create | Update | Release | Remove
+
+
+@dataclass(frozen=True)
+class Plan:
+    """If there are `refusals`, the steps must not be executed."""
+
+    steps: Sequence[Step]
+    pruned: Sequence[Remove]  # follow the steps, once the services run
+    refusals: Sequence[SwarmError]
+    warnings: Sequence[str]
+    notes: Sequence[str]
+
+    @property
+    def changes(self) -> list[Step]:
+        """All steps that change something. Empty if the stack is up to date."""
+        return [step for step in (*self.steps, *self.pruned) if not isinstance(step, Update) or step.is_change]
+
+
+def plan(stack: Stack, present: Present, *, prune: bool = False) -> Plan:
+    """`prune`: also remove the objects of the stack that its files no longer name."""
+    services = present.by_name("service")
+    ordered = deployment_order(stack.services, [service.spec for service in services.values()])
+    unused = removals(stack, present) if prune else []
+    handover = list(_handover(stack, ordered, services, unused))
+    objects = list(_object_steps(stack, present))
+    # Subnets must be free before networks are created. Ports are freed as late as possible, so that they close only briefly.
+    steps = [*handover, *objects] if any(step.kind == "network" for step in handover) else [*objects, *handover]
+    ids = _ids_after(objects, present)
+    for spec in ordered:
+        if (stored := services.get(spec.name)) is None:
+            steps.append(Create("service", spec))
+        else:
+            steps.append(Update("service", stored, spec, _with_ids(merged(spec, stored.spec), ids)))
+    return Plan(
+        steps,
+        pruned=[step for step in unused if step not in handover],
+        refusals=list(checks.refusals(stack, present, prune=prune)),
+        warnings=list(checks.warnings(stack, present)),
+        notes=list(checks.notes(stack, present)),
+    )
+
+
+def removals(stack: Stack, present: Present) -> list[Remove]:
+    """Removes what the files no longer name, services first. For an empty stack, that is everything. Volumes always stay.
+
+    Includes services that are being removed already, because the later steps must wait for them too."""
+    kinds: Sequence[Kind] = ("service", "network", "secret", "config")
+    return [Remove(kind, stored) for kind in kinds for stored in present.unused(stack, kind)]
+
+
+def _handover(
+    stack: Stack, ordered: Sequence[types.ServiceSpec], services: Mapping[str, types.Service], unused: Sequence[Remove]
+) -> Iterator[Step]:
+    """Frees the ports and subnets that the stack's old objects hold."""
+    networks = [
+        step
+        for step in unused
+        if step.kind == "network" and any(overlap(spec.subnet, step.stored.subnet) for spec in stack.networks)
+    ]
+    network_ids = {step.stored.id for step in networks}
+
+    def needed_ports(holder: types.Service, specs: Sequence[types.ServiceSpec]) -> set[PortKey]:
+        return {port for spec in specs for port, _ in port_conflicts(spec, [holder.spec])}
+
+    for step in unused:
+        if step.kind == "service" and (needed_ports(step.stored, ordered) or uses(step.stored.spec, network_ids)):
+            yield step
+    for place, spec in enumerate(ordered):
+        if (stored := services.get(spec.name)) is not None:
+            release = Release(stored, needed_ports(stored, ordered[:place]), network_ids)
+            if release.ports or release.stops_tasks:
+                yield release
+    yield from networks
+
+
+def _object_steps(stack: Stack, present: Present) -> Iterator[Step]:
+    """Creates and updates networks, volumes, secrets and configs."""
+    networks, volumes = present.by_name("network"), present.by_name("volume")
+    # Networks with a subnet come first, so that the managers do not choose that subnet for another one.
+    for network in sorted(stack.networks, key=lambda spec: not spec.subnet):
+        if network.name not in networks:
+            yield Create("network", network)
+    for volume in stack.volumes:
+        stored = volumes.get(volume.name)
+        spec = _merged_volume(volume, types.VolumeSpec() if stored is None else stored.spec)
+        if stored is None:
+            yield Create("volume", spec)
+        elif spec != stored.spec:
+            yield Update("volume", stored, spec, spec)
+    yield from _file_steps("secret", stack, present)
+    yield from _file_steps("config", stack, present)
+
+
+def _file_steps(kind: Kind, stack: Stack, present: Present) -> Iterator[Step]:
+    files = present.by_name(kind)
+    for spec in stack.specs(kind):
+        if (stored := files.get(spec.name)) is None:
+            yield Create(kind, spec)
+            continue
+        result = deepcopy(spec)
+        result.data = stored.spec.data
+        same = (kind, spec.name) in present.same_content and spec.template_driver == stored.spec.template_driver
+        if (update := Update(kind, stored, spec, result, new_version=not same)).is_change:
+            yield update
+
+
+def _merged_volume(spec: types.VolumeSpec, stored: types.VolumeSpec) -> types.VolumeSpec:
+    """Copies and backups protect data, so they continue if the files no longer mention them."""
+    made = deepcopy(spec)
+    if stored.backups.target and not spec.backups.target:
+        made.backups.CopyFrom(stored.backups)
+    if not spec.HasField("copies"):
+        made.copies.CopyFrom(stored.copies)
+    if not made.copies.count:
+        made.ClearField("copies")
+    return made
+
+
+def merged(spec: types.ServiceSpec, stored: types.ServiceSpec, *, keep_digest: bool = True) -> types.ServiceSpec:
+    """Adds the stored settings that Compose files lack. `keep_digest`: an unchanged tag still means the same image."""
+    made = deepcopy(spec)
+    made.task.force_update = stored.task.force_update
+    old, new, placement = stored.task.container, made.task.container, stored.task.placement
+    if new.image == old.image and keep_digest:
+        new.image_digest = old.image_digest
+        if placement.platforms:
+            made.task.placement.platforms.extend(placement.platforms)
+    # An empty placement and a missing one compare unequal, so a switch between them would replace the tasks.
+    if stored.task.HasField("placement") and not placement.ByteSize():
+        made.task.placement.SetInParent()
+    if new.image == old.image and BUILT in old.labels and BUILT not in new.labels:
+        new.labels[BUILT] = old.labels[BUILT]  # the image was not built this time
+    return made
+
+
+def _ids_after(steps: Sequence[Step], present: Present) -> dict[tuple[Kind, str], str]:
+    """The ids by kind and name after the steps. The id of a new object or version is not known yet, so it is empty."""
+    kinds: Sequence[Kind] = ("network", "volume", "secret", "config")
+    ids = {(kind, one.spec.name): one.id for kind in kinds for one in present.objects(kind)}
+    for step in steps:
+        if isinstance(step, Create) or (isinstance(step, Update) and step.new_version):
+            ids[step.kind, step.spec.name] = ""
+    return ids
+
+
+def _with_ids(spec: types.ServiceSpec, ids: Mapping[tuple[Kind, str], str]) -> types.ServiceSpec:
+    """Fills in the ids of the objects that the spec names, as the managers do when they store it."""
+    container = spec.task.container
+    for config in spec.task.networks:
+        config.network = ids.get(("network", config.network)) or config.network
+    for mount in container.mounts:
+        if mount.type == types.MOUNT_TYPE_VOLUME and ("volume", mount.source) in ids:
+            mount.declared.id, mount.declared.name = ids["volume", mount.source], mount.source
+    for secret in container.secrets:
+        secret.id = ids.get(("secret", secret.name), "")
+    for file in container.configs:
+        file.id = ids.get(("config", file.name), "")
+    return spec
