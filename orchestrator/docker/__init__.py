@@ -1,6 +1,8 @@
-"""Docker's words, so that Docker's programs and a swarm understand each other.
+"""Translates between our protobuf messages and Docker's JSON and flags. No I/O; imports only `swarm`.
 
-`table` has all settings of services and containers, `parts` and `container_parts` say how each value is written.
-`service_spec` and `container_spec` translate whole specs in both directions, `containers` shows single containers, and
-`loose` reads JSON as Docker does.
+* Specs: `table` lists the settings of services and containers, and `parts` and `container_parts` convert their values.
+  `service_spec`, `container_spec` and `swarm_specs` read whole requests. `run_settings` and `mount_syntax` read flags.
+* Objects: `containers` (tasks and standalone containers alike), `usage`, `exec`, `files`, `images`, `networks`, `volumes`,
+  `events` and `swarm_objects`.
+* Formats: `loose` parses JSON as Go does; `times`, `credentials`, and `buildkit` for builds.
 """

@@ -1,4 +1,4 @@
-"""The parts of single containers that services do not have, or write in another way. See `parts`."""
+"""Codecs for the settings that only standalone containers have, or that services write differently. See `parts`."""
 
 from __future__ import annotations
 

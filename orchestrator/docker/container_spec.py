@@ -1,4 +1,4 @@
-"""The settings of a single container, between our message and the body that clients send to create it."""
+"""Converts a standalone container's spec to and from the body of Docker's create request."""
 
 from __future__ import annotations
 
@@ -18,24 +18,24 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import mount_syntax
 from orchestrator.docker.loose import Loose, parse, put, taken
-from orchestrator.docker.parts import Json, refuse_unknown, says_something, understood
+from orchestrator.docker.parts import Json, is_set, parsing, refuse_unknown
 from orchestrator.docker.table import CONTAINER_FIELDS, assign, value_at
 
 BRIDGE = "bridge"
 NO_NEW_PRIVILEGES = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")
 UNCONFINED_PATHS = "systempaths=unconfined"
 RESTARTS = ("", "no", "on-failure", "always", "unless-stopped")
-# What has no meaning here, by its path in lower case. Clients send some of it always.
+# Fields without effect, by their paths in lower case. Clients always send some of them.
 _IGNORED = (
     *("attachstdin", "attachstdout", "attachstderr", "argsescaped", "onbuild", "shell"),
     *("name", "platform"),  # dockerode repeats the query in the body
     *(f"hostconfig.{name}" for name in ("containeridfile", "consolesize", "annotations")),
 )
-_OF_ENDPOINTS = (  # clients return what they have read
+_READ_ONLY_ENDPOINT_FIELDS = (  # clients return what they have read
     *("networkid", "endpointid", "gateway", "ipaddress", "ipprefixlen", "ipv6gateway", "globalipv6address"),
     *("globalipv6prefixlen", "dnsnames", "gwpriority"),
 )
-_USUAL = {  # values that say the same as nothing
+_DEFAULTS = {  # values that equal an unset field
     "UsernsMode": ("host",),
     "Runtime": ("runc", "io.containerd.runc.v2"),
     "Isolation": ("default",),
@@ -49,8 +49,8 @@ _DISCARDED = (
 
 
 def read_container(document: Loose) -> containers.LocalContainerSpec:
-    """Raises InvalidArgument for what cannot be done."""
-    with understood("the container"):
+    """Raises InvalidArgument for invalid and unsupported settings."""
+    with parsing("the container"):
         text = json.dumps(document)
         rest: Loose = parse(text.encode())
         _normalize(rest)
@@ -59,14 +59,14 @@ def read_container(document: Loose) -> containers.LocalContainerSpec:
     if not spec.task.container.image:
         raise InvalidArgument("no image is named")
     for field in CONTAINER_FIELDS:
-        with understood(field.json):
+        with parsing(field.json):
             value = taken(rest, field.json)
-            if says_something(value) and value != 0:
+            if is_set(value) and value != 0:
                 assign(spec, field.path, field.codec.read(value))
             elif value == 0 and field.json == "StopTimeout":
                 spec.task.container.stop_grace_period.SetInParent()
     host = Loose(rest.pop("HostConfig") or {})
-    with understood("the mounts"):
+    with parsing("the mounts"):
         volumes = mount_syntax.mounts_of(host.pop("Binds") or (), host.pop("Tmpfs") or {}, rest.pop("Volumes") or {})
         mounted = {mount.target.rstrip("/") for mount in spec.task.container.mounts}
         spec.task.container.mounts.extend(one for one in volumes if one.source or one.target.rstrip("/") not in mounted)
@@ -74,11 +74,11 @@ def read_container(document: Loose) -> containers.LocalContainerSpec:
         for mount in spec.task.container.mounts:
             if driver and mount.type == types.MOUNT_TYPE_VOLUME:
                 mount.volume.spec.driver = driver
-    with understood("HostConfig.MemorySwap"):
+    with parsing("HostConfig.MemorySwap"):
         _read_swap(spec, host.pop("MemorySwap") or 0, host.pop("MemorySwappiness"))
-    with understood("HostConfig.SecurityOpt"):
+    with parsing("HostConfig.SecurityOpt"):
         _read_security(spec, host)
-    with understood("the networks"):
+    with parsing("the networks"):
         _read_networks(spec, host, rest)
     _check(spec)
     refuse_unknown({**rest, "HostConfig": host}, _IGNORED)
@@ -98,7 +98,7 @@ def _normalize(body: Loose) -> None:
         body["Entrypoint"], body["Cmd"] = command, None
     elif entrypoint == [""]:
         raise InvalidArgument("no command specified")
-    for key, usual in _USUAL.items():
+    for key, usual in _DEFAULTS.items():
         if host.get(key) in usual:
             host.pop(key)
     for key in _DISCARDED:
@@ -106,13 +106,13 @@ def _normalize(body: Loose) -> None:
 
 
 def discarded(document: Loose) -> list[str]:
-    """A sentence for each limit that somebody asked for and that is not set."""
+    """A warning for each requested limit that is not applied."""
     host = document.get("HostConfig") or Loose()
     return [f"{key} is not supported and was ignored" for key in _DISCARDED if host.get(key)]
 
 
 def _read_swap(spec: containers.LocalContainerSpec, total: int, swappiness: int | None) -> None:
-    """Docker counts the memory with the swap."""
+    """Docker's value is the sum of memory and swap."""
     limits = spec.task.limits
     if total < 0:
         limits.swap_bytes = -1
@@ -133,7 +133,9 @@ def _read_security(spec: containers.LocalContainerSpec, host: Loose) -> None:
         elif option not in ("no-new-privileges:false", "no-new-privileges=false"):
             spec.host.security_options.append(option)
     hidden = [host.pop(key) for key in ("MaskedPaths", "ReadonlyPaths")]
-    if [] in hidden and UNCONFINED_PATHS not in spec.host.security_options:  # so the CLI writes it
+    if (
+        [] in hidden and UNCONFINED_PATHS not in spec.host.security_options
+    ):  # Docker's CLI sends that option as empty lists
         spec.host.security_options.append(UNCONFINED_PATHS)
 
 
@@ -155,8 +157,8 @@ def _read_networks(spec: containers.LocalContainerSpec, host: Loose, rest: Loose
         if spec.ports and mode not in PREDEFINED_NETWORKS:
             raise InvalidArgument("conflicting options: port publishing and the container type network mode")
         return
-    for name, wishes in wanted.items():
-        made = read_endpoint(name, wishes)
+    for name, endpoint in wanted.items():
+        made = read_endpoint(name, endpoint)
         if name != mode or made.ByteSize() > containers.LocalEndpointSpec(network=name).ByteSize():
             spec.endpoints.append(made)
     if links := host.pop("Links") or ():
@@ -168,8 +170,8 @@ def _read_networks(spec: containers.LocalContainerSpec, host: Loose, rest: Loose
 
 
 def read_endpoint(network: str, settings: Loose) -> containers.LocalEndpointSpec:
-    """How a container takes part in a network. Raises InvalidArgument."""
-    with understood(f"the network {network}"):
+    """A container's settings for one network. Raises InvalidArgument."""
+    with parsing(f"the network {network}"):
         rest = copy.deepcopy(settings)
         made = containers.LocalEndpointSpec(
             network=network,
@@ -181,12 +183,12 @@ def read_endpoint(network: str, settings: Loose) -> containers.LocalEndpointSpec
             mac=rest.pop("MacAddress") or "",
         )
         rest.pop("DriverOpts")  # there are no options that the driver would know
-        refuse_unknown(rest, _OF_ENDPOINTS)
+        refuse_unknown(rest, _READ_ONLY_ENDPOINT_FIELDS)
     return made
 
 
 def _check(spec: containers.LocalContainerSpec) -> None:
-    """What services and single containers have in common obeys the same rules."""
+    """Settings that services have too get the same checks."""
     container = spec.task.container
     container.env[:] = [text for text in container.env if "=" in text]  # the others have no value on the client's host
     if spec.task.log.name and spec.task.log.name not in OPTIONS:
@@ -213,19 +215,19 @@ def _check(spec: containers.LocalContainerSpec) -> None:
         raise InvalidArgument("can't create 'AutoRemove' container with restart policy")
 
 
-def _with_dockers_name(complaint: str) -> str:
+def _with_dockers_name(message: str) -> str:
     """`task.limits.memory_bytes: …` becomes `HostConfig.Memory: …`."""
     for field in CONTAINER_FIELDS:
-        if complaint.startswith(tuple(field.path + end for end in ":[.")):
-            return field.json + complaint.removeprefix(field.path)
-    return complaint
+        if message.startswith(tuple(field.path + end for end in ":[.")):
+            return field.json + message.removeprefix(field.path)
+    return message
 
 
-# ------------------------------------------------------------------------------------------------------------ and back
+# ------------------------------------------------------------------------------------------------------------- to JSON
 
 
 def sent_document(spec: containers.LocalContainerSpec) -> Loose:
-    """The body that makes such a container: as a client sent it, else in the shortest way."""
+    """The container's create request: as the client sent it, or else a minimal one."""
     made: Loose = parse((spec.document or json.dumps(shown_container(spec))).encode())
     return made
 
@@ -264,12 +266,12 @@ def asked_addresses(one: containers.LocalEndpointSpec) -> Json:
 
 
 def changed_container(spec: containers.LocalContainerSpec, changes: Loose) -> containers.LocalContainerSpec:
-    """After `docker update`, whose body has limits and the restart policy, as `HostConfig` has them."""
+    """The spec after `docker update`, whose body has the limits and the restart policy of `HostConfig`."""
     document = sent_document(spec)
     host = document.get("HostConfig") or Loose()
     spelled = {key.lower(): key for key in host}
     for key, value in changes.items():
-        if says_something(value) and value != 0 and not (key.lower() == "restartpolicy" and not value.get("Name")):
+        if is_set(value) and value != 0 and not (key.lower() == "restartpolicy" and not value.get("Name")):
             host[key if key in host else spelled.get(key.lower(), key)] = value
     document[document.key("HostConfig")] = host
     return read_container(document)

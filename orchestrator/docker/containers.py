@@ -26,7 +26,7 @@ from orchestrator.docker import mount_syntax
 from orchestrator.docker.container_spec import BRIDGE, asked_addresses, sent_document
 from orchestrator.docker.images import as_typed
 from orchestrator.docker.loose import Loose, taken
-from orchestrator.docker.parts import Json, understood
+from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker.times import human_duration, moment, when
 
 ANYWHERE = "0.0.0.0"
@@ -59,7 +59,7 @@ HOST_CONFIG: Json = {
     "ReadonlyPaths": None,
 }  # fmt: skip
 HOST_CONFIG_IF_SET = ("Mounts", "Tmpfs", "Sysctls", "StorageOpt", "Init", "Annotations")
-_UNADDRESSED: Json = {"IPv6Gateway": "", "GlobalIPv6Address": "", "GlobalIPv6PrefixLen": 0}
+_NO_IPV6: Json = {"IPv6Gateway": "", "GlobalIPv6Address": "", "GlobalIPv6PrefixLen": 0}
 
 
 def docker_id(each: containers.LocalContainer) -> str:
@@ -97,7 +97,7 @@ def command_text(words: Iterable[str]) -> str:
 
 
 def labels_of(each: containers.LocalContainer) -> dict[str, str]:
-    """The image's, and its own."""
+    """The image's labels, overridden by the container's."""
     return {**(_image_config(each).get("Labels") or {}), **each.spec.task.container.labels}
 
 
@@ -176,7 +176,7 @@ def chosen(
 ) -> list[containers.LocalContainer]:
     """The containers that a client wants to see, the newest first. Raises InvalidArgument.
 
-    Without `all_`, a filter for a state or a `limit`, only those that run."""
+    Without `all_`, a filter for a state or a `limit`, only running ones."""
     for state in filters.get("status", ()):
         if state not in STATES:
             raise InvalidArgument(f"invalid filter 'status={state[:80]}': write one of {', '.join(STATES)}")
@@ -184,9 +184,9 @@ def chosen(
     newest = sorted(found, key=lambda each: each.created_at.ToNanoseconds(), reverse=True)
     made = {name: each.created_at.ToNanoseconds() for each in newest for name in (each.name, each.id)}
     wants_all = all_ or limit > 0 or bool(filters.keys() & {"status", "exited", "before", "since"})
-    with understood("filters"):
-        fitting = [each for each in newest if (wants_all or is_up(each)) and _is_wanted(each, filters, made, now)]
-    return fitting[: limit if limit > 0 else None]
+    with parsing("filters"):
+        matching = [each for each in newest if (wants_all or is_up(each)) and _is_wanted(each, filters, made, now)]
+    return matching[: limit if limit > 0 else None]
 
 
 def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[str, int], now: float) -> bool:
@@ -212,7 +212,7 @@ def _is_wanted(each: containers.LocalContainer, filters: Filters, made: Mapping[
         }.__contains__,
         "volume": {place for mount in each.mounts for place in (mount.name, mount.source, mount.target)}.__contains__,
         "health": lambda health: health == (_health_word(each) or "none"),
-        "is-task": lambda answer: is_true(answer) == ("com.docker.swarm.task.id" in labels),
+        "is-task": lambda word: is_true(word) == ("com.docker.swarm.task.id" in labels),
         "node": {labels.get(NODE_NAME), labels.get("com.docker.swarm.node.id")}.__contains__,
         "before": lambda reference: created < created_at(reference),
         "since": lambda reference: created > created_at(reference),
@@ -284,7 +284,7 @@ def _completed(document: Mapping[str, Any], defaults: Json, if_set: Iterable[str
 def _host_config(spec: containers.LocalContainerSpec, document: Loose) -> Json:
     host = document.get("HostConfig") or Loose()
     found = _completed(host, HOST_CONFIG, HOST_CONFIG_IF_SET)
-    if found["Links"]:  # somebody may have removed one
+    if found["Links"]:  # a user may have removed one
         found["Links"] = [link for link in found["Links"] if any(link in one.links for one in spec.endpoints)] or None
     found["ShmSize"] = found["ShmSize"] or HOST_CONFIG["ShmSize"]
     found["NetworkMode"] = BRIDGE if found["NetworkMode"] == "default" else found["NetworkMode"]
@@ -296,7 +296,7 @@ def _host_config(spec: containers.LocalContainerSpec, document: Loose) -> Json:
 
 
 def _config(each: containers.LocalContainer, document: Loose) -> Json:
-    """What the container was made with: the settings of the request over those of the image."""
+    """The image's configuration, overridden by the settings of the create request."""
     found, image = _completed(document, CONFIG, CONFIG_IF_SET), Loose(_image_config(each))
     own = {text.partition("=")[0] for text in found["Env"]}
     found["Env"] = [*found["Env"], *(text for text in image.get("Env") or () if text.partition("=")[0] not in own)]
@@ -336,7 +336,7 @@ def _health(health: containers.LocalHealth) -> Json:
 
 
 def _mounts(each: containers.LocalContainer) -> list[Json]:
-    """Without those that somebody asked for as `--tmpfs`."""
+    """As in Docker, this omits the mounts of `--tmpfs`."""
     host = sent_document(each.spec).get("HostConfig") or Loose()
     modes, temporary = mount_syntax.modes(host.get("Binds") or ()), host.get("Tmpfs") or {}
     for one in each.spec.task.container.mounts:
@@ -363,7 +363,7 @@ def _mounts(each: containers.LocalContainer) -> list[Json]:
 
 def _network_settings(each: containers.LocalContainer) -> Json:
     networks = _networks(each)
-    usual: Json = networks.get(BRIDGE, {})
+    bridge: Json = networks.get(BRIDGE, {})
     ports: Json = {f"{number}/{protocol}": None for number, protocol in sorted(_exposed(each))} if is_up(each) else {}
     for port in each.ports:
         key = f"{port.container_port}/{port.protocol or 'tcp'}"
@@ -381,30 +381,30 @@ def _network_settings(each: containers.LocalContainer) -> Json:
         "LinkLocalIPv6PrefixLen": 0,
         "SecondaryIPAddresses": None,
         "SecondaryIPv6Addresses": None,
-        "EndpointID": usual.get("EndpointID", ""),
-        "Gateway": usual.get("Gateway", ""),
-        "IPAddress": usual.get("IPAddress", ""),
-        "IPPrefixLen": usual.get("IPPrefixLen", 0),
-        "MacAddress": usual.get("MacAddress", ""),
-        **_UNADDRESSED,
+        "EndpointID": bridge.get("EndpointID", ""),
+        "Gateway": bridge.get("Gateway", ""),
+        "IPAddress": bridge.get("IPAddress", ""),
+        "IPPrefixLen": bridge.get("IPPrefixLen", 0),
+        "MacAddress": bridge.get("MacAddress", ""),
+        **_NO_IPV6,
         "Networks": networks,
     }
 
 
 def _networks(each: containers.LocalContainer) -> Json:
-    """Those of the container's last run, and those that it will have."""
+    """The networks of the container's last run, and those that it joins at its next start."""
     mode = each.spec.network_mode or BRIDGE
     asked = {one.network: one for one in each.spec.endpoints}
     wanted = [*([] if mode.startswith("container:") else [mode]), *asked]
     known = {name for one in each.endpoints for name in (one.network, one.network_id)}
-    coming = [containers.LocalEndpoint(network=name) for name in dict.fromkeys(wanted) if name not in known]
+    pending = [containers.LocalEndpoint(network=name) for name in dict.fromkeys(wanted) if name not in known]
     sent = taken(sent_document(each.spec), "NetworkingConfig.EndpointsConfig") or {}
     return {
         one.network: _endpoint(
             one, asked.get(one.network) or asked.get(one.network_id) or containers.LocalEndpointSpec()
         )
         | {"DriverOpts": (sent.get(one.network) or Loose()).get("DriverOpts")}
-        for one in (*each.endpoints, *coming)
+        for one in (*each.endpoints, *pending)
     }
 
 

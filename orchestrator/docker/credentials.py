@@ -1,4 +1,4 @@
-"""Reads logins for registries, as Docker's clients send them."""
+"""Reads the registry credentials that Docker's clients send. Pure."""
 
 from __future__ import annotations
 
@@ -12,18 +12,20 @@ from swarm.v1.types_pb2 import LoginSpec
 from orchestrator.docker.loose import parse
 
 
-def login_in_header(header: str, image: str) -> LoginSpec | None:
-    """The login in `X-Registry-Auth`, which clients send for an image. None if there is none.
+def credentials_for_image(header: str, image: str) -> LoginSpec | None:
+    """The credentials in `X-Registry-Auth`, which clients send for an image. None if there are none.
 
     Like Docker, this ignores a header that it cannot read. Clients send one for public images as well."""
-    return login_in(_unpacked(header), registry_of(image))
+    return read_credentials(_unpacked(header), registry_of(image))
 
 
-def logins_in(header: str) -> list[LoginSpec]:
-    """The logins in `X-Registry-Config`, which clients send for a build: one for each registry."""
+def credentials_for_build(header: str) -> list[LoginSpec]:
+    """The credentials in `X-Registry-Config`, which clients send for a build, for each registry."""
     found = _unpacked(header)
     logins = (
-        [login_in(fields, registry_name(name)) for name, fields in found.items()] if isinstance(found, dict) else []
+        [read_credentials(fields, registry_name(name)) for name, fields in found.items()]
+        if isinstance(found, dict)
+        else []
     )
     return [login for login in logins if login is not None]
 
@@ -37,8 +39,8 @@ def _unpacked(header: str) -> Any:
         return None
 
 
-def login_in(fields: Any, registry: str) -> LoginSpec | None:
-    """The login in Docker's `AuthConfig`. If that names no registry, the login is for `registry`."""
+def read_credentials(fields: Any, registry: str) -> LoginSpec | None:
+    """The credentials in Docker's `AuthConfig`. If that names no registry, they are for `registry`."""
     if not isinstance(fields, dict):
         return None
     server = fields.get("serveraddress")

@@ -1,4 +1,4 @@
-"""Events of a node as Docker's JSON has them. Pure."""
+"""A node's events in Docker's JSON. Pure."""
 
 from __future__ import annotations
 
@@ -8,27 +8,14 @@ from swarm.v1 import containers_pb2 as containers
 from orchestrator.docker.parts import Json
 
 FILTERS = (
-    *(
-        "container",
-        "daemon",
-        "event",
-        "image",
-        "label",
-        "network",
-        "node",
-        "plugin",
-        "scope",
-        "service",
-        "type",
-        "volume",
-    ),
+    *("container", "daemon", "event", "image", "label", "network", "node", "plugin", "scope", "service", "type", "volume"),
     *("config", "secret"),
-)
+)  # fmt: skip
 _TYPES = ("container", "image", "network", "volume")
 
 
 def shown_event(event: containers.LocalEvent) -> Json:
-    """`status`, `id` and `from` are of older versions; some clients still read them."""
+    """`status`, `id` and `from` come from older API versions; some clients still read them."""
     old = {"status": event.action, "id": event.id} if event.type in ("container", "image") else {}
     if event.type == "container":
         old["from"] = event.attributes.get("image", "")
@@ -44,7 +31,7 @@ def shown_event(event: containers.LocalEvent) -> Json:
 
 
 def is_wanted(event: containers.LocalEvent, filters: Filters) -> bool:
-    """`event=health_status` fits `health_status: healthy`."""
+    """`event=health_status` matches `health_status: healthy`."""
     name = event.attributes.get("name", "")
 
     def names(kind: str, word: str) -> bool:

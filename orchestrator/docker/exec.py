@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarm.errors import InvalidArgument
 from swarm.v1 import inside_pb2 as inside
 
-from orchestrator.docker.parts import Json, refuse_unknown, understood
+from orchestrator.docker.parts import Json, parsing, refuse_unknown
 
 _KNOWN = {
     "container",  # docker-py repeats the name that is in the path
@@ -26,7 +26,7 @@ _KNOWN = {
 
 def read_exec(body: Json) -> inside.Opening:
     """Raises InvalidArgument."""
-    with understood("the command"):
+    with parsing("the command"):
         refuse_unknown(body, _KNOWN)
         opening = inside.Opening(
             stdin=bool(body.get("AttachStdin")),

@@ -1,4 +1,4 @@
-"""Images as Docker's JSON has them, and the progress of pulls, pushes and builds. Pure.
+"""Images in Docker's JSON, and the progress of pulls, pushes and builds. Pure.
 
 The node knows images by their full names. Docker's clients use short ones: `alpine` for `docker.io/library/alpine`, or for what
 the swarm's default registry has under this name.
@@ -17,7 +17,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker.loose import Loose
-from orchestrator.docker.parts import Json, understood
+from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker.times import NEVER, moment, when
 
 PUBLIC = "docker.io/"
@@ -26,19 +26,19 @@ NO_NAME = "<none>:<none>"
 
 
 def short_name(name: str, default_registry: str) -> str:
-    """`alpine:latest`, as somebody typed it."""
+    """`alpine:latest`, as a user writes it."""
     if default_registry:
         return name.removeprefix(f"{default_registry}/")
     return name.removeprefix(PUBLIC).removeprefix("library/") if name.startswith(PUBLIC) else name
 
 
 def as_typed(name: str) -> str:
-    """Clients write out the name of Docker Hub, whatever registry is the default one."""
+    """Removes Docker Hub's name, which clients add even if another registry is the default."""
     return short_name(name.removeprefix("index."), "")
 
 
 def tagged(name: str, tag: str) -> str:
-    """From the two parts that clients send. A tag may be a digest."""
+    """Joins the two parts that clients send. A tag may be a digest."""
     if not tag or "@" in name:
         return as_typed(name)
     return f"{as_typed(name)}{'@' if ':' in tag else ':'}{tag}"
@@ -148,7 +148,7 @@ def chosen(
         }
         return has_reference(patterns, references) and matches(filters, fits, image.labels)
 
-    with understood("filters"):
+    with parsing("filters"):
         return [image for image in newest if is_wanted(image)]
 
 
@@ -160,7 +160,7 @@ def _references(image: node.ImageInfo, default_registry: str) -> set[str]:
 # ----------------------------------------------------------------------------------------------------------- progress
 
 _BLOB = re.compile(r"Copying blob (?:sha256:)?([0-9a-f]{12})[0-9a-f]*(.*)")
-_WITHOUT_NEWS = (
+_HIDDEN_LINES = (
     *("Trying to pull", "Getting image source", "Copying config", "Writing manifest", "Storing signatures"),
     "sha256:",  # the id of the image
 )
@@ -172,7 +172,7 @@ _STEP = re.compile(r"STEP ([0-9]+)(?:/([0-9]+))?: (.*)")
 
 
 def line_of(document: Json) -> bytes:
-    """As it is in a stream."""
+    """One line of a JSON stream."""
     return json.dumps(document).encode() + b"\r\n"
 
 
@@ -182,7 +182,7 @@ def failure(sentence: str, code: int = 0) -> bytes:
 
 
 def transferred(lines: Iterable[str], *, push: bool = False) -> Iterator[Json]:
-    """Translates what the node says of the layers of an image."""
+    """Translates the node's progress lines for the layers of an image."""
     begun, done = ("Preparing", "Pushed") if push else ("Pulling fs layer", "Pull complete")
     for line in lines:
         blob = _BLOB.fullmatch(line)
@@ -192,13 +192,13 @@ def transferred(lines: Iterable[str], *, push: bool = False) -> Iterator[Json]:
             yield {"status": status, "progressDetail": {}, "id": blob[1]}
             if not skipped:
                 yield {"status": done, "progressDetail": {}, "id": blob[1]}
-        elif not line.startswith(_WITHOUT_NEWS):
+        elif not line.startswith(_HIDDEN_LINES):
             yield {"status": line}
 
 
 def build_step(line: str, *, stderr: bool = False) -> str:
-    """What a client reads instead of a line of the node: `STEP 1/3: FROM alpine` → `Step 1/3 : FROM alpine`. Empty if it
-    reads nothing. Error output is red."""
+    """Translates a line of the node's build output: `STEP 1/3: FROM alpine` → `Step 1/3 : FROM alpine`. Empty if the line
+    is hidden. Error output is red."""
     found = _STEP.fullmatch(line)
     if found is not None:
         return f"Step {found[1]}/{found[2] or found[1]} : {found[3]}\n"

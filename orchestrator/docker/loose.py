@@ -14,7 +14,7 @@ _STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
 
 class Loose(dict[str, Any]):
-    """Finds a key also if it is written in another case. An exact match comes first, so labels stay apart."""
+    """A dict whose lookups ignore case. An exact match comes first, so labels stay apart."""
 
     def key(self, name: str) -> str:
         return name if name in self else next((key for key in self if key.lower() == name.lower()), name)
@@ -29,7 +29,7 @@ class Loose(dict[str, Any]):
         return super().get(self.key(name), default)
 
     def pop(self, name: str, default: Any = None, /) -> Any:
-        """Unlike that of `dict`, it raises nothing."""
+        """Unlike `dict.pop`, it never raises KeyError."""
         return super().pop(self.key(name), default)
 
 
@@ -68,7 +68,7 @@ def read_body(content: bytes) -> Loose:
 
 
 def _count_values(text: bytes) -> int:
-    """Too many if strings contain these signs."""
+    """An upper bound: these characters also count inside strings."""
     return sum(map(text.count, (b",", b"[", b"{")))
 
 

@@ -12,8 +12,18 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.docker.parts import Json, propagation
 
 _PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
-_WITHOUT_EFFECT = ("rw", "z", "Z", "cached", "delegated", "consistent", "default")  # no labels of SELinux here
-_OF_TMPFS = ("rw", "noexec", "nosuid", "nodev", "async", "relatime", "noatime", "nodiratime", "strictatime")
+_WITHOUT_EFFECT = ("rw", "z", "Z", "cached", "delegated", "consistent", "default")  # there are no SELinux labels
+_IGNORED_TMPFS_OPTIONS = (
+    "rw",
+    "noexec",
+    "nosuid",
+    "nodev",
+    "async",
+    "relatime",
+    "noatime",
+    "nodiratime",
+    "strictatime",
+)
 
 
 def bind(text: str) -> types.Mount:
@@ -57,7 +67,7 @@ def tmpfs(target: str, options: str) -> types.Mount:
             made.tmpfs_exec = True
         elif option == "ro":
             made.read_only = True
-        elif option not in _OF_TMPFS:
+        elif option not in _IGNORED_TMPFS_OPTIONS:
             raise InvalidArgument(f"the tmpfs {target[:200]}: the option {option[:80]!r} is not known")
     return made
 
@@ -74,5 +84,5 @@ def mounts_of(binds: Iterable[str], temporary: Json, anonymous: Json) -> Iterato
 
 
 def modes(binds: Iterable[str]) -> dict[str, str]:
-    """The options as somebody wrote them, by target."""
+    """The options as the user wrote them, by target."""
     return {parts[1]: parts[2] for parts in (text.split(":") for text in binds) if len(parts) == 3}

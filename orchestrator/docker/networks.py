@@ -13,7 +13,7 @@ from swarm.specs.networks import BUILTIN
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.loose import Loose, taken
-from orchestrator.docker.parts import Json, refuse_unknown, understood
+from orchestrator.docker.parts import Json, parsing, refuse_unknown
 from orchestrator.docker.times import moment, when
 
 FILTERS = ("name", "id", "label", "driver", "scope", "type", "dangling")
@@ -24,7 +24,7 @@ _IGNORED = ("checkduplicate", "scope", "ingress", "configonly", "ipam.driver", "
 
 def read_network(document: Loose) -> containers.LocalNetworkSpec:
     """Raises InvalidArgument."""
-    with understood("the network"):
+    with parsing("the network"):
         rest = copy.deepcopy(document)
         ranges = taken(rest, "IPAM.Config") or ()
         ipv6 = [one for one in ranges if ":" in (one.get("Subnet") or "")]
@@ -68,7 +68,7 @@ def _shown_pool(pool: containers.LocalNetworkSpec | containers.AddressPool) -> J
 
 
 def shown_network(each: containers.LocalNetwork, users: Mapping[str, containers.LocalContainer] | None = None) -> Json:
-    """`users`: the containers of the node, by id; lists go without them."""
+    """`users`: the containers of the node, by id; lists omit them."""
     spec = each.spec
     return {
         "Name": spec.name,

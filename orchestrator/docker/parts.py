@@ -1,4 +1,4 @@
-"""The parts of service specs, and how each is written in the swarm's messages and in Docker's JSON."""
+"""Codecs that convert the parts of a service spec between protobuf and Docker's JSON, and the check for unknown fields."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from swarm.specs.values import Choice
 from swarm.v1 import types_pb2 as types
 
 Json = dict[str, Any]
-BOX = "TaskTemplate.ContainerSpec"
+CONTAINER_SPEC = "TaskTemplate.ContainerSpec"
 # Settings of services that change nothing here if they have these values. Clients read them back.
 WITHOUT_EFFECT = {
-    f"{BOX}.Isolation": "default",
-    f"{BOX}.OpenStdin": True,  # services have no standard input
-    f"{BOX}.Privileges.SELinuxContext.Disable": True,  # containers have no labels of SELinux
+    f"{CONTAINER_SPEC}.Isolation": "default",
+    f"{CONTAINER_SPEC}.OpenStdin": True,  # services have no standard input
+    f"{CONTAINER_SPEC}.Privileges.SELinuxContext.Disable": True,  # containers have no SELinux labels
 }
-# Fields that clients send without a meaning, or that the swarm finds out by itself.
+# Values that clients send and that have no effect, or that the swarm determines itself.
 MEANINGLESS: dict[str, tuple[Any, ...]] = {
     "TaskTemplate.Runtime": ("container",),
     "BindOptions.Propagation": ("rprivate", "private"),  # of a mount
@@ -32,15 +32,14 @@ MEANINGLESS: dict[str, tuple[Any, ...]] = {
 
 
 class Codec(NamedTuple):
-    """Converts the value of a field. `read` gets what the JSON says."""
+    """Converts the value of a field. `read` gets the JSON value."""
 
     show: Callable[[Any], Any]
     read: Callable[[Any], Any]
 
 
 def messages(show: Callable[[Any], Json], read: Callable[[Json], Message]) -> Codec:
-    """A list of messages. `show` writes back what `read` has understood. If something is missing there, the request
-    is refused."""
+    """A list of messages. A request is refused if `show` does not reproduce a field that `read` got."""
 
     def read_all(values: Iterable[Json]) -> Iterator[Message]:
         for value in values:
@@ -52,8 +51,8 @@ def messages(show: Callable[[Any], Json], read: Callable[[Json], Message]) -> Co
 
 
 @contextmanager
-def understood(what: str) -> Iterator[None]:
-    """Turns errors about the types of a client's values into InvalidArgument with the name of the part."""
+def parsing(what: str) -> Iterator[None]:
+    """Turns type and range errors in a client's values into InvalidArgument that names `what`."""
     try:
         yield
     except InvalidArgument as error:
@@ -110,8 +109,8 @@ def _read_port(port: Json) -> types.PortConfig:
     )
 
 
-def file_reference(kind: str, home: str) -> Codec:
-    """A secret or config as a file. `home` is where files are without a path."""
+def file_reference(kind: str, directory: str) -> Codec:
+    """A secret or config as a file. Relative paths are below `directory`."""
 
     def show(used: types.FileReference) -> Json:
         file = {
@@ -128,7 +127,7 @@ def file_reference(kind: str, home: str) -> Codec:
         return types.FileReference(
             id=used.get(f"{kind}ID", ""),
             name=name,
-            target=target if target.startswith("/") or target == name else f"{home}{target}",
+            target=target if target.startswith("/") or target == name else f"{directory}{target}",
             uid=int(file.get("UID") or 0),
             gid=int(file.get("GID") or 0),
             mode=file.get("Mode", 0),
@@ -189,7 +188,7 @@ def _read_mount(mount: Json) -> types.Mount:
 
 
 def propagation(word: str | None) -> str:
-    """Of a bind mount. Empty if it is as usual: nothing that is mounted later is passed on."""
+    """The propagation mode of a bind mount. Empty for the default, which is private."""
     return "" if word in (None, "", "private", "rprivate") else str(word)
 
 
@@ -250,11 +249,11 @@ SPREAD = Codec(
 )
 
 
-# ---------------------------------------------------------------------------------------------- what nobody understands
+# ------------------------------------------------------------------------------------------------------ unknown fields
 
 
-def says_something(value: Any) -> bool:
-    """0 does, as the parallelism of updates."""
+def is_set(value: Any) -> bool:
+    """0 counts as set, for example as the parallelism of updates."""
     return value is not False and value not in (None, "", [], {})
 
 
@@ -263,7 +262,7 @@ def _leaves(document: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, 
         here = f"{path[:200]}.{key}" if path else key  # each value below a huge key would get a copy of it
         if isinstance(value, dict):
             yield from _leaves(value, here)
-        elif says_something(value) and value != 0:
+        elif is_set(value) and value != 0:
             yield here, value
 
 

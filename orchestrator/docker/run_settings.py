@@ -1,7 +1,7 @@
-"""The settings of containers that people run by hand, with the names of `docker run`.
+"""The settings of standalone containers, with the flags of `docker run`.
 
-What services have too comes from their declaration in `swarm.specs`. `spec` is a LocalContainerSpec here. Both kinds of spec
-have their `task` at the same place.
+Settings that services have too come from their declarations in `swarm.specs`. `spec` is a LocalContainerSpec here. Both
+kinds of spec have their `task` at the same place.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ LIMITS = {
 }
 _RENAMED = {"host": "add-host", "group": "group-add", "container-label": "label", **LIMITS}
 _SHORT = {"hostname": "h", "label": "l", "memory": "m"}
-_OTHERWISE = ("image", "args", "stop-grace-period", "no-new-privileges", "secret", "config")
+_NOT_INHERITED = ("image", "args", "stop-grace-period", "no-new-privileges", "secret", "config")
 _TASK = re.compile(r"(a|the) (tasks?|containers)\b")  # in the help of services' flags
 _ONE_OF_A_RANGE = re.compile(r"(?P<address>.*:)?(?P<range>[0-9]+-[0-9]+):(?P<target>[0-9]+(/\w+)?)")
 _RESTARTS = ("no", "on-failure", "always", "unless-stopped")
 
 
 class Size(Memory):
-    """Bytes, however few."""
+    """A number of bytes without the minimum of `Memory`."""
 
     def check(self, field: str, value: int) -> None:
         if value <= 0:
@@ -50,7 +50,7 @@ class Size(Memory):
 
 
 class Seconds(Text):
-    """A duration that people write as a number of seconds. A negative one means for ever."""
+    """A duration, also as a plain number of seconds. A negative one means no limit."""
 
     def parse(self, text: str, where: str) -> Any:
         found = re.fullmatch(r"(-?)([0-9]{1,9})", text)
@@ -63,7 +63,7 @@ class Seconds(Text):
 
 
 class TotalSwap(Setting):
-    """Docker counts the memory with the swap."""
+    """Docker's value is the sum of memory and swap."""
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (Flag("memory-swap", "BYTES", "Memory and swap together (-1: unlimited swap)"),)
@@ -115,9 +115,7 @@ class Exposed(Many):
 
 class Restart(Setting):
     def flags(self, *, new: bool) -> Sequence[Flag]:
-        return (
-            Flag("restart", "no|on-failure[:MAX]|always|unless-stopped", "When it starts again by itself (default no)"),
-        )
+        return (Flag("restart", "no|on-failure[:MAX]|always|unless-stopped", "Restart policy (default no)"),)
 
     def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
         if "restart" not in given:
@@ -132,17 +130,18 @@ class Restart(Setting):
 
 
 class Networks(Setting):
-    """The first network is the one that the container is made for. `--network-alias` and its like are about that one."""
+    """The first network is the container's network mode. `--network-alias`, `--ip`, `--mac-address` and `--link` apply to
+    it."""
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (
             Flag("network", "NETWORK", "bridge (default), host, none, container:NAME, or a network; may be repeated",
                 repeated=True, completes="network"),
-            Flag("net", "NETWORK", "As --network", repeated=True, completes="network"),
-            Flag("network-alias", "NAME", "Further name of the container in its network", repeated=True),
+            Flag("net", "NETWORK", "Same as --network", repeated=True, completes="network"),
+            Flag("network-alias", "NAME", "Additional name of the container in its network", repeated=True),
             Flag("ip", "ADDRESS", "IPv4 address in its network"),
             Flag("mac-address", "ADDRESS", "MAC address in its network"),
-            Flag("link", "CONTAINER[:NAME]", "Name of another container that only this one knows", repeated=True),
+            Flag("link", "CONTAINER[:NAME]", "Add a link to another container", repeated=True),
         )  # fmt: skip
 
     def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
@@ -197,7 +196,7 @@ class Gpus(Setting):
 
 class Security(Setting):
     def flags(self, *, new: bool) -> Sequence[Flag]:
-        return (Flag("security-opt", "OPTION", "As no-new-privileges or seccomp=unconfined", repeated=True),)
+        return (Flag("security-opt", "OPTION", "For example no-new-privileges or seccomp=unconfined", repeated=True),)
 
     def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
         for option in given.get("security-opt") or ():
@@ -210,7 +209,7 @@ class Security(Setting):
 
 
 def _volume(text: str, where: str) -> types.Mount:
-    """`./data:/data` is below the user's own directory."""
+    """`./data:/data` is relative to the current directory."""
     source, colon, rest = text.partition(":")
     return mount_syntax.bind(f"{Path(source).absolute()}{colon}{rest}" if colon and source.startswith(".") else text)
 
@@ -227,12 +226,12 @@ def _renamed(setting: Any) -> Any:
     return made
 
 
-_INHERITED = [setting for setting in CONTAINER.settings if getattr(setting, "flag", "") not in _OTHERWISE]
+_INHERITED = [setting for setting in CONTAINER.settings if getattr(setting, "flag", "") not in _NOT_INHERITED]
 _LIMITS = [
     *(_renamed(setting) for setting in settings() if getattr(setting, "flag", "") in LIMITS),
     TotalSwap(),
-    One("memory-reservation", "host.memory_reservation", Size(), "Memory that the kernel tries to leave it"),
-    One("cpu-shares", "host.cpu_shares", Count(), "Weight against other containers", short="c"),
+    One("memory-reservation", "host.memory_reservation", Size(), "Soft memory limit"),
+    One("cpu-shares", "host.cpu_shares", Count(), "CPU weight relative to other containers", short="c"),
     One("cpu-period", "host.cpu_period", Count(), "Period of --cpu-quota in microseconds"),
     One("cpu-quota", "host.cpu_quota", Count(), "Microseconds of CPU time in each period"),
     One("cpuset-cpus", "host.cpus", Text("CPUS"), "CPUs that it may use: 0-3,5"),
@@ -245,26 +244,26 @@ SETTINGS: Sequence[Setting] = [
     LogDriver(),
     Many("volume", "task.container.mounts", "SOURCE:TARGET[:ro]", "Directory of the host, or a volume", noun="", short="v",
         parse=_volume),
-    Many("tmpfs", "task.container.mounts", "TARGET[:OPTIONS]", "Directory in memory", noun="", parse=_tmpfs),
+    Many("tmpfs", "task.container.mounts", "TARGET[:OPTIONS]", "Mount a tmpfs", noun="", parse=_tmpfs),
     Many("volumes-from", "host.volumes_from", "CONTAINER[:ro]", "All mounts of another container", noun=""),
     Ports("publish", "ports", "PORTS", "8080:80, 53:53/udp or 127.0.0.1:8080:80", noun="", short="p"),
     Switch("publish-all", "publish_all", "Each exposed port gets a free port of the host", short="P"),
-    Exposed("expose", "exposed", "PORT", "Port that the container listens at", noun="", maximum=MAX_CONTAINER_PORTS),
+    Exposed("expose", "exposed", "PORT", "Port that the container listens on", noun="", maximum=MAX_CONTAINER_PORTS),
     Networks(),
     Switch("interactive", "stdin", "Keep standard input open", short="i"),
-    Switch("rm", "auto_remove", "Remove the container when it has ended"),
+    Switch("rm", "auto_remove", "Remove the container when it exits"),
     One("stop-timeout", "task.container.stop_grace_period", Seconds("SECONDS"), "Between stop signal and kill (default 10)"),
-    Switch("privileged", "host.privileged", "Give it the rights of the host's root"),
+    Switch("privileged", "host.privileged", "Give it all capabilities and devices of the host"),
     Gpus(),
     Security(),
-    One("pid", "host.pid_mode", Text("MODE"), "Process namespace: host or container:NAME"),
+    One("pid", "host.pid_mode", Text("MODE"), "PID namespace: host or container:NAME"),
     One("ipc", "host.ipc_mode", Text("MODE"), "IPC namespace: host, none, private, shareable or container:NAME"),
-    One("uts", "host.uts_mode", Text("MODE"), "Namespace of the host name: host"),
-    One("cgroupns", "host.cgroup_mode", Text("MODE"), "Control group namespace: host or private"),
-    One("cgroup-parent", "host.cgroup_parent", Text("GROUP"), "Control group above the container's"),
+    One("uts", "host.uts_mode", Text("MODE"), "UTS namespace: host"),
+    One("cgroupns", "host.cgroup_mode", Text("MODE"), "Cgroup namespace: host or private"),
+    One("cgroup-parent", "host.cgroup_parent", Text("GROUP"), "Parent cgroup of the container"),
     One("domainname", "host.domain", Text("NAME"), "Domain of the host name"),
     One("shm-size", "host.shm_bytes", Size(), "Size of /dev/shm (default 64m)"),
-    Switch("oom-kill-disable", "host.no_oom_kill", "The kernel does not kill it when memory is short"),
+    Switch("oom-kill-disable", "host.no_oom_kill", "Disable the OOM killer for it"),
     Many("device-cgroup-rule", "host.device_rules", "RULE", "Devices that it may use: c 42:* rmw", noun=""),
 ]  # fmt: skip
 

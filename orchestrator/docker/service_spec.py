@@ -1,7 +1,7 @@
 """Service specs between the swarm's messages and Docker's JSON.
 
 Clients read a spec, change a part, and send all of it back. So one table serves both directions. If a request wants
-something that the swarm cannot do, it is refused. Ignoring it would surprise people.
+something that the swarm cannot do, it is refused. Ignoring it would surprise users.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from swarm.specs.ports import port_key
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.loose import Loose, parse, put, taken
-from orchestrator.docker.parts import BOX, NETWORKS, WITHOUT_EFFECT, Json, refuse_unknown, says_something, understood
+from orchestrator.docker.parts import CONTAINER_SPEC, NETWORKS, WITHOUT_EFFECT, Json, is_set, parsing, refuse_unknown
 from orchestrator.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS, assign, value_at
 
 _TRANSLATED = tuple(field for field in FIELDS if field.path)
@@ -49,30 +49,30 @@ def shown_spec(spec: types.ServiceSpec) -> Json:
 
 def read_spec(document: Loose) -> types.ServiceSpec:
     """Raises InvalidArgument for what the swarm cannot do."""
-    with understood("the service"):
+    with parsing("the service"):
         rest, spec = copy.deepcopy(document), types.ServiceSpec()
     for field in _TRANSLATED:
-        with understood(field.json):
+        with parsing(field.json):
             value = taken(rest, field.json)
-            if says_something(value):
+            if is_set(value):
                 assign(spec, field.path, field.codec.read(value))
     for path, harmless in WITHOUT_EFFECT.items():
-        with understood(path):
+        with parsing(path):
             value = taken(rest, path)
         if value == harmless:
             spec.without_effect.append(path)
         else:
             refuse_unknown({path: value})
-    with understood(f"{BOX}.Image"):
-        image, _, digest = (taken(rest, f"{BOX}.Image") or "").partition("@")
+    with parsing(f"{CONTAINER_SPEC}.Image"):
+        image, _, digest = (taken(rest, f"{CONTAINER_SPEC}.Image") or "").partition("@")
         spec.task.container.image = image if not digest or ":" in image.rpartition("/")[2] else f"{image}@{digest}"
         spec.task.container.image_digest = digest
-    with understood("Mode"):
+    with parsing("Mode"):
         _read_mode(spec, taken(rest, "Mode") or Loose(Replicated=Loose()))
-    with understood("Networks"):  # an older place
+    with parsing("Networks"):  # its place in older API versions
         spec.task.networks.extend(NETWORKS.read(taken(rest, "Networks") or ()))
     for key, config in (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback)):
-        with understood(f"{key}.Parallelism"):
+        with parsing(f"{key}.Parallelism"):
             parallelism = taken(rest, f"{key}.Parallelism")
             if parallelism is not None:
                 config.parallelism, config.all_at_once = parallelism, parallelism == 0
@@ -83,7 +83,7 @@ def read_spec(document: Loose) -> types.ServiceSpec:
 
 
 def as_sent_back(spec: types.ServiceSpec) -> types.ServiceSpec:
-    """What a client's request says if the client reads the spec and changes nothing."""
+    """The spec in a client's request if the client reads the spec and changes nothing."""
     return read_spec(parse(json.dumps(shown_spec(spec)).encode()))
 
 
@@ -145,7 +145,7 @@ def _read_mode(spec: types.ServiceSpec, mode: Loose) -> None:
 
 
 def ignored_settings(spec: types.ServiceSpec) -> Iterator[str]:
-    """Warns of settings that Docker accepts and ignores. They may be typing errors."""
+    """Warns of settings that Docker accepts and ignores. They may be typos."""
     for key in spec.task.placement.spread:
         try:
             check_key(key)

@@ -1,4 +1,4 @@
-"""The swarm's objects as Docker's JSON has them. Pure."""
+"""The swarm's objects in Docker's JSON. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from orchestrator.docker.service_spec import shown_spec
 from orchestrator.docker.times import when
 
 DAY = 86_400_000_000_000  # nanoseconds
-MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # `info` and nodes use the kernel's words
+MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # `info` and nodes use the kernel's names
 RAFT = {  # Docker's names for the fields of RaftSettings
     "SnapshotInterval": "snapshot_interval",
     "LogEntriesForSlowFollowers": "kept_entries",
@@ -81,7 +81,7 @@ def node(each: types.Node, members: Iterable[control.RaftMemberInfo] = ()) -> Js
 
 
 def joined_at(address: str) -> str:
-    """Where hosts join at a manager. `docker swarm init` prints it."""
+    """The address at which hosts join a manager. `docker swarm init` prints it."""
     return f"{address.rpartition(':')[0]}:{ENROLMENT_PORT}"
 
 
@@ -216,7 +216,7 @@ def predefined_networks() -> list[types.Network]:
 
 
 def attached_network(each: types.Network) -> Json:
-    """As it is in tasks."""
+    """A network as it appears in a task."""
     return {
         **_head(each.id, each.meta),
         "Spec": {
@@ -262,7 +262,7 @@ def event(each: types.Event) -> Json:
 
 
 def described(info: control.GetInfoResponse, cluster: types.Cluster, nodes: Iterable[types.Node]) -> Json:
-    """For `docker info`. The host is that of the manager that answered."""
+    """For `docker info`. The host is that of the manager that responded."""
     known = {each.id: each for each in nodes}
     here = known.get(info.node_id, types.Node()).description
     managers = [each for each in known.values() if each.role == types.NODE_ROLE_MANAGER]

@@ -16,12 +16,12 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import swarm_objects
-from orchestrator.docker.parts import SPAN, Json, choice_of, understood
+from orchestrator.docker.parts import SPAN, Json, choice_of, parsing
 
 _DOCKERS_PREFIX_LENGTH = 24
 
 
-_DOCKERS_PERIOD = 5_000_000_000  # what Docker's command line sends if nobody chose a period
+_DOCKERS_PERIOD = 5_000_000_000  # the heartbeat period that Docker's CLI sends by default
 
 
 def _enum(enum: Any, body: Json, key: str) -> Any:
@@ -55,7 +55,7 @@ def apply_cluster_spec(spec: types.ClusterSpec, body: Json) -> None:
 
 
 def read_init(body: Json) -> node.InitRequest:
-    with understood("the swarm"):
+    with parsing("the swarm"):
         spec = types.ClusterSpec(
             address_pools=body.get("DefaultAddrPool") or (),
             subnet_prefix_length=body.get("SubnetSize") or _DOCKERS_PREFIX_LENGTH,
@@ -72,7 +72,7 @@ def read_init(body: Json) -> node.InitRequest:
 
 
 def read_join(body: Json) -> node.LocalJoinRequest:
-    with understood("the request"):
+    with parsing("the request"):
         return node.LocalJoinRequest(
             token=body.get("JoinToken") or "",
             addresses=body.get("RemoteAddrs") or (),
@@ -85,13 +85,13 @@ def read_join(body: Json) -> node.LocalJoinRequest:
 def _listen_address(body: Json) -> str:
     """Without the port, which is fixed, and empty for all addresses."""
     host = str(body.get("ListenAddr") or "").removesuffix(f":{ENROLMENT_PORT}")
-    if str(body.get("AdvertiseAddr")).startswith("127."):  # no other host can come, so the port does not matter
+    if str(body.get("AdvertiseAddr")).startswith("127."):  # no other host can join, so the port does not matter
         host = re.sub(r"^([0-9.]+):[0-9]+$", r"\1", host)
     return "" if host in ("0.0.0.0", "[::]") else host
 
 
 def read_node(body: Json, current_name: str) -> types.NodeSpec:
-    with understood("the node"):
+    with parsing("the node"):
         return types.NodeSpec(
             name=body.get("Name") or current_name,
             labels=body.get("Labels") or {},
@@ -126,7 +126,7 @@ def read_overlay(body: Json) -> types.NetworkSpec:
 
 def read_file(body: Json) -> types.FileSpec:
     """A secret or a config."""
-    with understood("the content"):
+    with parsing("the content"):
         if (body.get("Driver") or {}).get("Name"):
             raise InvalidArgument("the managers keep it themselves; leave out the driver")
         return types.FileSpec(

@@ -1,4 +1,4 @@
-"""The settings of services and of single containers in Docker's words: as its API and as Compose files call them."""
+"""Maps the settings of services and standalone containers to their names in Docker's API and in Compose files."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from orchestrator.docker.container_parts import (
     SECONDS,
 )
 from orchestrator.docker.parts import (
-    BOX,
     CONFIGS,
+    CONTAINER_SPEC,
     GENERIC,
     LIST,
     MOUNTS,
@@ -58,7 +58,7 @@ class Field(NamedTuple):
     path: str  # in a ServiceSpec
     codec: Codec = SAME  # between these two
     compose: str = ""  # in a service of a Compose file
-    container: str = ""  # in the body of a request for a single container, if it is written there in the same way
+    container: str = ""  # in the body of a request for a standalone container, if it is written there in the same way
 
 
 def _within(json: str, path: str, compose: str, *fields: Field) -> Iterator[Field]:
@@ -88,7 +88,7 @@ def _policy(json: str, path: str) -> Iterator[Field]:
 FIELDS = (
     Field("Name", "name"),
     *_within(
-        BOX, "task.container", "",
+        CONTAINER_SPEC, "task.container", "",
         Field("Image", "", SAME, "image"),
         Field("Command", "command", LIST, "entrypoint", "Entrypoint"),
         Field("Args", "args", LIST, "command", "Cmd"),
@@ -119,7 +119,7 @@ FIELDS = (
         Field("Configs", "configs", CONFIGS),
     ),
     *_within(
-        f"{BOX}.Healthcheck", "task.container.health", "healthcheck.",
+        f"{CONTAINER_SPEC}.Healthcheck", "task.container.health", "healthcheck.",
         Field("Test", "test", LIST, "test", "Healthcheck.Test"),
         Field("Interval", "interval", SPAN, "interval", "Healthcheck.Interval"),
         Field("Timeout", "timeout", SPAN, "timeout", "Healthcheck.Timeout"),
@@ -163,7 +163,7 @@ FIELDS = (
     *_policy("UpdateConfig", "update"),
     *_policy("RollbackConfig", "rollback"),
 )  # fmt: skip
-# The settings of single containers: a path in the body of their request, and one in a LocalContainerSpec.
+# The settings of standalone containers: a path in the body of their request, and one in a LocalContainerSpec.
 CONTAINER_FIELDS = (
     *(Field(each.container, each.path, each.codec) for each in FIELDS if each.container),
     Field("OpenStdin", "stdin"),
@@ -199,32 +199,32 @@ CONTAINER_FIELDS = (
     Field("HostConfig.VolumesFrom", "host.volumes_from", LIST),
     Field("HostConfig.StorageOpt.size", "host.storage_bytes"),
 )  # fmt: skip
-# Modes, as the API calls them and as everybody writes them.
+# Service modes: their names in the API, and in flags and Compose files.
 MODES = {"Replicated": "replicated", "Global": "global", "ReplicatedJob": "replicated-job", "GlobalJob": "global-job"}
 
 
 def value_at(message: Message, path: str) -> Any:
     """None if the field is not set."""
-    holder, name = _holder(message, path)
-    value = getattr(holder, name)
-    if holder.DESCRIPTOR.fields_by_name[name].has_presence:
-        return value if holder.HasField(name) else None
+    parent_message, name = _parent(message, path)
+    value = getattr(parent_message, name)
+    if parent_message.DESCRIPTOR.fields_by_name[name].has_presence:
+        return value if parent_message.HasField(name) else None
     return value or None
 
 
 def assign(message: Message, path: str, value: Any) -> None:
-    holder, name = _holder(message, path)
+    parent_message, name = _parent(message, path)
     if isinstance(value, Message):
-        getattr(holder, name).CopyFrom(value)
+        getattr(parent_message, name).CopyFrom(value)
     elif isinstance(value, list):
-        getattr(holder, name).extend(value)
+        getattr(parent_message, name).extend(value)
     elif isinstance(value, dict):
-        getattr(holder, name).update(value)
+        getattr(parent_message, name).update(value)
     else:
-        setattr(holder, name, value)
+        setattr(parent_message, name, value)
 
 
-def _holder(message: Any, path: str) -> tuple[Any, str]:
+def _parent(message: Any, path: str) -> tuple[Any, str]:
     *parents, name = path.split(".")
     for parent in parents:
         message = getattr(message, parent)

@@ -12,7 +12,7 @@ from swarm.specs.quantities import duration
 
 NEVER = "0001-01-01T00:00:00Z"
 _MINUTE, _HOUR, _DAY = 60, 3600, 86400
-_DURATIONS = (  # below so many seconds: the words, and the length of their unit
+_DURATIONS = (  # upper bound in seconds, text, length of its unit
     (1, "Less than a second", 1),
     (2, "1 second", 1),
     (_MINUTE, "{} seconds", 1),

@@ -9,16 +9,16 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.loose import Loose
-from orchestrator.docker.parts import Json, refuse_unknown, understood
+from orchestrator.docker.parts import Json, parsing, refuse_unknown
 from orchestrator.docker.times import when
 
 FILTERS = ("name", "label", "label!", "driver", "dangling", "all")
-ANONYMOUS = "com.docker.volume.anonymous"  # a label: nobody chose the name
+ANONYMOUS = "com.docker.volume.anonymous"  # the label of a volume with a generated name
 
 
 def read_volume(document: Loose) -> types.VolumeSpec:
     """Raises InvalidArgument."""
-    with understood("the volume"):
+    with parsing("the volume"):
         rest = Loose(document)
         spec = types.VolumeSpec(
             name=rest.pop("Name") or "",

@@ -4,8 +4,9 @@ There are two of them, which share most code. A node's own API (`python -m orche
 images, volumes and networks of that node; on a manager also the swarm's objects. `swarmctl docker-api` serves the swarm's
 objects from anywhere, and shows the tasks of all nodes as containers.
 
-Everything here translates between HTTP and gRPC. Nothing keeps state, apart from the commands that clients
-have just created, and the sessions of their builds.
+This package handles HTTP and makes the gRPC calls; `orchestrator.docker` translates the documents. It imports only that,
+`orchestrator.client` and `swarm`. Its only state is the commands of `docker exec` and the sessions of builds.
+`node/` has the endpoints of one node, `swarm/` those of the swarm's objects, and `buildkit/` BuildKit's protocol.
 
 **To add an endpoint**, write a handler in the module of its objects:
 
@@ -16,12 +17,12 @@ have just created, and the sessions of their builds.
         request = containers.StopContainerRequest(reference=call.name, signal=call.query.get("signal", ""))
         if "t" in call.query:
             request.timeout.seconds = call.number("t")
-        await call.node.containers.Stop(request, timeout=STOPPING)
+        await call.node.containers.Stop(request, timeout=STOP_TIMEOUT)
 
 * What a handler returns becomes JSON. A handler can also return a `Document`: `document_of` sets another status,
   `streamed` sends parts as they come, `raw_stream` hands over the connection.
-* `call` has the query (`says`, `number`, `filters`), the body (`await call.json()`, or `call.request.body` for uploads), and
-  the version that the client speaks (`call.api < (1, 44)`).
+* `call` has the query (`flag`, `number`, `time`, `filters`), the body (`await call.json()`, or for uploads
+  `call.request.body`), and the client's API version (`call.api < (1, 44)`).
 * `call.node` and `call.managers` have the gRPC services (`remote`). Their errors are SwarmErrors, which get Docker's status:
   a handler needs no `try` for them. `HttpError("304 Not Modified", "")` is for everything else.
 * `apis` has the list of modules with routes.

@@ -1,6 +1,6 @@
 """`python -m orchestrator.docker_api`: Docker's API of this host.
 
-`swarmd` holds the socket and starts this process at the first connection. The process ends after a while without connections.
+`swarmd` holds the socket and starts this process at the first connection. The process exits after a while without connections.
 Clients that connect then wait in the kernel's queue of the socket, until `swarmd` has started the next process.
 
 Only `swarmd` starts it, with pairs of an option and its value:
@@ -27,7 +27,7 @@ from pathlib import Path
 from swarm.host import footprint, logs
 
 OPTIONS = dict(zip(sys.argv[1::2], sys.argv[2::2], strict=False))
-IDLE = 300.0  # seconds without clients until the process ends
+IDLE = 300.0  # seconds without clients until the process exits
 LAST_ACCEPTED = 0.1  # seconds in which a connection that was accepted at the last moment shows up
 
 
@@ -60,7 +60,7 @@ async def serve() -> None:
     tidying = asyncio.create_task(footprint.keep_small())
     await asyncio.wait([waiting])
     tidying.cancel()
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # the handler needs the loop, which ends soon
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # the handler needs the loop, which stops soon
     if over_tls is not None:
         over_tls.stop()
     await server.stop()

@@ -17,24 +17,16 @@ from orchestrator.docker_api.swarm import networks as overlays
 # Clients keep connections, and may repeat the body of a request in its query. An image can take long to arrive.
 LIMITS = Limits(connections=1000, head_bytes=1 << 20, patience=60.0, answer=None, idle=600.0)
 
-_OF_BOTH = (system.routes, services.routes, service_logs.routes, nodes.routes, cluster.routes, files.routes)
-_OF_NODES = (
-    *(
-        cluster.membership,
-        containers.routes,
-        containers.commands,
-        attach.routes,
-        logs.routes,
-        usage.routes,
-        archives.routes,
-    ),
-    *(images.routes, build.routes, buildkit.routes, networks.routes, volumes.routes, node_events.routes),
-)
+_COMMON_ROUTES = (system.routes, services.routes, service_logs.routes, nodes.routes, cluster.routes, files.routes)
+_NODE_ROUTES = (
+    cluster.membership, containers.routes, containers.commands, attach.routes, logs.routes, usage.routes, archives.routes,
+    images.routes, build.routes, buildkit.routes, networks.routes, volumes.routes, node_events.routes,
+)  # fmt: skip
 
 
 def api_of_node(managers: Managers, node: Node) -> DockerApi:
     """The containers, images, volumes and networks of one node, and the swarm's objects if it is a manager."""
-    return DockerApi((*_OF_BOTH, *_OF_NODES), managers, node)
+    return DockerApi((*_COMMON_ROUTES, *_NODE_ROUTES), managers, node)
 
 
 def api_of_swarm(managers: Managers) -> DockerApi:
@@ -42,4 +34,4 @@ def api_of_swarm(managers: Managers) -> DockerApi:
     from orchestrator.docker_api.swarm import task_containers  # nodes do not need it
 
     own = (task_containers.routes, task_containers.commands, task_containers.elsewhere)
-    return DockerApi((*_OF_BOTH, overlays.routes, events.routes, *own), managers)
+    return DockerApi((*_COMMON_ROUTES, overlays.routes, events.routes, *own), managers)

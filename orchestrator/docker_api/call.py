@@ -1,4 +1,4 @@
-"""What a handler gets: the request, and the services that can answer it."""
+"""What a handler gets: the request, and the gRPC services behind the API."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from swarm.http.messages import HttpError, Pairs, Request
 from swarm.rpc.channels import MAX_MESSAGE_BYTES
 
 from orchestrator.docker.loose import Loose, read_body
-from orchestrator.docker.parts import understood
+from orchestrator.docker.parts import parsing
 from orchestrator.docker.times import moment
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ def version_text(version: tuple[int, int]) -> str:
 
 @dataclass(frozen=True)
 class Call:
-    """A request, and what its handler needs to answer it."""
+    """A request, and what its handler needs."""
 
     request: Request
     managers: Managers
@@ -56,7 +56,7 @@ class Call:
     def query(self) -> Pairs:
         return self.request.query
 
-    def says(self, key: str, default: bool = False) -> bool:
+    def flag(self, key: str, default: bool = False) -> bool:
         """The value of a boolean in the query."""
         return self.query[key].lower() not in _FALSE if key in self.query else default
 
@@ -86,7 +86,7 @@ class Call:
     def filters(self, known: Collection[str] | None = None) -> Filters:
         """`{"label": {"a=b": true}}` and `{"label": ["a=b"]}` mean the same. Raises InvalidArgument, also for keys that are
         not in `known`."""
-        with understood("filters"):
+        with parsing("filters"):
             given = json.loads(self.query.get("filters") or "{}") or {}
             found = {key: [str(value) for value in values] for key, values in given.items()}
         if sum(map(len, found.values())) > MAX_FILTER_VALUES:

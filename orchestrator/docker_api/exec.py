@@ -1,6 +1,6 @@
 """`docker exec`: runs commands in containers.
 
-A client creates a command, starts it on a connection that then carries its streams, and at last asks for its exit code.
+A client creates a command, starts it on a connection that then carries its streams, and finally asks for its exit code.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from orchestrator.client import detach_keys
 from orchestrator.client.aio_exec import CommandSession, Connect
 from orchestrator.docker.containers import docker_id
 from orchestrator.docker.exec import inspected, read_exec
-from orchestrator.docker.parts import Json, understood
+from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import acting
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream
 
-MAX_KNOWN = 1000  # commands; the oldest are forgotten
+MAX_KNOWN = 1000  # commands; the oldest are dropped
 KEYS = "ctrl-p,ctrl-q"
-NO_CODE = 126  # Docker's exit code for a command that could not start
+CANNOT_START = 126  # Docker's exit code for a command that could not start
 
 
 @dataclass
@@ -58,17 +58,17 @@ class _Client:
         await self._stream.write(data if self._terminal else frame(STDOUT if stream == 1 else STDERR, data))
 
 
-class _Nobody:
-    """Keeps the complaint of a command that could not start."""
+class _DetachedClient:
+    """Keeps the error message of a command that could not start."""
 
     def __init__(self) -> None:
-        self.said = b""
+        self.output = b""
 
     async def read(self) -> bytes:
         return b""
 
     async def write(self, stream: int, data: bytes) -> None:
-        self.said += data
+        self.output += data
 
 
 def exec_routes(
@@ -88,7 +88,7 @@ def exec_routes(
     async def create(call: Call) -> Json:
         body = await call.json()
         opening = read_exec(body)
-        with understood("the command"):
+        with parsing("the command"):
             keys = detach_keys.keys(body.get("DetachKeys") or KEYS)
         container = await prepare(call, opening)
         opening.reference = container.id
@@ -104,7 +104,7 @@ def exec_routes(
         if command.session is not None:
             raise Conflict(f"Error: Exec command {call.name} is already running")
         opening, has_terminal = command.opening, command.opening.HasField("terminal")
-        with understood("the terminal"):
+        with parsing("the terminal"):
             if has_terminal and (size := body.get("ConsoleSize")):
                 opening.terminal.rows, opening.terminal.columns = size
         is_detached = bool(body.get("Detach"))
@@ -114,10 +114,10 @@ def exec_routes(
             await _run_detached(command, session)
             return None
 
-        is_raw = bool(body.get("Tty"))  # the client says how it reads, whatever the command has
+        is_raw = bool(body.get("Tty"))  # the client chooses the framing, whether or not the command has a terminal
 
         async def carry(stream: RawStream) -> None:
-            client, code = _Client(stream, terminal=is_raw), NO_CODE
+            client, code = _Client(stream, terminal=is_raw), CANNOT_START
             try:
                 code = await session.run(client)
             except SwarmError as error:
@@ -144,8 +144,8 @@ def exec_routes(
 
 async def _run_detached(command: Command, session: CommandSession) -> None:
     """Raises FailedPrecondition if the command cannot start."""
-    nobody = _Nobody()
-    command.exit_code = await session.run(nobody)
+    client = _DetachedClient()
+    command.exit_code = await session.run(client)
     if command.exit_code:
-        message = nobody.said.decode(errors="replace").removeprefix("Error: ").strip()
+        message = client.output.decode(errors="replace").removeprefix("Error: ").strip()
         raise FailedPrecondition(message or "the command failed")

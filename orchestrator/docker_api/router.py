@@ -1,4 +1,4 @@
-"""Finds the handler of a request, and turns what it returns or raises into Docker's answer."""
+"""Finds the handler of a request, and turns what it returns or raises into Docker's response."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from orchestrator.docker_api.remote import Managers, Node, acting
 log = logging.getLogger(__name__)
 
 JSON = "application/json"  # exactly: clients compare it
-ENGINE_VERSION = "26.1.4"  # some programs refuse versions that do not look like Docker's
+ENGINE_VERSION = "26.1.4"  # some clients refuse versions that do not look like Docker's
 HEADERS = {
     "Api-Version": version_text(NEWEST),
     "Docker-Experimental": "false",
@@ -73,7 +73,7 @@ class Routes:
 
     def add(self, method: str, path: str, status: int = 200) -> Callable[[Handler], Handler]:
         """`{name}` in the path is the name of an object. Names of images may have slashes: `{image}`. Both are `call.name`.
-        The handler's answer has this status."""
+        The response has this status."""
         pattern = re.compile(path.replace("{name}", "(?P<name>[^/]+)").replace("{image}", "(?P<name>.+)"))
 
         def added(handler: Handler) -> Handler:
@@ -84,7 +84,7 @@ class Routes:
 
 
 class DockerApi:
-    """Answers requests. Of two routes for one path, the first counts."""
+    """Handles requests. If two routes match a path, the first wins."""
 
     def __init__(self, routes: Iterable[Routes], managers: Managers, node: Node | None = None) -> None:
         self.routes = [route for each in routes for route in each.all]
@@ -92,19 +92,21 @@ class DockerApi:
 
     async def answer(self, request: Request) -> Document:
         try:
-            document = await self._answered(request)
+            document = await self._dispatch(request)
         except HttpError as error:
-            document = refusal(int(error.status[:3]), str(error))
+            document = error_response(int(error.status[:3]), str(error))
         except SwarmError as error:
-            document = refusal_of(error)
+            document = error_response_for(error)
         except (OSError, TimeoutError):
             raise  # the client is gone, or too slow
         except Exception as error:
             log.exception("%s %s failed", request.method, request.path)
-            document = refusal(500, f"{request.method} {request.path} failed unexpectedly ({type(error).__name__})")
+            document = error_response(
+                500, f"{request.method} {request.path} failed unexpectedly ({type(error).__name__})"
+            )
         return replace(document, headers={**HEADERS, **document.headers})
 
-    async def _answered(self, request: Request) -> Document:
+    async def _dispatch(self, request: Request) -> Document:
         if request.method not in ("GET", "HEAD"):  # some of these routes make no call that would refuse them
             authorize(acting.get(), Action.CHANGE)
         if any("\0" in text for text in (request.path, *request.query.values())):
@@ -113,8 +115,8 @@ class DockerApi:
         for route in self.routes:
             if route.method == request.method and (found := route.pattern.fullmatch(path)):
                 name = found.groupdict().get("name") or ""
-                answer = await route.handler(Call(request, self._managers, self._node, name, api))
-                return answer if isinstance(answer, Document) else document_of(answer, route.status)
+                result = await route.handler(Call(request, self._managers, self._node, name, api))
+                return result if isinstance(result, Document) else document_of(result, route.status)
         raise HttpError("404 Not Found", "page not found")
 
 
@@ -133,26 +135,26 @@ def _split(path: str) -> tuple[tuple[int, int], str]:
     return min(asked, NEWEST), found[3]
 
 
-# --------------------------------------------------------------------------------------------------------------- answers
+# ------------------------------------------------------------------------------------------------------------- responses
 
 
-def document_of(answer: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Document:
+def document_of(value: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Document:
     """JSON; without a body for None."""
-    content = b"" if answer is None else json.dumps(answer).encode() + b"\n"
+    content = b"" if value is None else json.dumps(value).encode() + b"\n"
     return Document(content, JSON if content else "", f"{status} {HTTPStatus(status).phrase}", headers or {})
 
 
-def refusal_of(error: SwarmError) -> Document:
-    return refusal(next((code for kind, code in _STATUS.items() if isinstance(error, kind)), 500), str(error))
+def error_response_for(error: SwarmError) -> Document:
+    return error_response(next((code for kind, code in _STATUS.items() if isinstance(error, kind)), 500), str(error))
 
 
-def refusal(status: int, sentence: str) -> Document:
-    return document_of({"message": sentence} if sentence else None, status)
+def error_response(status: int, message: str) -> Document:
+    return document_of({"message": message} if message else None, status)
 
 
 async def streamed(parts: AsyncGenerator[bytes, None], content_type: str = JSON) -> Document:
-    """An answer that goes on. The header is sent with the first part, which may be empty. Errors before it get their status;
-    later ones cut the answer off."""
+    """A streamed response. The header is sent with the first part, which may be empty. Errors before it get their status;
+    later ones cut the response off."""
     first = await anext(parts, b"")
 
     async def begun() -> AsyncGenerator[bytes, None]:
@@ -172,7 +174,7 @@ def raw_stream(call: Call, carry: Callable[[RawStream], Awaitable[None]], *, ter
 
 
 def stream_type(call: Call, *, terminal: bool) -> str:
-    """The type of an answer with output: in frames (`frame`), or raw if there is a terminal."""
+    """The content type of a response with output: in frames (`frame`), or raw if there is a terminal."""
     kind = "raw" if terminal or call.api < (1, 42) else "multiplexed"
     return f"application/vnd.docker.{kind}-stream"
 

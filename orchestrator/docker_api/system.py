@@ -1,4 +1,4 @@
-"""What clients ask first: whether somebody is there, which versions it has, and what kind of host it is."""
+"""The system endpoints: ping, version, info, registry login and plugins."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from swarm.version import VERSION
 
 from orchestrator.docker import swarm_objects
 from orchestrator.docker.containers import counted
-from orchestrator.docker.credentials import login_in
+from orchestrator.docker.credentials import read_credentials
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
 from orchestrator.docker_api.node import host_info
 from orchestrator.docker_api.remote import state_of
-from orchestrator.docker_api.router import ENGINE_VERSION, Routes, refusal
+from orchestrator.docker_api.router import ENGINE_VERSION, Routes, error_response
 from orchestrator.docker_api.swarm import lookup
 from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT
 
@@ -65,7 +65,7 @@ async def version(call: Call) -> Json:
 @routes.add("GET", "/info")
 async def info(call: Call) -> Json:
     if call.host is None:
-        return await _of_swarm(call)
+        return await _from_managers(call)
     state = await state_of(call.node)
     membership: Json = {
         "NodeID": state.node_id,
@@ -78,7 +78,7 @@ async def info(call: Call) -> Json:
     }
     if state.control_socket:
         try:
-            membership = (await _of_swarm(call))["Swarm"]
+            membership = (await _from_managers(call))["Swarm"]
         except ManagerLocked:
             membership |= {"LocalNodeState": "locked", "ControlAvailable": False}
         except SwarmError as error:
@@ -89,7 +89,7 @@ async def info(call: Call) -> Json:
 
 
 async def _counts(call: Call) -> Json:
-    """A part of the engine that does not answer must not hide the rest."""
+    """If images or containers cannot be listed, `docker info` still shows the rest."""
     from swarm.v1.containers_pb2 import ListContainersRequest
     from swarm.v1.node_pb2 import ListImagesRequest
 
@@ -101,7 +101,7 @@ async def _counts(call: Call) -> Json:
     return {**counted(containers), "Images": len(images)}
 
 
-async def _of_swarm(call: Call) -> Json:
+async def _from_managers(call: Call) -> Json:
     managers = call.managers.control
     found = await managers.GetInfo(control.GetInfoRequest())
     cluster = (await managers.GetCluster(control.GetClusterRequest())).cluster
@@ -111,8 +111,8 @@ async def _of_swarm(call: Call) -> Json:
 
 @routes.add("POST", "/auth")
 async def check_login(call: Call) -> Json:
-    """`docker login` checks a login here, and then keeps it on the client's machine."""
-    login = login_in(await call.json(), PUBLIC_REGISTRY)
+    """`docker login` checks credentials here, and then stores them on the client's machine."""
+    login = read_credentials(await call.json(), PUBLIC_REGISTRY)
     if login is None:
         raise InvalidArgument("a user name and a password are needed")
     asked = call.managers.control if call.host is None else call.host.images
@@ -129,6 +129,6 @@ async def plugins(call: Call) -> list[Json]:
 @routes.add("POST", "/plugins/{image}")
 @routes.add("DELETE", "/plugins/{image}")
 async def change_plugins(call: Call) -> Document:
-    return refusal(
+    return error_response(
         501, "this host has no plugins; NFS volumes and the log drivers syslog, journald and fluentd are built in"
     )

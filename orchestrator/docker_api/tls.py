@@ -1,10 +1,10 @@
-"""Docker's API over TCP, for people with a certificate of the swarm.
+"""Docker's API over TCP, for users with a certificate of the swarm.
 
-asyncio's own TLS cannot end one direction of a connection, as `docker run -i` needs it. So `_Tls` runs OpenSSL on buffers in
+asyncio's own TLS cannot half-close a connection, which `docker run -i` needs. So `_Tls` runs OpenSSL on buffers in
 memory, and passes the plain bytes through a pair of sockets to the HTTP server.
 
-Each request, and each open connection once a second, needs a certificate that is still valid (`_Certificates`). The calls that
-answer a request have the client's rights (`remote.acting`).
+Each request, and each open connection once a second, needs a certificate that is still valid (`_Certificates`). The gRPC
+calls for a request have the client's rights (`remote.acting`).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from swarm.v1.control_pb2 import GetClusterRequest
 from swarm.v1.types_pb2 import Cluster
 
 from orchestrator.docker_api.remote import Managers, acting
-from orchestrator.docker_api.router import refusal_of
+from orchestrator.docker_api.router import error_response_for
 
 log = logging.getLogger(__name__)
 
@@ -91,7 +91,7 @@ class TlsListener:
                     peer = await tls.handshake()
             finally:
                 self._server.connections -= 1
-            await self._hand_on(tls, replace(peer, relayed=True))
+            await self._serve(tls, replace(peer, relayed=True))
         except SwarmError as error:
             log.warning("a client of Docker's API is disconnected: %s", error)
             writer.transport.abort()  # `close` would wait for a client that does not read
@@ -110,7 +110,7 @@ class TlsListener:
         context.verify_mode = ssl.CERT_REQUIRED
         return context
 
-    async def _hand_on(self, tls: _Tls, peer: Peer) -> None:
+    async def _serve(self, tls: _Tls, peer: Peer) -> None:
         """Serves the connection. Raises SwarmError if its certificate stops being valid."""
         admitted = asyncio.Event()
 
@@ -120,13 +120,13 @@ class TlsListener:
                 await self._certificates.check(peer)
             except SwarmError as error:
                 log.warning("a client of Docker's API is refused: %s", error)
-                return replace(refusal_of(error), headers={"Connection": "close"})
+                return replace(error_response_for(error), headers={"Connection": "close"})
             admitted.set()
             acting.set(peer)
             return await self._server.answer(request)
 
         async def watch() -> None:
-            await admitted.wait()  # a client that is refused from the start gets an answer with the reason
+            await admitted.wait()  # a client that is refused from the start gets a response with the reason
             await self._certificates.watch(peer)
 
         near, far = socket.socketpair()
@@ -147,7 +147,7 @@ class TlsListener:
 
 
 class _Certificates:
-    """Checks the certificates of clients as the managers do. All connections share the answers of the managers."""
+    """Checks the certificates of clients as the managers do. All connections share the managers' response."""
 
     def __init__(self, managers: Managers, times: CheckTimes) -> None:
         self._managers, self._times = managers, times
@@ -155,7 +155,7 @@ class _Certificates:
         self._cluster, self._asked_at = Cluster(), float("-inf")
 
     async def check(self, peer: Peer, max_age: float = 0.0) -> None:
-        """Raises Unauthenticated, or another SwarmError if no manager answers. The list of revoked certificates may be
+        """Raises Unauthenticated, or another SwarmError if no manager responds. The list of revoked certificates may be
         `max_age` seconds old."""
         check_not_expired(peer, time.time())
         oldest = time.monotonic() - max_age
@@ -166,12 +166,12 @@ class _Certificates:
                     self._cluster = (await self._managers.control.GetCluster(GetClusterRequest())).cluster
                     self._asked_at = asked_at
         except TimeoutError as error:
-            raise Unavailable("no manager says whether the certificate was revoked; try again later") from error
+            raise Unavailable("no manager can confirm whether the certificate was revoked; try again later") from error
         check_not_revoked(self._cluster, peer)
         check_authority(self._cluster, peer, time.time())
 
     async def watch(self, peer: Peer) -> None:
-        """Checks again and again. Ends only with an error of `check`."""
+        """Checks periodically. Never returns; raises the error of `check`."""
         while True:
             await asyncio.sleep(self._times.period)
             try:
@@ -197,7 +197,7 @@ class _Tls:
         return peer_from_certificate(ssl.DER_cert_to_PEM_cert(certificate).encode())
 
     async def carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Passes plain bytes on in both directions, until both have ended or the client is gone."""
+        """Relays plain bytes in both directions, until the server closes or the client disconnects."""
         sending = asyncio.create_task(self._send(reader))
         receiving = asyncio.create_task(self._receive(writer))
         try:
@@ -209,12 +209,12 @@ class _Tls:
         while data := await reader.read(PIECE):
             self._tls.write(data)
             await self._flush()
-        with suppress(ssl.SSLError):  # it would like to hear the client's goodbye too
+        with suppress(ssl.SSLError):  # do not wait for the client's close_notify
             self._tls.unwrap()
         await self._flush()
 
     async def _receive(self, writer: asyncio.StreamWriter) -> None:
-        """Returns when the client is gone. Before, it may end only its own direction."""
+        """Returns when the client disconnects. It may half-close the connection before that."""
         with suppress(ssl.SSLError):
             while data := await self._step(lambda: self._tls.read(PIECE)):
                 writer.write(data)
@@ -233,7 +233,7 @@ class _Tls:
                 data = await self._reader.read(PIECE)
                 self._incoming.write(data) if data else self._incoming.write_eof()
             except ssl.SSLError:
-                await self._flush()  # tells the client why
+                await self._flush()  # sends the TLS alert
                 raise
             else:
                 await self._flush()

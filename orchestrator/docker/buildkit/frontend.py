@@ -1,4 +1,4 @@
-"""Reads what a client wants to have built: the options of BuildKit's frontend `dockerfile.v0`, and the instructions."""
+"""Reads a build request: the options of BuildKit's frontend `dockerfile.v0`, and the Dockerfile."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from orchestrator.docker.swarm_objects import MACHINES
 FRONTEND = "dockerfile.v0"
 IMAGE = "docker-image://"
 UPLOAD = "http://buildkit-session/"  # the client has the context as an archive
-_OF_BUILDKIT = "BUILDKIT_"  # build arguments that steer BuildKit and not the instructions
+_BUILDKIT_ARGUMENT = "BUILDKIT_"  # build arguments that configure BuildKit and not the Dockerfile
 _EXPORTERS = ("", "moby")  # nothing, and the host's images
 _ARG = re.compile(r"^[ \t]*ARG\s+(\w+)=(\S*)", re.MULTILINE | re.IGNORECASE)
 _IMAGE_NAME = re.compile(
@@ -34,7 +34,7 @@ _MOUNT = re.compile(r"--mount=(\S+)")
 
 @dataclass(frozen=True)
 class Source:
-    """Where the client has the context and the instructions."""
+    """Where the client has the build context and the Dockerfile (`instructions`)."""
 
     context: str  # a directory, or an address that begins with UPLOAD
     context_session: str
@@ -77,12 +77,12 @@ def options_of(attributes: Mapping[str, str], names: str) -> BuildRequest.Option
         if not f"{platform}/".startswith(f"{here}/"):
             raise FailedPrecondition(f"this host builds images for {here} only, not for {platform}")
     if attributes.get("requestid"):
-        raise FailedPrecondition("this host only builds; it cannot check or describe the instructions")
+        raise FailedPrecondition("this host only builds; it cannot check or describe a Dockerfile")
     others = _with_prefix(attributes, "context:")
     for name, place in others.items():
         if not place.startswith(IMAGE):
             raise FailedPrecondition(
-                f"this host cannot use the build context {name!r}; only images can be further ones"
+                f"this host cannot use the build context {name!r}; additional contexts must be images"
             )
     arguments = _with_prefix(attributes, "build-arg:")
     return BuildRequest.Options(
@@ -91,7 +91,7 @@ def options_of(attributes: Mapping[str, str], names: str) -> BuildRequest.Option
         filtered=True,
         network=attributes.get("force-network-mode", ""),
         target=attributes.get("target", ""),
-        build_args={key: value for key, value in arguments.items() if not key.startswith(_OF_BUILDKIT)},
+        build_args={key: value for key, value in arguments.items() if not key.startswith(_BUILDKIT_ARGUMENT)},
         labels=_with_prefix(attributes, "label:"),
         no_cache="no-cache" in attributes,  # some stages, or all
         pull=attributes.get("image-resolve-mode") == "pull",
@@ -134,7 +134,7 @@ def ignored(text: str) -> list[str]:
 
 
 def registries(instructions: str, arguments: Mapping[str, str], images: Iterable[str] = ()) -> set[str]:
-    """The registries of `images`, and of those that the instructions may use."""
+    """The registries of `images`, and of those that the Dockerfile may use."""
     values = {**dict(_ARG.findall(instructions)), **arguments}
 
     def value(found: re.Match[str]) -> str:
@@ -173,7 +173,7 @@ def definition_of(image: str) -> Definition:
     return Definition(**{"def": [step, result]}, metadata={digest: OpMetadata()})  # `def` is a keyword of Python
 
 
-def place_of(definition: Definition) -> str:
-    """Where the steps begin: `docker-image://…` for one of ours."""
+def source_identifier(definition: Definition) -> str:
+    """The source of an LLB definition: `docker-image://…` for those of `definition_of`."""
     steps = [Op.FromString(step) for step in getattr(definition, "def")]
     return next((step.source.identifier for step in steps if step.source.identifier), "")

@@ -1,4 +1,4 @@
-"""Shows a build to its client: from the lines of `Images.Build` to steps that begin, say something, and end."""
+"""Translates the output lines of `Images.Build` into BuildKit's status updates."""
 
 from __future__ import annotations
 
@@ -18,38 +18,38 @@ _TAGGED = "Successfully tagged "
 
 
 class BuildProgress:
-    """Calls `tell` with each piece of news. `ref` is the id of the build. `clock` returns seconds since 1970."""
+    """Calls `emit` with each update. `ref` is the id of the build. `clock` returns seconds since 1970."""
 
     def __init__(
-        self, ref: str, tell: Callable[[StatusResponse], None], clock: Callable[[], float] = time.time
+        self, ref: str, emit: Callable[[StatusResponse], None], clock: Callable[[], float] = time.time
     ) -> None:
-        self._ref, self._tell, self._clock = ref, tell, clock
+        self._ref, self._emit, self._clock = ref, emit, clock
         self._step: Vertex | None = None
         self._count = 0
         self._stage = ""
 
     def begin(self, name: str) -> None:
-        """The next step begins, so the one before it has ended."""
+        """Completes the current step and starts the next."""
         self.end()
         self._count += 1
         digest = sha256(f"{self._ref} {self._count}".encode()).hexdigest()  # an id; clients show equal steps once
         self._step = Vertex(digest=f"sha256:{digest}", name=name, started=timestamp(self._clock()))
-        self._tell(StatusResponse(vertexes=[self._step]))
+        self._emit(StatusResponse(vertexes=[self._step]))
 
     def end(self, error: str = "") -> None:
-        """The current step has ended, and the build too if there is an error."""
+        """Completes the current step. With an error, the build has failed."""
         if self._step is None:
             return
         self._step.completed.CopyFrom(timestamp(self._clock()))
         self._step.error = error
-        self._tell(StatusResponse(vertexes=[self._step]))
+        self._emit(StatusResponse(vertexes=[self._step]))
         self._step = None
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         """Output of the current step."""
         if self._step is not None:
-            log = VertexLog(vertex=self._step.digest, timestamp=timestamp(self._clock()), stream=1, msg=text.encode())
-            self._tell(StatusResponse(logs=[log]))
+            entry = VertexLog(vertex=self._step.digest, timestamp=timestamp(self._clock()), stream=1, msg=text.encode())
+            self._emit(StatusResponse(logs=[entry]))
 
     def transferred(self, what: str, count: int, *, complete: bool = False) -> None:
         """`count`: bytes until now."""
@@ -61,10 +61,10 @@ class BuildProgress:
         )
         if complete:
             status.completed.CopyFrom(now)
-        self._tell(StatusResponse(statuses=[status]))
+        self._emit(StatusResponse(statuses=[status]))
 
     def line(self, line: str) -> None:
-        """A line of the node."""
+        """Handles a line of the node's build output."""
         if found := _STEP.fullmatch(line):
             text = found["text"]
             if found["stage"] and found["number"] == "1":
@@ -77,6 +77,6 @@ class BuildProgress:
             if self._step is not None:
                 self._step.cached = True
         elif line.startswith(_TAGGED):
-            self.say(f"naming to {line.removeprefix(_TAGGED)}\n")
+            self.log(f"naming to {line.removeprefix(_TAGGED)}\n")
         elif line and not line.startswith("--> "):
-            self.say(f"{line}\n")
+            self.log(f"{line}\n")

@@ -16,7 +16,7 @@ from swarm.buildkit.session_pb2 import Packet, Stat
 from swarm.errors import FailedPrecondition, InternalError, ResourceExhausted, from_rpc
 
 MAX_FILES = 500_000  # as `swarmd` takes them
-IN_ADVANCE = 4 << 20  # bytes
+PREFETCH_BYTES = 4 << 20  # bytes
 PIECE = 256 << 10  # bytes of the archive that are sent together
 # Modes as Go has them.
 _DIRECTORY, _LINK = 1 << 31, 1 << 27
@@ -83,8 +83,8 @@ class _Contents:
 
     def __init__(self, call: Call, files: Sequence[Stat]) -> None:
         self._call, self._files = call, files
-        self._later = deque(number for number, file in enumerate(files) if _has_content(file))  # not asked for yet
-        self._arrived: dict[int, bytearray] = {}  # what nobody took yet, of the files that we asked for
+        self._later = deque(number for number, file in enumerate(files) if _has_content(file))  # not requested yet
+        self._arrived: dict[int, bytearray] = {}  # buffered bytes of the requested files
         self._missing: dict[int, int] = {}  # bytes that the client must still send of them
         self._expected = 0  # size of these files
 
@@ -102,7 +102,7 @@ class _Contents:
     async def _ask(self) -> None:
         while self._later:
             size = self._files[self._later[0]].size
-            if self._expected and self._expected + size > IN_ADVANCE:
+            if self._expected and self._expected + size > PREFETCH_BYTES:
                 return
             number = self._later.popleft()
             self._arrived[number], self._missing[number] = bytearray(), size

@@ -10,7 +10,7 @@ from swarm.errors import InvalidArgument
 from swarm.http.connection import RawStream
 from swarm.http.messages import Document
 
-from orchestrator.docker.parts import understood
+from orchestrator.docker.parts import parsing
 from orchestrator.docker_api.buildkit import ID_HEADER
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes, streamed
@@ -31,7 +31,7 @@ def _sessions() -> Sessions:
 
 
 @routes.add("POST", "/grpc")
-async def call_us(call: Call) -> Document:
+async def grpc_connection(call: Call) -> Document:
     from orchestrator.docker_api.buildkit.service import Connection
     from orchestrator.docker_api.buildkit.tunnels import serve
 
@@ -39,17 +39,17 @@ async def call_us(call: Call) -> Document:
 
 
 @routes.add("POST", "/session")
-async def call_client(call: Call) -> Document:
+async def session_connection(call: Call) -> Document:
     id_ = call.request.headers.get(ID_HEADER, "")
     if not id_:
         raise InvalidArgument(f"the session has no id ({ID_HEADER})")
-    return _upgraded(lambda stream: _sessions().attend(id_, stream))
+    return _upgraded(lambda stream: _sessions().hold(id_, stream))
 
 
 async def build_with_session(call: Call) -> Document:
     from orchestrator.docker_api.buildkit import older_clients
 
-    with understood("the build"):
+    with parsing("the build"):
         return await streamed(older_clients.build(call, _sessions()))
 
 

@@ -1,6 +1,6 @@
 """Builds for Docker's command line up to 20.10 with `DOCKER_BUILDKIT=1`.
 
-It opens a session like newer clients. But it asks for the build with `POST /build`, and reads the steps in the answer."""
+It opens a session like newer clients. But it asks for the build with `POST /build`, and reads the steps in the response."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ FROM_SESSION = "client-session"
 
 
 async def build(call: Call, sessions: Sessions) -> AsyncGenerator[bytes, None]:
-    """The parts of the answer."""
+    """The parts of the response."""
     if call.query.get("session"):
-        await sessions.get(call.query["session"])  # a client that gets its answer before this would hang
+        await sessions.get(call.query["session"])  # a client that gets its response before this would hang
     if call.query.get("remote") != FROM_SESSION:
         raise FailedPrecondition("with DOCKER_BUILDKIT=1, this host builds directories only; leave it out")
     outputs = json.loads(call.query.get("outputs") or "[]")
@@ -33,17 +33,17 @@ async def build(call: Call, sessions: Sessions) -> AsyncGenerator[bytes, None]:
     request = SolveRequest(
         Session=call.query["session"], Exporters=[Exporter(Type=output["Type"]) for output in outputs] or [image]
     )
-    news: asyncio.Queue[StatusResponse | None] = asyncio.Queue()
-    progress = BuildProgress(request.Session, news.put_nowait)
+    updates: asyncio.Queue[StatusResponse | None] = asyncio.Queue()
+    progress = BuildProgress(request.Session, updates.put_nowait)
     building = asyncio.create_task(solving.build(call.node, sessions, request, _attributes(call), progress))
-    building.add_done_callback(lambda _: news.put_nowait(None))
+    building.add_done_callback(lambda _: updates.put_nowait(None))
     try:
-        while (update := await news.get()) is not None:
+        while (update := await updates.get()) is not None:
             yield line_of(
                 {"id": "moby.buildkit.trace", "aux": base64.b64encode(update.SerializeToString()).decode("ascii")}
             )
         id_ = await building
-        yield line_of({"stream": f"{id_}\n"} if call.says("q") else {"id": "moby.image.id", "aux": {"ID": id_}})
+        yield line_of({"stream": f"{id_}\n"} if call.flag("q") else {"id": "moby.image.id", "aux": {"ID": id_}})
     except SwarmError as error:
         yield failure(str(error))
     finally:
@@ -55,8 +55,8 @@ def _attributes(call: Call) -> dict[str, str]:
     query = call.query
     found = {"filename": query.get("dockerfile") or "Dockerfile"}
     found |= {key: query[key] for key in ("target", "platform") if query.get(key)}
-    found |= {"no-cache": ""} if call.says("nocache") else {}
-    found |= {"image-resolve-mode": "pull"} if call.says("pull") else {}
+    found |= {"no-cache": ""} if call.flag("nocache") else {}
+    found |= {"image-resolve-mode": "pull"} if call.flag("pull") else {}
     if (network := query.get("networkmode", "default")) != "default":
         found["force-network-mode"] = network
     found["add-hosts"] = ",".join(host.replace(":", "=", 1) for host in query.every("extrahosts"))

@@ -14,7 +14,7 @@ from swarm.buildkit.gateway_pb2_grpc import LLBBridgeServicer, add_LLBBridgeServ
 from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 
 from orchestrator.docker.buildkit import frontend
-from orchestrator.docker.buildkit.frontend import definition_of, place_of
+from orchestrator.docker.buildkit.frontend import definition_of, source_identifier
 from orchestrator.docker.buildkit.progress import BuildProgress
 from orchestrator.docker_api.buildkit import ID_HEADER, solving
 from orchestrator.docker_api.buildkit.sessions import Sessions
@@ -23,7 +23,7 @@ from orchestrator.docker_api.remote import Node
 BUILD_KEY = "buildkit-controlapi-buildid"  # in the metadata of calls that belong to a build
 SOLVE_START_TIMEOUT = 10.0  # seconds until `Control.Solve` has begun a build to which other calls belong
 CODE = grpc.StatusCode.UNKNOWN  # clients exit with 1; other codes of gRPC have exit codes of their own
-ABILITIES = (
+CAPABILITIES = (
     "solve.base",
     "solve.inlinereturn",
     "return",
@@ -34,26 +34,26 @@ ABILITIES = (
     "frontend.inputs",
     "gateway.evaluate",
 )
-# With these, clients ask for what we refuse, and show our sentence.
+# With these, clients ask for what we refuse, and show our error message.
 SOURCES = (
     *("source.local", "source.git", "source.git.fullurl", "source.http"),
     *("constraints", "platform", "file.base", "meta.description"),
 )
 VERSION = control.BuildkitVersion(package="swarmctl", version="v0.13.2")  # as in the engine of `ENGINE_VERSION`
-_ELSEWHERE = "this host fetches no build contexts; download the files and build their directory"
+_NO_REMOTE_CONTEXTS = "this host fetches no build contexts; download the files and build their directory"
 
 Context = grpc.aio.ServicerContext[Any, Any]
 T = TypeVar("T")
 
 
 class Build:
-    """What the calls of one build tell each other."""
+    """The state that the calls of one build share."""
 
     def __init__(self, ref: str) -> None:
         self.begun: asyncio.Future[control.SolveRequest] = asyncio.Future()
         self.returned: asyncio.Future[gateway.ReturnRequest] = asyncio.Future()
-        self.news: asyncio.Queue[control.StatusResponse | None] = asyncio.Queue()
-        self.progress = BuildProgress(ref, self.news.put_nowait)
+        self.updates: asyncio.Queue[control.StatusResponse | None] = asyncio.Queue()
+        self.progress = BuildProgress(ref, self.updates.put_nowait)
 
 
 class Connection:
@@ -74,7 +74,9 @@ class Connection:
         """Returns the id of the image. Raises SwarmError."""
         if kind != frontend.FRONTEND:
             raise FailedPrecondition(
-                "this host reads Dockerfiles itself; build without the argument BUILDKIT_SYNTAX" if kind else _ELSEWHERE
+                "this host reads Dockerfiles itself; build without the argument BUILDKIT_SYNTAX"
+                if kind
+                else _NO_REMOTE_CONTEXTS
             )
         try:
             async with asyncio.timeout(SOLVE_START_TIMEOUT):
@@ -84,7 +86,7 @@ class Connection:
         return await solving.build(self._node, self.sessions, request, attributes, build.progress)
 
 
-async def _answer(context: Context, work: Awaitable[T]) -> T:
+async def _with_status(context: Context, work: Awaitable[T]) -> T:
     """Turns a SwarmError into the status that clients expect."""
     try:
         return await work
@@ -108,9 +110,9 @@ class _Control(ControlServicer):
     async def Solve(self, request: control.SolveRequest, context: Any) -> control.SolveResponse:
         build = self._connection.build(request.Ref)
         try:
-            return await _answer(context, self._solved(build, request))
+            return await _with_status(context, self._solved(build, request))
         finally:
-            build.news.put_nowait(None)
+            build.updates.put_nowait(None)
 
     async def _solved(self, build: Build, request: control.SolveRequest) -> control.SolveResponse:
         if build.begun.done():
@@ -137,13 +139,13 @@ class _Control(ControlServicer):
     async def Status(
         self, request: control.StatusRequest, context: Any
     ) -> AsyncGenerator[control.StatusResponse, None]:
-        news = self._connection.build(request.Ref).news
-        while (update := await news.get()) is not None:
+        updates = self._connection.build(request.Ref).updates
+        while (update := await updates.get()) is not None:
             yield update
 
     async def Session(self, requests: AsyncIterator[control.BytesMessage], context: Any) -> None:  # type: ignore[override]
         headers = dict(context.invocation_metadata() or ())
-        await self._connection.sessions.attend(str(headers.get(ID_HEADER, "")), _Messages(context))
+        await self._connection.sessions.hold(str(headers.get(ID_HEADER, "")), _Messages(context))
 
     async def ListenBuildHistory(
         self, request: control.BuildHistoryRequest, context: Any
@@ -183,14 +185,14 @@ class _Bridge(LLBBridgeServicer):
         return self._connection.build(str(dict(context.invocation_metadata() or ()).get(BUILD_KEY, "")))
 
     async def Ping(self, request: gateway.PingRequest, context: Any) -> gateway.PongResponse:
-        abilities = [gateway.APICap(ID=ability, Enabled=True) for ability in ABILITIES]
+        capabilities = [gateway.APICap(ID=ability, Enabled=True) for ability in CAPABILITIES]
         sources = [gateway.APICap(ID=source, Enabled=True) for source in SOURCES]
-        return gateway.PongResponse(FrontendAPICaps=abilities, LLBCaps=sources)
+        return gateway.PongResponse(FrontendAPICaps=capabilities, LLBCaps=sources)
 
     async def Solve(self, request: gateway.SolveRequest, context: Any) -> gateway.SolveResponse:
-        inputs = {f"input:{name}": place_of(definition) for name, definition in request.FrontendInputs.items()}
+        inputs = {f"input:{name}": source_identifier(definition) for name, definition in request.FrontendInputs.items()}
         attributes = {key: inputs.get(value, value) for key, value in request.FrontendOpt.items()}
-        image = await _answer(context, self._connection.solve(self._build(context), attributes, request.Frontend))
+        image = await _with_status(context, self._connection.solve(self._build(context), attributes, request.Frontend))
         return gateway.SolveResponse(result=gateway.Result(ref=gateway.Ref(id=image, **{"def": definition_of(image)})))
 
     async def Evaluate(self, request: gateway.EvaluateRequest, context: Any) -> gateway.EvaluateResponse:

@@ -1,4 +1,4 @@
-"""Sessions: connections on which clients of builds answer our calls."""
+"""Sessions: connections on which we call the client of a build."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from orchestrator.docker_api.buildkit import directories
 from orchestrator.docker_api.buildkit.tunnels import Stream, calling
 
 SESSION_TIMEOUT = 10.0  # seconds for a client to open its session
-ANSWERING = 60.0  # seconds; somebody may have to unlock the store of the logins
+CALL_TIMEOUT = 60.0  # seconds; the user may have to unlock the credential store
 _PUBLIC_HOST = "registry-1.docker.io"  # the clients' name of Docker Hub
 _NOTHING = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
 CLIENT = "the client of the build"
 
 
 class Session:
-    """What the client of a build has."""
+    """Fetches files, credentials and secrets from the client of a build."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._channel = channel
@@ -52,10 +52,10 @@ class Session:
             call.cancel()
 
     async def login(self, registry: str) -> LoginSpec | None:
-        """The user's login for a registry. None if there is none, or if the client does not tell."""
+        """The user's credentials for a registry. None if there are none, or if the client withholds them."""
         host = _PUBLIC_HOST if registry == PUBLIC_REGISTRY else registry
         try:
-            found = await AuthStub(self._channel).Credentials(CredentialsRequest(Host=host), timeout=ANSWERING)
+            found = await AuthStub(self._channel).Credentials(CredentialsRequest(Host=host), timeout=CALL_TIMEOUT)
         except grpc.aio.AioRpcError:
             return None
         if not found.Secret:
@@ -65,7 +65,7 @@ class Session:
     async def secret(self, name: str) -> bytes | None:
         """None if the client did not get it with `--secret`. Raises SwarmError."""
         try:
-            return (await SecretsStub(self._channel).GetSecret(GetSecretRequest(ID=name), timeout=ANSWERING)).data
+            return (await SecretsStub(self._channel).GetSecret(GetSecretRequest(ID=name), timeout=CALL_TIMEOUT)).data
         except grpc.aio.AioRpcError as error:
             if error.code() in _NOTHING:
                 return None
@@ -78,8 +78,8 @@ class Sessions:
     def __init__(self) -> None:
         self._known: dict[str, asyncio.Future[Session]] = {}
 
-    async def attend(self, id_: str, stream: Stream) -> None:
-        """Keeps a session until its connection ends."""
+    async def hold(self, id_: str, stream: Stream) -> None:
+        """Keeps a session until its connection closes."""
         async with calling(stream) as (channel, connection):
             future = self._future(id_)
             if not future.done():

@@ -17,7 +17,7 @@ from orchestrator.docker.buildkit.progress import BuildProgress
 from orchestrator.docker_api.buildkit.sessions import Session, Sessions
 from orchestrator.docker_api.remote import Node
 
-MAX_INSTRUCTIONS = 1 << 20  # bytes
+MAX_DOCKERFILE_BYTES = 1 << 20  # bytes
 
 
 async def build(
@@ -45,13 +45,13 @@ async def _build(
         context = client.uploaded(source.context)
     else:
         progress.begin(f"[internal] load build definition from {source.file}")
-        holder = await sessions.get(source.instructions_session)
+        dockerfile_client = await sessions.get(source.instructions_session)
         ignoring = f"{source.file}.dockerignore"
-        found = await _read(holder, source.instructions, source.file, source.file.lower(), ignoring)
+        found = await _read(dockerfile_client, source.instructions, source.file, source.file.lower(), ignoring)
         options.instructions = found.get(source.file) or found.get(source.file.lower()) or b""
         if not options.instructions.strip():
             raise NotFound(f"failed to read dockerfile: {source.file} does not exist, or is empty")
-        await _add_private_parts(options, client)
+        await _add_secrets_and_credentials(options, client)
         if ignoring not in found:
             ignoring = ".dockerignore"
             found = await _read(client, source.context, ignoring)
@@ -66,8 +66,8 @@ async def _read(client: Session, directory: str, *names: str) -> dict[str, bytes
     archive = bytearray()
     async for part in client.archive(directory, only=names):
         archive += part
-        if len(archive) > MAX_INSTRUCTIONS:
-            raise NotFound(f"{names[0]} is longer than {MAX_INSTRUCTIONS} bytes")
+        if len(archive) > MAX_DOCKERFILE_BYTES:
+            raise NotFound(f"{names[0]} is longer than {MAX_DOCKERFILE_BYTES} bytes")
     found = {}
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         for name in names:
@@ -80,8 +80,8 @@ async def _read(client: Session, directory: str, *names: str) -> dict[str, bytes
     return found
 
 
-async def _add_private_parts(options: BuildRequest.Options, client: Session) -> None:
-    """Adds the secrets and the logins for registries that the instructions need."""
+async def _add_secrets_and_credentials(options: BuildRequest.Options, client: Session) -> None:
+    """Adds the secrets and registry credentials that the Dockerfile needs."""
     instructions = options.instructions.decode(errors="replace")
     for name in sorted(frontend.secrets(instructions)):
         secret = await client.secret(name)

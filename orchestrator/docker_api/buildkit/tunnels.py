@@ -34,7 +34,7 @@ class Stream(Protocol):
 
 
 async def serve(stream: Stream, add_services: Callable[[grpc.aio.Server], None]) -> None:
-    """Answers the gRPC calls that come over `stream`, until it ends."""
+    """Serves the gRPC calls that arrive on `stream`, until it closes."""
     server = grpc.aio.server(options=_OPTIONS)
     add_services(server)
     try:

@@ -21,7 +21,7 @@ from orchestrator.docker_api.node.pipes import Pipe
 from orchestrator.docker_api.router import Routes, streamed
 
 routes = Routes()
-COMMITTING = 1800.0  # seconds
+COMMIT_TIMEOUT = 1800.0  # seconds
 
 
 def _path(call: Call) -> str:
@@ -38,7 +38,7 @@ async def _id(call: Call) -> str:
 @routes.add("HEAD", "/containers/{name}/archive")
 @routes.add("GET", "/containers/{name}/archive")
 async def read(call: Call) -> Document:
-    """The status of what is at the path as a header, and its archive."""
+    """Responds with a tar archive of the path, and its status in a header."""
     request = containers.FilesRequest(
         path=_path(call), reference=await _id(call), only_status=call.request.method == "HEAD"
     )
@@ -47,13 +47,13 @@ async def read(call: Call) -> Document:
     async def parts() -> AsyncGenerator[bytes, None]:
         with Pipe() as pipe:
             request.pipe = pipe.path
-            answers: Any = call.node.containers.ReadFiles(request)
-            async with aclosing(answers):
-                headers["X-Docker-Container-Path-Stat"] = path_stat((await anext(answers)).status)
+            responses: Any = call.node.containers.ReadFiles(request)
+            async with aclosing(responses):
+                headers["X-Docker-Container-Path-Stat"] = path_stat((await anext(responses)).status)
                 yield b""
                 while part := await pipe.read():
                     yield part
-                await anext(answers, None)  # raises if the archive is not complete
+                await anext(responses, None)  # raises if the archive is not complete
 
     archive = parts()
     try:
@@ -70,8 +70,8 @@ async def write(call: Call) -> None:
     options = containers.WriteFilesRequest.Options(
         path=_path(call),
         reference=await _id(call),
-        keep_kinds=call.says("noOverwriteDirNonDir"),
-        keep_owner=call.says("copyUIDGID"),
+        keep_kinds=call.flag("noOverwriteDirNonDir"),
+        keep_owner=call.flag("copyUIDGID"),
     )
 
     async def requests() -> AsyncIterator[containers.WriteFilesRequest]:
@@ -80,11 +80,11 @@ async def write(call: Call) -> None:
     with Pipe() as pipe:
         options.pipe = pipe.path
         sending = asyncio.create_task(pipe.write_all(call.request.body))
-        writing = asyncio.ensure_future(call.node.containers.WriteFiles(requests(), timeout=COMMITTING))
+        writing = asyncio.ensure_future(call.node.containers.WriteFiles(requests(), timeout=COMMIT_TIMEOUT))
         try:
             await asyncio.wait([sending, writing], return_when=asyncio.FIRST_COMPLETED)
             if sending.done():
-                sending.result()  # the client may have broken off
+                sending.result()  # the client may have disconnected
             await writing
         finally:
             await cancelled(sending, writing)
@@ -109,8 +109,8 @@ async def commit(call: Call) -> Json:
         changes=[line for text in call.query.every("changes") for line in text.splitlines() if line.strip()],
         message=call.query.get("comment", ""),
         author=call.query.get("author", ""),
-        pause=call.says("pause", default=True),
+        pause=call.flag("pause", default=True),
         config=body.decode(errors="replace") if body.strip() not in (b"", b"null", b"{}") else "",
     )
-    made = await call.node.containers.Commit(request, timeout=COMMITTING)
+    made = await call.node.containers.Commit(request, timeout=COMMIT_TIMEOUT)
     return {"Id": made.image_id}

@@ -1,7 +1,7 @@
-"""`docker attach`: the standard streams of a container's own command.
+"""`docker attach`: the standard streams of a container's main process.
 
-The bytes go straight between the client and the container's monitor. The node only says where the monitor listens, which may be
-long after the client came: `docker run` attaches before it starts the container.
+The bytes go straight between the client and the container's monitor. The node only reports the monitor's socket, possibly
+long after the client connected: `docker run` attaches before it starts the container.
 """
 
 from __future__ import annotations
@@ -56,10 +56,10 @@ async def attach_browser(call: Call) -> Document:
 
 
 async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awaitable[None]], bool]:
-    """Returns what carries the streams, and whether the container has a terminal."""
+    """Returns the function that relays the streams, and whether the container has a terminal."""
     keys = detach_keys.keys(call.query.get("detachKeys") or KEYS)
-    wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.says(name)}
-    if not wanted and not call.says("stdin"):
+    wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.flag(name)}
+    if not wanted and not call.flag("stdin"):
         raise InvalidArgument("choose at least one of stdin, stdout and stderr")
     connected = asyncio.Event()
 
@@ -68,8 +68,8 @@ async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awai
         await connected.wait()
         yield containers.AttachRequest(connected=True)
 
-    answers: Any = call.node.containers.Attach(requests())
-    first = await anext(answers)
+    responses: Any = call.node.containers.Attach(requests())
+    first = await anext(responses)
     terminal = first.terminal
 
     async def carry(stream: Stream) -> None:
@@ -79,18 +79,18 @@ async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awai
                     bytes(data) if terminal or not framed else frame(STDOUT if number == 1 else STDERR, bytes(data))
                 )
 
-        async with aclosing(answers):
-            if call.says("logs"):
+        async with aclosing(responses):
+            if call.flag("logs"):
                 async for number, line in lines_before(call, first.id):
                     await write(number, line)
-            if not call.says("stream"):
+            if not call.flag("stream"):
                 return
-            second = await anext(answers, None)
+            second = await anext(responses, None)
             if second is None:
                 return  # the container was removed
             with await connect(second.socket) as monitor:
                 connected.set()
-                typing = DetachKeys(keys if terminal else b"") if call.says("stdin") and first.stdin else None
+                typing = DetachKeys(keys if terminal else b"") if call.flag("stdin") and first.stdin else None
                 await _connected(stream, monitor, write, typing)
 
     return carry, terminal
@@ -102,7 +102,7 @@ async def _connected(
     write: Callable[[int, bytes | bytearray], Awaitable[None]],
     typing: DetachKeys | None,
 ) -> None:
-    """Carries bytes until the container ends or the client types the detach keys. `typing`: None without input."""
+    """Relays bytes until the container exits or the client types the detach keys. `typing`: None without input."""
 
     async def show() -> None:
         try:
@@ -114,7 +114,7 @@ async def _connected(
     async def listen() -> None:
         """Returns when the client detaches."""
         assert typing is not None
-        with suppress(FailedPrecondition):  # the container has ended, which `show` notices
+        with suppress(FailedPrecondition):  # the container has exited, which `show` notices
             while data := await stream.read():
                 passed, detached = typing.feed(data)
                 await monitor.write(passed)
@@ -145,9 +145,9 @@ async def resize(call: Call) -> None:
     async def requests() -> AsyncIterator[containers.AttachRequest]:
         yield containers.AttachRequest(reference=found.id)
 
-    answers: Any = call.node.containers.Attach(requests())
-    async with asyncio.timeout(ATTACH_TIMEOUT), aclosing(answers):
-        async for answer in answers:
-            if answer.control:
-                resize_terminal(Path(answer.control), rows, columns)
+    responses: Any = call.node.containers.Attach(requests())
+    async with asyncio.timeout(ATTACH_TIMEOUT), aclosing(responses):
+        async for response in responses:
+            if response.control:
+                resize_terminal(Path(response.control), rows, columns)
                 return

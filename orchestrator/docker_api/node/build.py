@@ -9,10 +9,10 @@ from swarm.errors import InvalidArgument, NotFound, SwarmError
 from swarm.http.messages import Document
 from swarm.v1 import node_pb2 as node
 
-from orchestrator.docker.credentials import logins_in
+from orchestrator.docker.credentials import credentials_for_build
 from orchestrator.docker.images import as_typed, build_failure, build_step, line_of
 from orchestrator.docker.loose import parse
-from orchestrator.docker.parts import Json, understood
+from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.buildkit import endpoints as buildkit
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node.images import refuse_other_platform
@@ -31,19 +31,19 @@ async def build(call: Call) -> Document:
     refuse_other_platform(call)
     network = call.query.get("networkmode", "")
     tags = [as_typed(tag) for tag in call.query.every("t") if tag]
-    with understood("the build"):
+    with parsing("the build"):
         options = node.BuildRequest.Options(
             tags=tags,
             file=call.query.get("dockerfile") or "Dockerfile",
             build_args={key: value for key, value in _object(call, "buildargs").items() if value is not None},
             target=call.query.get("target", ""),
-            no_cache=call.says("nocache"),
+            no_cache=call.flag("nocache"),
             labels=_object(call, "labels"),
             nameless=True,
             network="" if network in ("default", "bridge") else network,
-            pull=call.says("pull"),
+            pull=call.flag("pull"),
             filtered=True,  # by the client
-            logins=logins_in(call.request.headers.get("x-registry-config", "")),
+            logins=credentials_for_build(call.request.headers.get("x-registry-config", "")),
             hosts=[host for text in call.query.every("extrahosts") for host in text.split(",") if host],
         )
         sources = [as_typed(name) for name in parse((call.query.get("cachefrom") or "[]").encode()) or ()]
@@ -71,7 +71,7 @@ async def _built(call: Call, options: node.BuildRequest.Options) -> AsyncGenerat
         async for part in call.request.body:
             yield node.BuildRequest(context=part)
 
-    quiet, begun, last = call.says("q"), False, node.ImageProgress()
+    quiet, begun, last = call.flag("q"), False, node.ImageProgress()
     try:
         async for last in call.node.images.Build(requests()):
             text = build_step(last.line, stderr=last.stderr)
@@ -100,4 +100,4 @@ async def prune(call: Call) -> Json:
 
 @routes.add("POST", "/build/cancel")
 async def cancel(call: Call) -> None:
-    """A build ends when its client leaves."""
+    """A build is cancelled when its client disconnects."""

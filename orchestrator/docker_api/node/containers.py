@@ -1,4 +1,4 @@
-"""The endpoints of single containers: their life, and what they are."""
+"""The endpoints that list, inspect, create, change and remove a node's containers."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from orchestrator.docker.container_spec import changed_container, discarded, rea
 from orchestrator.docker.containers import FILTERS, chosen, inspected, is_up, listed, state_of
 from orchestrator.docker.images import as_typed, line_of
 from orchestrator.docker.loose import Loose
-from orchestrator.docker.parts import Json, understood
+from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec import exec_routes
-from orchestrator.docker_api.router import Routes, refusal, streamed
+from orchestrator.docker_api.router import Routes, error_response, streamed
 
 routes = Routes()
-CREATING = 300.0  # seconds; the root file system may be a copy of a large image
-STOPPING = 3600.0  # at most, whatever a client allows a container
+CREATE_TIMEOUT = 300.0  # seconds; the root file system may be a copy of a large image
+STOP_TIMEOUT = 3600.0  # seconds at most, whatever grace period the client sets
 DAEMON_RESTART_TIMEOUT = 60.0  # seconds that `wait` gives swarmd to come back
 _CONDITIONS = {
     "": containers.WAIT_CONDITION_NOT_RUNNING,
@@ -37,10 +37,10 @@ _PRUNED = ("label", "label!", "until")
 
 @routes.add("GET", "/containers/json")
 async def list_containers(call: Call) -> list[Json]:
-    sizes, now = call.says("size"), time.time()
+    sizes, now = call.flag("size"), time.time()
     found = await call.node.containers.List(containers.ListContainersRequest(sizes=sizes))
     filters = call.filters(FILTERS)
-    wanted = chosen(found.containers, filters, all_=call.says("all"), limit=call.number("limit"), now=now)
+    wanted = chosen(found.containers, filters, all_=call.flag("all"), limit=call.number("limit"), now=now)
     return [listed(each, now, sizes=sizes) for each in wanted]
 
 
@@ -48,7 +48,7 @@ async def list_containers(call: Call) -> list[Json]:
 async def create(call: Call) -> Json:
     document = await call.json()
     if call.api < (1, 40):  # these clients expect that other containers can join
-        with understood("HostConfig"):
+        with parsing("HostConfig"):
             host = document[document.key("HostConfig")] = document.get("HostConfig") or Loose()
             host[host.key("IpcMode")] = host.get("IpcMode") or "shareable"
     spec = read_container(document)
@@ -57,7 +57,7 @@ async def create(call: Call) -> Json:
         name=call.query.get("name", "").removeprefix("/"), spec=spec, platform=call.query.get("platform", "")
     )
     try:
-        made = await call.node.containers.Create(request, timeout=CREATING)
+        made = await call.node.containers.Create(request, timeout=CREATE_TIMEOUT)
     except NoSuchContainer:
         raise
     except NotFound as error:
@@ -67,7 +67,7 @@ async def create(call: Call) -> Json:
 
 @routes.add("GET", "/containers/{name}/json")
 async def inspect(call: Call) -> Json:
-    sizes = call.says("size")
+    sizes = call.flag("size")
     found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name, sizes=sizes))
     return inspected(found, sizes=sizes)
 
@@ -78,21 +78,21 @@ async def inspect(call: Call) -> Json:
 @routes.add("POST", "/containers/{name}/start", status=204)
 async def start(call: Call) -> Document | None:
     began = time.time()
-    found = await call.node.containers.Start(containers.ContainerRequest(reference=call.name), timeout=CREATING)
-    return refusal(304, "") if seconds_of(found.started_at) < began else None
+    found = await call.node.containers.Start(containers.ContainerRequest(reference=call.name), timeout=CREATE_TIMEOUT)
+    return error_response(304, "") if seconds_of(found.started_at) < began else None
 
 
 @routes.add("POST", "/containers/{name}/stop", status=204)
 async def stop(call: Call) -> Document | None:
     """A container that is being started is stopped when it runs."""
     began = time.time()
-    found = await call.node.containers.Stop(_stopping(call), timeout=STOPPING)
-    return refusal(304, "") if seconds_of(found.finished_at) < began else None
+    found = await call.node.containers.Stop(_stopping(call), timeout=STOP_TIMEOUT)
+    return error_response(304, "") if seconds_of(found.finished_at) < began else None
 
 
 @routes.add("POST", "/containers/{name}/restart", status=204)
 async def restart(call: Call) -> None:
-    await call.node.containers.Restart(_stopping(call), timeout=STOPPING)
+    await call.node.containers.Restart(_stopping(call), timeout=STOP_TIMEOUT)
 
 
 def _stopping(call: Call) -> containers.StopContainerRequest:
@@ -130,7 +130,7 @@ async def rename(call: Call) -> None:
 async def update(call: Call) -> Json:
     before = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
     changes = await call.json()
-    with understood("the changes"):
+    with parsing("the changes"):
         request = containers.UpdateContainerRequest(reference=before.id, spec=changed_container(before.spec, changes))
     return {"Warnings": list((await call.node.containers.Update(request)).warnings) or None}
 
@@ -138,9 +138,9 @@ async def update(call: Call) -> Json:
 @routes.add("DELETE", "/containers/{image}", status=204)  # names of links have slashes, too
 async def remove(call: Call) -> None:
     request = containers.RemoveContainerRequest(
-        reference=call.name, force=call.says("force"), volumes=call.says("v"), link=call.says("link")
+        reference=call.name, force=call.flag("force"), volumes=call.flag("v"), link=call.flag("link")
     )
-    await call.node.containers.Remove(request, timeout=CREATING)
+    await call.node.containers.Remove(request, timeout=CREATE_TIMEOUT)
 
 
 @routes.add("POST", "/containers/prune")
@@ -156,7 +156,7 @@ async def prune(call: Call) -> Json:
 
 async def _is_removed(call: Call, each: containers.LocalContainer) -> bool:
     try:
-        await call.node.containers.Remove(containers.RemoveContainerRequest(reference=each.id), timeout=CREATING)
+        await call.node.containers.Remove(containers.RemoveContainerRequest(reference=each.id), timeout=CREATE_TIMEOUT)
     except (NotFound, FailedPrecondition):  # it was started or removed meanwhile
         return False
     return True
@@ -164,7 +164,7 @@ async def _is_removed(call: Call, each: containers.LocalContainer) -> bool:
 
 @routes.add("POST", "/containers/{name}/wait")
 async def wait(call: Call) -> Document:
-    """The header tells the client that we watch: only then it starts the container."""
+    """The response header confirms that the node is watching. Only then does the client start the container."""
     condition = call.query.get("condition", "")
     if condition not in _CONDITIONS:
         raise InvalidArgument(f"invalid condition: {condition[:80]!r}")
@@ -174,17 +174,17 @@ async def wait(call: Call) -> Document:
 
 
 async def _waited(call: Call, request: containers.WaitContainerRequest) -> AsyncGenerator[bytes, None]:
-    """Goes on if `swarmd` restarts, as the container and its terminal do."""
+    """Continues if `swarmd` restarts, as the container and its terminal do."""
     watches = False
 
-    def answers(_: object) -> AsyncIterable[containers.WaitContainerResponse]:
-        if watches and request.condition == containers.WAIT_CONDITION_NEXT_EXIT:  # it may have ended meanwhile
+    def responses(_: object) -> AsyncIterable[containers.WaitContainerResponse]:
+        if watches and request.condition == containers.WAIT_CONDITION_NEXT_EXIT:  # it may have exited meanwhile
             request.condition = containers.WAIT_CONDITION_NOT_RUNNING
         return call.node.containers.Wait(request)
 
-    async for answer in resumed(answers, request, DAEMON_RESTART_TIMEOUT):
+    async for response in resumed(responses, request, DAEMON_RESTART_TIMEOUT):
         watches = True
-        yield line_of({"StatusCode": answer.exit_code}) if answer.ended else b""
+        yield line_of({"StatusCode": response.exit_code}) if response.ended else b""
 
 
 # --------------------------------------------------------------------------------------------------- commands in containers

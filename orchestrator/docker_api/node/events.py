@@ -19,7 +19,12 @@ from orchestrator.docker_api.swarm.events import swarm_events
 
 routes = Routes()
 LOCAL_TYPES = {"container", "image", "volume"}
-LOCAL_FILTERS = {*LOCAL_TYPES, "daemon", "label", "plugin"}  # no event of the swarm fits them, and managers refuse them
+LOCAL_FILTERS = {
+    *LOCAL_TYPES,
+    "daemon",
+    "label",
+    "plugin",
+}  # no event of the swarm matches them, and managers refuse them
 QUEUE = 1000  # events that wait for a slow client
 
 
@@ -48,7 +53,7 @@ async def _own(call: Call, filters: dict[str, list[str]]) -> AsyncGenerator[byte
 async def merged(sources: list[AsyncGenerator[bytes, None]]) -> AsyncGenerator[bytes, None]:
     """The parts of all sources as they come, until all have ended.
 
-    Each source begins with an empty part when it watches. The client may cause events as soon as it gets the first part, so
+    Each source yields an empty part once it has subscribed. The client may cause events as soon as it gets the first part, so
     this waits for all of them."""
     queue: asyncio.Queue[bytes | None] = asyncio.Queue(QUEUE)
 

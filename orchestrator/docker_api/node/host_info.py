@@ -1,4 +1,4 @@
-"""What `docker info` says of this host."""
+"""Reads the facts about this host that `docker info` shows."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from swarm.http.messages import Document
 from swarm.specs.platforms import check_image_platform, is_platform
 from swarm.v1 import node_pb2 as node
 
-from orchestrator.docker.credentials import login_in_header
+from orchestrator.docker.credentials import credentials_for_image
 from orchestrator.docker.images import (
     FILTERS,
     as_typed,
@@ -37,7 +37,7 @@ from orchestrator.docker_api.router import Routes, streamed
 
 routes = Routes()
 TAR = "application/x-tar"
-CHANGING = 300.0  # seconds for changes of the store, which may wait for pulls
+CHANGE_TIMEOUT = 300.0  # seconds for changes of the store, which may wait for pulls
 _PRUNED = ("dangling", "label", "label!", "until")
 
 
@@ -55,9 +55,9 @@ async def default_registry(call: Call) -> str:
     return (await state_of(call.node)).default_registry
 
 
-def _login(call: Call, image: str) -> str:
-    """The client's login for the image's registry, as the node takes it."""
-    login = login_in_header(call.request.headers.get("x-registry-auth", ""), image)
+def _registry_auth(call: Call, image: str) -> str:
+    """The client's credentials for the image's registry, in the node's format."""
+    login = credentials_for_image(call.request.headers.get("x-registry-auth", ""), image)
     return base64.b64encode(f"{login.username}:{login.password}".encode()).decode() if login is not None else ""
 
 
@@ -127,7 +127,7 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
     before = ""
     with suppress(NotFound):
         before = (await call.node.images.Inspect(node.InspectImageRequest(reference=name))).image.id
-    request = node.ImageRequest(reference=name, registry_auth=_login(call, call.query["fromImage"]))
+    request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, call.query["fromImage"]))
     begun = False
     try:
         last = node.ImageProgress()
@@ -147,8 +147,8 @@ async def _pulled(call: Call, name: str) -> AsyncGenerator[bytes, None]:
         return
     if last.digest:
         yield line_of({"status": f"Digest: {last.digest}"})
-    news = "Image is up to date" if last.image_id == before else "Downloaded newer image"
-    yield line_of({"status": f"Status: {news} for {name}"})
+    outcome = "Image is up to date" if last.image_id == before else "Downloaded newer image"
+    yield line_of({"status": f"Status: {outcome} for {name}"})
 
 
 @routes.add("POST", "/images/{image}/push")
@@ -166,7 +166,10 @@ async def push(call: Call) -> Document:
 async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes, None]:
     yield line_of({"status": f"The push refers to repository [{repository}]"})
     for name in names:
-        request, last = node.ImageRequest(reference=name, registry_auth=_login(call, name)), node.ImageProgress()
+        request, last = (
+            node.ImageRequest(reference=name, registry_auth=_registry_auth(call, name)),
+            node.ImageProgress(),
+        )
         try:
             async for last in call.node.images.Push(request):
                 for document in transferred([last.line], push=True) if not last.digest else ():
@@ -193,8 +196,8 @@ async def _imported(call: Call) -> AsyncGenerator[bytes, None]:
         async for part in call.request.body:
             yield node.ImportRequest(archive=part)
 
-    answers = [answer async for answer in call.node.images.Import(requests())]
-    yield line_of({"status": answers[-1].image_id})
+    responses = [response async for response in call.node.images.Import(requests())]
+    yield line_of({"status": responses[-1].image_id})
 
 
 @routes.add("POST", "/images/load")
@@ -207,9 +210,9 @@ async def load(call: Call) -> Document:
 
     async def parts() -> AsyncGenerator[bytes, None]:
         try:
-            async for answer in call.node.images.Load(requests()):
-                kind = "image ID" if answer.reference.startswith("sha256:") else "image"
-                yield line_of({"stream": f"Loaded {kind}: {short_name(answer.reference, registry)}\n"})
+            async for response in call.node.images.Load(requests()):
+                kind = "image ID" if response.reference.startswith("sha256:") else "image"
+                yield line_of({"stream": f"Loaded {kind}: {short_name(response.reference, registry)}\n"})
         except InvalidArgument as error:  # clients expect that the upload succeeds
             yield failure(str(error))
 
@@ -245,14 +248,18 @@ async def tag(call: Call) -> None:
         raise InvalidArgument("the new name is missing: ?repo=NAME&tag=TAG")
     target = tagged(call.query["repo"], call.query.get("tag", ""))
     with known(call.name):
-        await call.node.images.Tag(node.TagImageRequest(source=as_typed(call.name), target=target), timeout=CHANGING)
+        await call.node.images.Tag(
+            node.TagImageRequest(source=as_typed(call.name), target=target), timeout=CHANGE_TIMEOUT
+        )
 
 
 @routes.add("DELETE", "/images/{image}")
 async def remove(call: Call) -> list[Json]:
     registry, name = await default_registry(call), as_typed(call.name)
     before = (await _found(call)).image
-    await call.node.images.Remove(node.RemoveImageRequest(reference=name, force=call.says("force")), timeout=CHANGING)
+    await call.node.images.Remove(
+        node.RemoveImageRequest(reference=name, force=call.flag("force")), timeout=CHANGE_TIMEOUT
+    )
     try:
         after = (await call.node.images.Inspect(node.InspectImageRequest(reference=before.id))).image
     except NotFound:
@@ -271,7 +278,7 @@ async def prune(call: Call) -> Json:
     )
     for text in filters.get("until", ()):
         request.until.CopyFrom(timestamp(moment(text, time.time())))
-    found = await call.node.images.Prune(request, timeout=CHANGING)
+    found = await call.node.images.Prune(request, timeout=CHANGE_TIMEOUT)
     gone: list[Json] = []
     for image in found.removed:
         gone += [{"Untagged": short_name(name, registry)} for name in image.names]

@@ -23,15 +23,15 @@ _NUMBERS = {control.LOG_STREAM_STDOUT: 1, control.LOG_STREAM_STDERR: 2}
 
 @routes.add("GET", "/containers/{name}/logs")
 async def logs(call: Call) -> Document:
-    wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.says(name)}
+    wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.flag(name)}
     if not wanted:
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
     found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
-    terminal, times = found.spec.task.container.tty, call.says("timestamps")
-    details = _details(found) if call.says("details") else ""
+    terminal, times = found.spec.task.container.tty, call.flag("timestamps")
+    details = _details(found) if call.flag("details") else ""
     request = node.TaskLogsRequest(
         task_ids=[found.id],
-        follow=call.says("follow"),
+        follow=call.flag("follow"),
         tail=call.tail(),
         since=call.time("since"),
         until=call.time("until"),
@@ -40,16 +40,16 @@ async def logs(call: Call) -> Document:
 
     async def parts() -> AsyncGenerator[bytes, None]:
         async for record in call.node.logs.TaskLogs(request):
-            answer = []
+            lines = []
             for at, source, text in lines_of(record):
                 number = _NUMBERS.get(source.stream, 2)
                 if number in wanted:
                     words = [f"{rfc3339_fixed(*divmod(at, 10**9))} " if times else "", f"{details} " if details else ""]
                     end = b"\n" if source.whole else b""
                     line = "".join(words).encode() + (text or source.notice.encode()) + end
-                    answer.append(line if terminal else frame(STDOUT if number == 1 else STDERR, line))
-            if answer:
-                yield b"".join(answer)
+                    lines.append(line if terminal else frame(STDOUT if number == 1 else STDERR, line))
+            if lines:
+                yield b"".join(lines)
 
     return Document(parts(), stream_type(call, terminal=terminal))
 
@@ -61,7 +61,7 @@ def _details(container: containers.LocalContainer) -> str:
 
 
 async def lines_before(call: Call, container_id: str) -> AsyncGenerator[tuple[int, bytes], None]:
-    """What the container has written so far, and where."""
+    """What the container has written so far, with the number of each line's stream."""
     request = node.TaskLogsRequest(task_ids=[container_id], tail=-1, in_runs=True)
     async for record in call.node.logs.TaskLogs(request):
         for _, source, text in lines_of(record):

@@ -69,7 +69,7 @@ class Attachment:
         while not self._pieces:
             if self._dropped:
                 raise DeadlineExceeded(
-                    f"nobody read the container's output for {self._stall_timeout:g} s, so the rest of it did not come"
+                    f"the container's output was not read for {self._stall_timeout:g} s, so the rest of it was dropped"
                 )
             if self._over:
                 return None
@@ -95,7 +95,7 @@ class Attachment:
             for start in range(0, len(data), INPUT_BYTES):
                 await self._loop.sock_sendall(self._connection, view[start : start + INPUT_BYTES])
         except OSError as error:
-            raise FailedPrecondition("the container has ended and reads nothing any more") from error
+            raise FailedPrecondition("the container has exited and reads no more input") from error
 
     def end_input(self) -> None:
         attaching.close_input(self._connection)

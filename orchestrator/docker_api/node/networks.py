@@ -24,13 +24,13 @@ from swarm.v1.control_pb2 import RemoveRequest
 from orchestrator.docker.container_spec import read_endpoint
 from orchestrator.docker.loose import Loose, read_body
 from orchestrator.docker.networks import FILTERS, is_wanted, read_network, shown_network
-from orchestrator.docker.parts import Json, understood
+from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes
 from orchestrator.docker_api.swarm import lookup, networks
 
 routes = Routes()
-CHANGING = 120.0  # seconds
+CHANGE_TIMEOUT = 120.0  # seconds
 _PRUNED = ("label", "label!", "until")
 
 
@@ -60,7 +60,7 @@ async def inspect(call: Call) -> Json:
 
 
 async def _found(call: Call) -> Json:
-    """Of two networks with the same name, the node's own counts."""
+    """Of two networks with the same name, the node's own wins."""
     if call.query.get("scope") != "swarm":
         try:
             found = await call.node.containers.GetNetwork(containers.LocalNetworkRequest(reference=call.name))
@@ -69,15 +69,17 @@ async def _found(call: Call) -> Json:
         else:
             known = (await call.node.containers.List(containers.ListContainersRequest())).containers
             shown = shown_network(found, {each.id: each for each in known})
-            with suppress(NotFound):  # a manager says more of its networks
+            with suppress(NotFound):  # a manager has more details of the swarm's networks
                 return (
-                    {**await _of_swarm(call), "Containers": shown["Containers"]} if shown["Scope"] == "swarm" else shown
+                    {**await _from_managers(call), "Containers": shown["Containers"]}
+                    if shown["Scope"] == "swarm"
+                    else shown
                 )
             return shown
-    return await _of_swarm(call)
+    return await _from_managers(call)
 
 
-async def _of_swarm(call: Call) -> Json:
+async def _from_managers(call: Call) -> Json:
     try:
         found: Json = await networks.network(call)
     except (NotFound, Unavailable) as error:
@@ -90,16 +92,18 @@ async def create(call: Call) -> Json:
     body = await call.content()
     document = read_body(body)
     if document.get("Driver") == "overlay" or document.get("Scope") == "swarm":
-        answer: Json = await networks.create(replace(call, request=replace(call.request, body=sent(body))))
-        return answer
+        response: Json = await networks.create(replace(call, request=replace(call.request, body=sent(body))))
+        return response
     spec = read_network(document)
     check_bridge_name(spec.name, await _names_in_swarm(call))
-    made = await call.node.containers.CreateNetwork(containers.CreateLocalNetworkRequest(spec=spec), timeout=CHANGING)
+    made = await call.node.containers.CreateNetwork(
+        containers.CreateLocalNetworkRequest(spec=spec), timeout=CHANGE_TIMEOUT
+    )
     return {"Id": made.id, "Warning": ""}
 
 
 async def _names_in_swarm(call: Call) -> list[str]:
-    """Empty if no manager says them. A host makes its own networks without the swarm, too."""
+    """Empty if no manager responds: a host can create its own networks without the swarm."""
     try:
         return [each["Name"] for each in await networks.networks(call)]
     except SwarmError:
@@ -111,29 +115,31 @@ async def remove(call: Call) -> None:
     if call.name in BUILTIN:
         raise PermissionDenied(f"{call.name} is a pre-defined network and cannot be removed")
     try:
-        await call.node.containers.RemoveNetwork(containers.LocalNetworkRequest(reference=call.name), timeout=CHANGING)
+        await call.node.containers.RemoveNetwork(
+            containers.LocalNetworkRequest(reference=call.name), timeout=CHANGE_TIMEOUT
+        )
     except NotFound:
-        await _of_swarm(call)
+        await _from_managers(call)
         await networks.remove(call)
 
 
 @routes.add("POST", "/networks/{name}/connect")
 async def connect(call: Call) -> None:
     body = await call.json()
-    with understood("the container"):
+    with parsing("the container"):
         endpoint = read_endpoint(call.name, body.get("EndpointConfig") or Loose())
         request = containers.ConnectNetworkRequest(reference=_container(body), endpoint=endpoint)
-    await call.node.containers.Connect(request, timeout=CHANGING)
+    await call.node.containers.Connect(request, timeout=CHANGE_TIMEOUT)
 
 
 @routes.add("POST", "/networks/{name}/disconnect")
 async def disconnect(call: Call) -> None:
     body = await call.json()
-    with understood("the container"):
+    with parsing("the container"):
         request = containers.DisconnectNetworkRequest(
             reference=_container(body), network=call.name, force=bool(body.get("Force"))
         )
-    await call.node.containers.Disconnect(request, timeout=CHANGING)
+    await call.node.containers.Disconnect(request, timeout=CHANGE_TIMEOUT)
 
 
 def _container(body: Loose) -> str:
@@ -162,7 +168,7 @@ async def prune(call: Call) -> Json:
             continue
         with suppress(NotFound, FailedPrecondition):
             await call.node.containers.RemoveNetwork(
-                containers.LocalNetworkRequest(reference=each.id), timeout=CHANGING
+                containers.LocalNetworkRequest(reference=each.id), timeout=CHANGE_TIMEOUT
             )
             removed.append(each.spec.name)
     with suppress(Unavailable):  # no manager runs here

@@ -1,4 +1,4 @@
-"""What containers do and use: `docker top`, `stats`, `diff`, and `docker system df`."""
+"""Processes, changed files and resource usage: `docker top`, `stats`, `diff`, and `docker system df`."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def changes(call: Call) -> list[Json]:
 @routes.add("GET", "/containers/{name}/stats")
 async def stats(call: Call) -> Document | Json:
     found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
-    streams, one_shot = call.says("stream", default=True), call.says("one-shot")
+    streams, one_shot = call.flag("stream", default=True), call.flag("one-shot")
     request = inside.LookRequest(references=[found.id], hosts=True)
 
     async def parts() -> AsyncGenerator[bytes, None]:
@@ -91,20 +91,20 @@ async def stats(call: Call) -> Document | Json:
 @routes.add("GET", "/system/df")
 async def disk_usage(call: Call) -> Json:
     wanted = call.query.every("type") or ["container", "image", "volume", "build-cache"]
-    answer: Json = {"LayersSize": 0, "Images": [], "Containers": [], "Volumes": [], "BuildCache": []}
+    response: Json = {"LayersSize": 0, "Images": [], "Containers": [], "Volumes": [], "BuildCache": []}
     if "image" in wanted:
         registry = await default_registry(call)
         found = (await call.node.images.List(node.ListImagesRequest(nameless=True))).images
         # Without a shared size, Docker's command line calls even the images of containers reclaimable.
-        answer["Images"] = [
+        response["Images"] = [
             images.listed(each, registry, call.api) | {"Containers": each.containers, "SharedSize": 0} for each in found
         ]
-        answer["LayersSize"] = sum(each.size_bytes for each in found)
+        response["LayersSize"] = sum(each.size_bytes for each in found)
     if "container" in wanted:
         now = time.time()
         known = await call.node.containers.List(containers.ListContainersRequest(sizes=True))
-        answer["Containers"] = [listed(each, now, sizes=True) for each in chosen(known.containers, {}, all_=True)]
+        response["Containers"] = [listed(each, now, sizes=True) for each in chosen(known.containers, {}, all_=True)]
     if "volume" in wanted:
         stored = (await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=True))).volumes
-        answer["Volumes"] = [volumes.shown_volume(each) for each in stored]
-    return answer
+        response["Volumes"] = [volumes.shown_volume(each) for each in stored]
+    return response

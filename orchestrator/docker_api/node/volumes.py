@@ -1,4 +1,4 @@
-"""The volumes of a node. Containers that people run by hand and tasks of services share them."""
+"""The volumes of a node. Standalone containers and tasks share them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes
 
 routes = Routes()
-CHANGING = 300.0  # seconds
+CHANGE_TIMEOUT = 300.0  # seconds
 
 
 async def _list(call: Call, *, sizes: bool = False, services: bool = False) -> node.ListNodeVolumesResponse:
@@ -58,27 +58,29 @@ async def create(call: Call) -> Json:
 
 @routes.add("DELETE", "/volumes/{name}", status=204)
 async def remove(call: Call) -> None:
-    """The node would wait for tasks that are about to end. Docker's clients expect an answer at once."""
+    """The node would wait for tasks that are stopping, but Docker's clients expect an immediate response."""
     found = await _list(call, services=True)
     for each in found.volumes:
         if each.spec.name == call.name and not is_dangling(each, found.unconfirmed):
             users = ", ".join(each.tasks or (f"service {name}" for name in each.services))
-            unknown = "perhaps a stopped service: no manager answers; repeat later, or use swarmctl volume rm"
+            unknown = "perhaps a stopped service: no manager responds; retry later, or use swarmctl volume rm"
             raise InUse(f"remove {call.name}: volume is in use - [{users or unknown}]")
         if each.spec.name == call.name and each.newest:
             raise InUse(
                 f"remove {call.name}: other nodes would keep older contents; use swarmctl volume rm {call.name}"
             )
     try:
-        await call.node.volumes.Remove(node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True), timeout=CHANGING)
+        await call.node.volumes.Remove(
+            node.RemoveNodeVolumeRequest(name=call.name, keep_copy=True), timeout=CHANGE_TIMEOUT
+        )
     except NotFound as error:
-        if not call.says("force"):
+        if not call.flag("force"):
             raise NotFound(f"get {call.name}: no such volume") from error
 
 
 @routes.add("POST", "/volumes/prune")
 async def prune(call: Call) -> Json:
-    """Without the filter `all`, only volumes that nobody gave a name. Volumes with options always stay."""
+    """Without the filter `all`, only anonymous volumes. Volumes with options always stay."""
     filters = call.filters(("label", "label!", "all"))
     every = call.api < (1, 42) or any(word.lower() in ("1", "true") for word in filters.pop("all", ()))
     removed, space = [], 0
@@ -95,6 +97,6 @@ async def prune(call: Call) -> Json:
             continue
         with suppress(NotFound, InUse, FailedPrecondition):
             request = node.RemoveNodeVolumeRequest(name=each.spec.name, keep_copy=True)
-            space += (await call.node.volumes.Remove(request, timeout=CHANGING)).reclaimed_bytes
+            space += (await call.node.volumes.Remove(request, timeout=CHANGE_TIMEOUT)).reclaimed_bytes
             removed.append(each.spec.name)
     return {"VolumesDeleted": removed or None, "SpaceReclaimed": space}

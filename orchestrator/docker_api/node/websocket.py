@@ -47,7 +47,7 @@ class WebSocket:
 
 
 def acceptance(request: Request) -> dict[str, str]:
-    """The headers of the answer. Raises InvalidArgument."""
+    """The response headers. Raises InvalidArgument."""
     key = request.headers.get("sec-websocket-key", "")
     if not key:
         raise InvalidArgument("this endpoint is a WebSocket; other clients use POST /containers/NAME/attach")

@@ -1,4 +1,4 @@
-"""What all changes of the swarm's objects have in common."""
+"""Version checks and retries for requests that change the swarm's objects."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from orchestrator.docker_api.call import Call
 T = TypeVar("T")
 
 RESOLVE_TIMEOUT = 30.0  # seconds for a call in which a manager may ask a registry
-STOPPING = 60.0  # seconds that the tasks of a removed service may take to leave its networks
-PAUSE = 0.2
+STOP_TIMEOUT = 60.0  # seconds that the tasks of a removed service may take to leave its networks
+RETRY_DELAY = 0.2
 
 
 def index(call: Call) -> int:
@@ -35,13 +35,15 @@ async def in_sequence(change: Awaitable[T]) -> T:
         raise Conflict(f"update out of sequence: {error}") from error
 
 
-async def once_stopped(change: Callable[[], Awaitable[T]], is_leaving: Callable[[], Awaitable[bool]]) -> T:
-    """In Docker, a removed service gives up its name and networks at once. Here it does when its tasks have stopped."""
-    deadline = time.monotonic() + STOPPING
+async def retry_while_removing(
+    change: Callable[[], Awaitable[T]], is_being_removed: Callable[[], Awaitable[bool]]
+) -> T:
+    """In Docker, a removed service releases its name and networks at once. Here its tasks must stop first, so this retries."""
+    deadline = time.monotonic() + STOP_TIMEOUT
     while True:
         try:
             return await change()
         except (InUse, AlreadyExists):
-            if time.monotonic() > deadline or not await is_leaving():
+            if time.monotonic() > deadline or not await is_being_removed():
                 raise
-        await asyncio.sleep(PAUSE)
+        await asyncio.sleep(RETRY_DELAY)

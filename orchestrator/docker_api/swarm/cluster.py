@@ -1,4 +1,4 @@
-"""The endpoints of the swarm itself: what it is, and how this host becomes a member and leaves."""
+"""The endpoints of the swarm itself: inspect and update, and init, join, leave and unlock on this host."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2 import LeaveRequest
 
 from orchestrator.docker import swarm_objects, swarm_specs
-from orchestrator.docker.parts import Json, understood
+from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import Routes
@@ -16,7 +16,7 @@ from orchestrator.docker_api.swarm.changes import in_sequence, index
 
 routes, membership = Routes(), Routes()
 
-MEMBERSHIP_TIMEOUT = 900.0  # seconds for a slow host to found or join a swarm
+MEMBERSHIP_TIMEOUT = 900.0  # seconds for a slow host to initialize or join a swarm
 
 
 @routes.add("GET", "/swarm")
@@ -32,7 +32,7 @@ async def update(call: Call) -> None:
     managers, body = call.managers.control, await call.json()
     cluster = (await managers.GetCluster(control.GetClusterRequest())).cluster
     before, counted = swarm_objects.swarm(cluster)["Spec"], cluster.spec.force_rotate
-    with understood("the swarm"):
+    with parsing("the swarm"):
         swarm_specs.apply_cluster_spec(cluster.spec, body)
         authority = body.get("CAConfig") or {}
         rotation = control.RotateAuthorityRequest(
@@ -42,9 +42,9 @@ async def update(call: Call) -> None:
     if swarm_objects.swarm(cluster)["Spec"] != before:  # first, because each rotation changes the version
         await in_sequence(managers.UpdateCluster(control.UpdateClusterRequest(spec=cluster.spec, version=index(call))))
     for key, role in (("rotateWorkerToken", types.NODE_ROLE_WORKER), ("rotateManagerToken", types.NODE_ROLE_MANAGER)):
-        if call.says(key):
+        if call.flag(key):
             await managers.RotateJoinToken(control.RotateJoinTokenRequest(role=role))
-    if call.says("rotateManagerUnlockKey"):
+    if call.flag("rotateManagerUnlockKey"):
         await managers.RotateUnlockKey(control.RotateUnlockKeyRequest())
     if cluster.spec.force_rotate != counted or rotation.certificate_pem.strip() not in cluster.ca.certificate_pem:
         await managers.RotateAuthority(rotation)
@@ -62,7 +62,7 @@ async def unlock_key(call: Call) -> Json:
 async def init(call: Call) -> str:
     body = await call.json()
     if body.get("ForceNewCluster"):
-        raise FailedPrecondition("`swarmctl swarm recover --force` on this host makes a new swarm of what it has")
+        raise FailedPrecondition("`swarmctl swarm recover --force` on this host creates a new swarm from its data")
     request = swarm_specs.read_init(body)
     await _refuse_members(call)
     return (await call.node.membership.Init(request, timeout=MEMBERSHIP_TIMEOUT)).node_id
@@ -80,7 +80,7 @@ async def leave(call: Call) -> None:
     if (await state_of(call.node)).state == "inactive":
         raise Unavailable("This node is not part of a swarm")
     try:
-        await call.node.membership.Leave(LeaveRequest(force=call.says("force")), timeout=MEMBERSHIP_TIMEOUT)
+        await call.node.membership.Leave(LeaveRequest(force=call.flag("force")), timeout=MEMBERSHIP_TIMEOUT)
     except FailedPrecondition as error:
         raise Unavailable(str(error)) from error  # Docker's status
 

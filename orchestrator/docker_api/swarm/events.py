@@ -23,8 +23,7 @@ async def events(call: Call) -> Document:
 
 
 async def swarm_events(call: Call) -> AsyncGenerator[bytes, None]:
-    """Past events from `since` on, then new ones until `until`. Without both, only new ones. Begins with an empty part when the
-    managers watch."""
+    """Past events from `since` on, then new ones until `until`. Without both, only new ones. The first part is empty."""
     request = overview.ListEventsRequest(
         filters=lookup.messages({key: values for key, values in call.filters().items() if key != "scope"}),
         since=call.time("since"),
@@ -33,6 +32,6 @@ async def swarm_events(call: Call) -> AsyncGenerator[bytes, None]:
         only_new=not call.query.get("since") and not call.query.get("until"),
     )
     yield b""
-    async for answer in resumed(call.managers.overview.ListEvents, request):
-        request.after = answer.index  # after a lost connection, continue from here
-        yield b"".join(json.dumps(swarm_objects.event(event)).encode() + b"\n" for event in answer.events)
+    async for response in resumed(call.managers.overview.ListEvents, request):
+        request.after = response.index  # after a lost connection, continue from here
+        yield b"".join(json.dumps(swarm_objects.event(event)).encode() + b"\n" for event in response.events)

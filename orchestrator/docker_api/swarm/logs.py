@@ -31,11 +31,11 @@ async def logs(call: Call) -> Document:
 
 async def logs_of(call: Call, reference: str) -> Document:
     """Lines in frames: stdout or stderr, and the length."""
-    if not call.says("stdout") and not call.says("stderr"):
+    if not call.flag("stdout") and not call.flag("stderr"):
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
     request = control.ServiceLogsRequest(
         reference=reference,
-        follow=call.says("follow"),
+        follow=call.flag("follow"),
         tail=call.tail(),
         since=call.time("since"),
         until=call.time("until"),
@@ -49,8 +49,8 @@ async def logs_of(call: Call, reference: str) -> Document:
 async def _frames(
     call: Call, request: control.ServiceLogsRequest, service: types.Service
 ) -> AsyncGenerator[bytes, None]:
-    wanted = {control.LOG_STREAM_STDOUT: call.says("stdout"), control.LOG_STREAM_STDERR: call.says("stderr")}
-    shown = _shown_as(service, timestamps=call.says("timestamps"), details=call.says("details"))
+    wanted = {control.LOG_STREAM_STDOUT: call.flag("stdout"), control.LOG_STREAM_STDERR: call.flag("stderr")}
+    shown = _shown_as(service, timestamps=call.flag("timestamps"), details=call.flag("details"))
     yield b""
     async for lines in _lines(call.managers, request):
         yield b"".join([shown(line) for line in lines if wanted.get(line.source.stream, True)])
@@ -81,7 +81,7 @@ def _shown_as(service: types.Service, *, timestamps: bool, details: bool) -> Cal
 
 
 async def _lines(managers: Managers, request: control.ServiceLogsRequest) -> AsyncIterator[list[Line]]:
-    """After a lost connection, it continues behind the last line."""
+    """After a lost connection, it resumes after the last line."""
     last = 0
     async for record in resumed(managers.control.ServiceLogs, request):
         lines = lines_of(record)

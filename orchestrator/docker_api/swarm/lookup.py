@@ -1,4 +1,4 @@
-"""Asks the managers for what the requests of Docker's clients need."""
+"""Reads the swarm's objects from the managers, with Docker's filters."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def nodes(managers: Managers, filters: Filters) -> list[Json]:
 
 
 async def node(managers: Managers, reference: str) -> types.Node:
-    """`self` is the node of the manager that answers."""
+    """`self` is the node of the manager that responses."""
     if reference == "self":
         reference = (await managers.control.GetInfo(control.GetInfoRequest())).node_id
     return (await managers.control.GetNode(control.GetRequest(reference=reference))).node
@@ -73,7 +73,7 @@ async def network(managers: Managers, reference: str) -> types.Network:
 
 
 async def has_services(managers: Managers, network_id: str) -> bool:
-    """Whether services use the network that are not being removed."""
+    """Whether a service that is not being removed uses the network."""
     found = await services(managers, {})
     return network_id in (one.network for each in found for one in each.service.spec.task.networks)
 
@@ -143,8 +143,8 @@ class _Specs:
         if service.id not in self._revisions:
             self._revisions[service.id] = {}
             with suppress(NotFound):  # it was removed meanwhile
-                answer = await self._managers.control.ListRevisions(control.GetRequest(reference=service.id))
-                self._revisions[service.id] = {revision.id: revision.spec for revision in answer.revisions}
+                response = await self._managers.control.ListRevisions(control.GetRequest(reference=service.id))
+                self._revisions[service.id] = {revision.id: revision.spec for revision in response.revisions}
         return self._revisions[service.id].get(task.revision_id, service.spec)
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.docker import swarm_objects, swarm_specs
-from orchestrator.docker.parts import Json, understood
+from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes
 from orchestrator.docker_api.swarm import lookup
-from orchestrator.docker_api.swarm.changes import once_stopped
+from orchestrator.docker_api.swarm.changes import retry_while_removing
 
 routes = Routes()
 
@@ -26,7 +26,7 @@ async def network(call: Call) -> Json:
 
 @routes.add("POST", "/networks/create", status=201)
 async def create(call: Call) -> Json:
-    with understood("the network"):
+    with parsing("the network"):
         spec = swarm_specs.read_overlay(await call.json())
     made = (await call.managers.control.CreateNetwork(control.CreateNetworkRequest(spec=spec))).network
     return {"Id": made.id, "Warning": ""}
@@ -36,8 +36,8 @@ async def create(call: Call) -> Json:
 async def remove(call: Call) -> None:
     found = await lookup.network(call.managers, call.name)
 
-    async def is_leaving() -> bool:
+    async def is_being_removed() -> bool:
         return not await lookup.has_services(call.managers, found.id)
 
     request = control.RemoveRequest(reference=found.id, force=True)  # Docker's command line asks before ingress goes
-    await once_stopped(lambda: call.managers.control.RemoveNetwork(request), is_leaving)
+    await retry_while_removing(lambda: call.managers.control.RemoveNetwork(request), is_being_removed)

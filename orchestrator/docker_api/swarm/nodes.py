@@ -38,5 +38,5 @@ async def update(call: Call) -> None:
 
 @routes.add("DELETE", "/nodes/{name}")
 async def remove(call: Call) -> None:
-    request = control.RemoveNodeRequest(reference=call.name, force=call.says("force"))
+    request = control.RemoveNodeRequest(reference=call.name, force=call.flag("force"))
     await call.managers.control.RemoveNode(request)

@@ -13,7 +13,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import images, swarm_objects
-from orchestrator.docker.credentials import login_in_header
+from orchestrator.docker.credentials import credentials_for_image
 from orchestrator.docker.images import as_typed
 from orchestrator.docker.parts import Json
 from orchestrator.docker.service_spec import (
@@ -27,7 +27,7 @@ from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import Routes
 from orchestrator.docker_api.swarm import lookup
-from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT, in_sequence, index, once_stopped
+from orchestrator.docker_api.swarm.changes import RESOLVE_TIMEOUT, in_sequence, index, retry_while_removing
 
 routes = Routes()
 
@@ -36,7 +36,7 @@ routes = Routes()
 async def services(call: Call) -> list[Json]:
     networks = lookup.by_id(await lookup.networks(call.managers))
     found = [swarm_objects.service(each, networks) for each in await lookup.services(call.managers, call.filters())]
-    if not call.says("status"):
+    if not call.flag("status"):
         for each in found:
             del each["ServiceStatus"]
     return found
@@ -51,7 +51,7 @@ async def service(call: Call) -> Json:
     for each in revisions.revisions:
         if each.id == revisions.previous_id:  # `docker service update --rollback` returns there
             found["PreviousSpec"] = shown_spec(each.spec)
-    return {**found, "Spec": with_defaults(found["Spec"])} if call.says("insertDefaults") else found
+    return {**found, "Spec": with_defaults(found["Spec"])} if call.flag("insertDefaults") else found
 
 
 @routes.add("POST", "/services/create", status=201)
@@ -61,13 +61,13 @@ async def create(call: Call) -> Json:
     if not spec.name:
         spec.name = f"{name_of_image(spec.task.container.image)}-{secrets.token_hex(3)}"
     request = control.CreateServiceRequest(
-        spec=spec, no_resolve_image=bool(spec.task.container.image_digest), login=_login(call, spec)
+        spec=spec, no_resolve_image=bool(spec.task.container.image_digest), login=_credentials(call, spec)
     )
-    answer = await once_stopped(
-        lambda: _also_unpushed(call.managers.control.CreateService, request),
+    response = await retry_while_removing(
+        lambda: _allowing_local_image(call.managers.control.CreateService, request),
         lambda: lookup.is_removing(call.managers, spec.name),
     )
-    return {"ID": answer.service.id, "Warnings": [*answer.warnings, *ignored_settings(spec)]}
+    return {"ID": response.service.id, "Warnings": [*response.warnings, *ignored_settings(spec)]}
 
 
 @routes.add("POST", "/services/{name}/update")
@@ -79,28 +79,30 @@ async def update(call: Call) -> Json:
     else:
         request.spec.CopyFrom(updated_spec(read_spec(await call.json()), found.spec))
         request.no_resolve_image = bool(request.spec.task.container.image_digest)
-        login = _login(call, request.spec)
-        if login is not None:  # otherwise the service keeps its logins, whatever `registryAuthFrom` says
+        login = _credentials(call, request.spec)
+        if login is not None:  # otherwise the service keeps its credentials, whatever `registryAuthFrom` says
             request.login.CopyFrom(login)
-    answer = await in_sequence(_also_unpushed(call.managers.control.UpdateService, request))
-    return {"Warnings": [*answer.warnings, *ignored_settings(request.spec)]}
+    response = await in_sequence(_allowing_local_image(call.managers.control.UpdateService, request))
+    return {"Warnings": [*response.warnings, *ignored_settings(request.spec)]}
 
 
-async def _also_unpushed(method: Any, request: control.CreateServiceRequest | control.UpdateServiceRequest) -> Any:
+async def _allowing_local_image(
+    method: Any, request: control.CreateServiceRequest | control.UpdateServiceRequest
+) -> Any:
     """As in Docker, an image that no registry has is only worth a warning: it may have been built on the nodes."""
     try:
         return await method(request, timeout=RESOLVE_TIMEOUT)
-    except NotFound:  # if something else is missing, the second call says so
+    except NotFound:  # if something else is missing, the second call fails too
         request.no_resolve_image = True
-    answer = await method(request, timeout=RESOLVE_TIMEOUT)
+    response = await method(request, timeout=RESOLVE_TIMEOUT)
     image = request.spec.task.container.image
-    answer.warnings.append(f"image {image} is not in its registry; only nodes that have it can run its tasks")
-    return answer
+    response.warnings.append(f"image {image} is not in its registry; only nodes that have it can run its tasks")
+    return response
 
 
-def _login(call: Call, spec: types.ServiceSpec) -> types.LoginSpec | None:
-    """The client's login for the image of the service."""
-    return login_in_header(call.request.headers.get("x-registry-auth", ""), spec.task.container.image)
+def _credentials(call: Call, spec: types.ServiceSpec) -> types.LoginSpec | None:
+    """The client's credentials for the image of the service."""
+    return credentials_for_image(call.request.headers.get("x-registry-auth", ""), spec.task.container.image)
 
 
 @routes.add("DELETE", "/services/{name}")
@@ -131,12 +133,12 @@ def _task(call: Call, each: types.Task, spec: types.ServiceSpec, networks: swarm
 
 @routes.add("GET", "/distribution/{image}/json")
 async def distribution(call: Call) -> Json:
-    """Clients write the digest and the platforms into the spec. If a registry does not answer, both are empty here, so that
+    """Clients write the digest and the platforms into the spec. If a registry does not respond, both are empty here, so that
     the managers ask again and warn."""
     if call.host is not None and not (await state_of(call.host)).control_socket:
         return images.distribution(await call.host.images.Resolve(node.ImageRequest(reference=as_typed(call.name))))
     request = control.CheckImagesRequest(images=[call.name])
-    answer = await call.managers.control.CheckImages(request, timeout=RESOLVE_TIMEOUT)
-    if answer.missing:
-        raise FailedPrecondition(answer.missing[0])
-    return images.distribution(answer.found[0] if answer.found else control.CheckImagesResponse.Image())
+    response = await call.managers.control.CheckImages(request, timeout=RESOLVE_TIMEOUT)
+    if response.missing:
+        raise FailedPrecondition(response.missing[0])
+    return images.distribution(response.found[0] if response.found else control.CheckImagesResponse.Image())

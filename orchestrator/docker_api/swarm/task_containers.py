@@ -29,12 +29,12 @@ from orchestrator.docker_api.swarm.logs import logs_of
 routes, elsewhere = Routes(), Routes()
 
 # Endpoints for a single host. The swarm has its own commands for these.
-_OF_ONE_HOST = {
+_NODE_ONLY = {
     "containers": "services create, stop and replace its containers (`docker service`); `swarmctl cp` copies files",
     "images": "`swarmctl image` builds and moves images",
     "build": "`swarmctl image build` builds images",
     "volumes": "`swarmctl volume` manages volumes",
-    "system": "`swarmctl system df` shows the use of disks",
+    "system": "`swarmctl system df` shows disk usage",
 }
 
 
@@ -48,7 +48,7 @@ async def list_containers(call: Call) -> list[Json]:
         async for task, spec in lookup.tasks_with_specs(managers, {})
         if task.status.container.container_id
     ]
-    wanted = chosen(found, filters, all_=call.says("all"), limit=call.number("limit"), now=now)
+    wanted = chosen(found, filters, all_=call.flag("all"), limit=call.number("limit"), now=now)
     return [listed(each, now) for each in wanted]
 
 
@@ -60,7 +60,7 @@ async def inspect(call: Call) -> Json:
 @routes.add("GET", "/images/{image}/json")
 @routes.add("GET", "/volumes/{name}")
 async def not_here(call: Call) -> Json:
-    """`docker inspect` asks for these too, and goes on to services and networks only if there are none."""
+    """`docker inspect` asks for these too, and tries services and networks only if there are none."""
     raise NotFound(
         f"No such image or volume: {call.name}; `swarmctl image` and `swarmctl volume` show those of the swarm"
     )
@@ -84,7 +84,7 @@ async def stats(call: Call) -> Document:
 async def _stats(call: Call) -> AsyncGenerator[bytes, None]:
     """One sample a second, until the container exits. With `stream=0`, only one."""
     found = await _find_running(call)
-    previous = None if call.says("one-shot") else await _sample(call, found)
+    previous = None if call.flag("one-shot") else await _sample(call, found)
     yield b""
     while True:
         if previous is not None:
@@ -94,7 +94,7 @@ async def _stats(call: Call) -> AsyncGenerator[bytes, None]:
         except FailedPrecondition:
             return
         yield json.dumps(usage.stats(found, sample, previous, time.time())).encode() + b"\n"
-        if not call.says("stream", default=True):
+        if not call.flag("stream", default=True):
             return
         previous = sample
 
@@ -148,9 +148,9 @@ commands = exec_routes(_prepare, lambda call: call.managers.inside.Connect)
 
 
 def _add(method: str) -> None:
-    @elsewhere.add(method, f"/({'|'.join(_OF_ONE_HOST)})(/.*)?")
+    @elsewhere.add(method, f"/({'|'.join(_NODE_ONLY)})(/.*)?")
     async def refuse(call: Call) -> None:
-        sentence = next(words for kind, words in _OF_ONE_HOST.items() if f"/{kind}" in call.request.path)
+        sentence = next(words for kind, words in _NODE_ONLY.items() if f"/{kind}" in call.request.path)
         raise HttpError("501 Not Implemented", f"this is the API of a swarm, not of one host: {sentence}")
 
 

@@ -17,7 +17,7 @@ from typing import Any
 from swarm.names import STACK_LABEL
 
 from orchestrator.docker.loose import put, taken
-from orchestrator.docker.parts import BOX, SPAN, says_something
+from orchestrator.docker.parts import CONTAINER_SPEC, SPAN, is_set
 from orchestrator.docker.table import FIELDS, MODES, UPDATE_DEFAULTS, Field
 
 SHARED = "shared"
@@ -68,7 +68,7 @@ def _without_stack(labels: Mapping[str, str] | None) -> dict[str, str]:
 
 
 def _filled(fields: Mapping[str, Any]) -> Spec:
-    return {key: value for key, value in fields.items() if says_something(value)}
+    return {key: value for key, value in fields.items() if is_set(value)}
 
 
 def _leaves(spec: Spec, path: str = "") -> Iterator[str]:
@@ -77,7 +77,7 @@ def _leaves(spec: Spec, path: str = "") -> Iterator[str]:
         here = f"{path}.{key}" if path else key
         if isinstance(value, dict):
             yield from _leaves(value, here)
-        elif says_something(value) and here not in _MEANINGLESS and value != _DEFAULTS.get(here):
+        elif is_set(value) and here not in _MEANINGLESS and value != _DEFAULTS.get(here):
             yield here
 
 
@@ -143,9 +143,9 @@ class _Writer:
         found: Spec = {}
         for each in FIELDS:
             value = taken(spec, each.json) if each.compose else None
-            if says_something(value) and value != _DEFAULTS.get(each.json):
+            if is_set(value) and value != _DEFAULTS.get(each.json):
                 value = _written(each, value)
-                if says_something(value):
+                if is_set(value):
                     put(found, each.compose, value)
         self._write_mode(found, spec.pop("Mode", {}), stack, name)
         self._write_objects(found, spec, home, key)
@@ -293,7 +293,7 @@ def _resources(resources: Iterable[Spec]) -> list[Spec]:
 
 
 _DEFAULTS = {
-    f"{BOX}.Isolation": "default",
+    f"{CONTAINER_SPEC}.Isolation": "default",
     "TaskTemplate.Runtime": "container",
     "EndpointSpec.Mode": "vip",
     **{

@@ -104,7 +104,7 @@ def test_networks(network: str, endpoints: Any, mode: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("document", "complaint"),
+    ("document", "message"),
     [
         ({}, "no image is named"),
         (body(Binds=["a:b"]), "mount path must be absolute"),
@@ -125,8 +125,8 @@ def test_networks(network: str, endpoints: Any, mode: str) -> None:
         ({"Image": "a", "Colour": "red"}, "Colour"),
     ],
 )
-def test_what_cannot_be_done_is_refused(document: Any, complaint: str) -> None:
-    with pytest.raises(InvalidArgument, match=complaint):
+def test_what_cannot_be_done_is_refused(document: Any, message: str) -> None:
+    with pytest.raises(InvalidArgument, match=message):
         read(document)
 
 

@@ -1,4 +1,4 @@
-"""Single containers as clients of Docker's API see them."""
+"""Containers as clients of Docker's API see them."""
 
 from __future__ import annotations
 

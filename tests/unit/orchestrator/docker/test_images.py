@@ -38,7 +38,7 @@ BARE = node.ImageInfo(id="sha256:" + "b" * 64, size_bytes=7, created_at=timestam
         ("docker.io/library/alpine:3", "r:5000", "docker.io/library/alpine:3"),
     ],
 )
-def test_names_are_shown_as_somebody_typed_them(name: str, registry: str, shown: str) -> None:
+def test_names_are_shown_as_users_write_them(name: str, registry: str, shown: str) -> None:
     assert short_name(name, registry) == shown
 
 
@@ -102,8 +102,8 @@ def test_progress() -> None:
     assert build_step("STEP 2/3: RUN make") == "Step 2/3 : RUN make\n"
     assert build_step("--> 0123456789ab") == " ---> 0123456789ab\n"
     assert build_step("COMMIT web") == ""
-    complaint = "building context: the step `RUN exit 1` failed: exit status 1 without a word on stderr"
-    assert json.loads(build_failure(complaint))["errorDetail"] == {
+    message = "building context: the step `RUN exit 1` failed: exit status 1 without a word on stderr"
+    assert json.loads(build_failure(message))["errorDetail"] == {
         "message": "The command '/bin/sh -c exit 1' returned a non-zero code: 1",
         "code": 1,
     }

@@ -61,7 +61,7 @@ def test_a_network_is_shown_as_it_was_asked_for() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "complaint"),
+    ("change", "message"),
     [
         ({"Name": ""}, "needs a name"),
         ({"IPAM": {"Config": [{}, {}]}}, "one subnet"),
@@ -70,8 +70,8 @@ def test_a_network_is_shown_as_it_was_asked_for() -> None:
         ({"IPAM": 3}, "wrong type"),
     ],
 )
-def test_networks_that_cannot_be_made(change: Any, complaint: str) -> None:
-    with pytest.raises(InvalidArgument, match=complaint):
+def test_networks_that_cannot_be_made(change: Any, message: str) -> None:
+    with pytest.raises(InvalidArgument, match=message):
         networks.read_network(loose({**NETWORK, **change}))
 
 

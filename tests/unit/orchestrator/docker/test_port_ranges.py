@@ -1,4 +1,4 @@
-"""A few characters can name thousands of ports. Whoever expands them stops at a limit."""
+"""A few characters can name thousands of ports. Expanding them stops at a limit."""
 
 from __future__ import annotations
 

@@ -151,7 +151,7 @@ async def streamed(api: Any, method: str, path: str, **query: str) -> list[Any]:
     return [json.loads(line) for line in b"".join([part async for part in answer.body]).splitlines()]
 
 
-async def test_the_life_of_a_container(api: Any) -> None:
+async def test_the_lifecycle_of_a_container(api: Any) -> None:
     answer = await created(api, HostConfig={"BlkioWeight": 5})
     assert answer == (201, {"Id": "1".zfill(64), "Warnings": ["BlkioWeight is not supported and was ignored"]})
     assert (await created(api)).status == 409
@@ -211,7 +211,7 @@ async def test_files(api: Any) -> None:
     )
 
 
-async def test_stats_have_two_samples_of_the_processors(api: Any) -> None:
+async def test_stats_have_two_cpu_samples(api: Any) -> None:
     await created(api)
     used = (await ask(api, "GET", "/containers/web/stats", stream="0", **{"one-shot": "1"})).json
     assert used["cpu_stats"]["system_cpu_usage"] == 20 * 10**9
@@ -247,7 +247,7 @@ async def test_images_and_volumes(api: Any) -> None:
     assert (await ask(api, "GET", "/volumes/none")).status == 404
 
 
-async def test_the_use_of_disks(api: Any) -> None:
+async def test_disk_usage(api: Any) -> None:
     found = (await ask(api, "GET", "/system/df")).json
     assert [len(found[key]) for key in ("Images", "Containers", "Volumes", "BuildCache")] == [1, 0, 1, 0]
     assert found["Images"][0]["SharedSize"] == 0, "with -1, images in use count as reclaimable"
@@ -287,7 +287,7 @@ async def test_volumes_of_tasks_stay_while_no_manager_says_who_uses_them(api: An
     pruned = await ask(api, "POST", "/volumes/prune", filters='{"all": ["true"]}')
     assert pruned.json["VolumesDeleted"] == ["junk"]
     refused = await ask(api, "DELETE", "/volumes/data")
-    assert refused.status == 409 and "no manager answers" in refused.json["message"]
+    assert refused.status == 409 and "no manager responds" in refused.json["message"]
     dangling = await ask(api, "GET", "/volumes", filters='{"dangling": ["true"]}')
     assert [each["Name"] for each in dangling.json["Volumes"]] == ["junk"]
 

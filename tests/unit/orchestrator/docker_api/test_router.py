@@ -1,4 +1,4 @@
-"""Requests find their handlers, and answers look like Docker's."""
+"""Requests find their handlers, and responses look like Docker's."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ routes = Routes()
 
 @routes.add("GET", "/containers/{name}/json")
 async def container(call: Call) -> dict[str, Any]:
-    return {"Id": call.name, "Api": call.api, "Size": call.says("size"), "Filters": call.filters(("label",))}
+    return {"Id": call.name, "Api": call.api, "Size": call.flag("size"), "Filters": call.filters(("label",))}
 
 
 @routes.add("GET", "/images/{image}/json")
@@ -48,7 +48,7 @@ async def remove(call: Call) -> None:
 @routes.add("GET", "/events")
 async def events(call: Call) -> Document:
     async def parts() -> AsyncGenerator[bytes, None]:
-        if call.says("wrong"):
+        if call.flag("wrong"):
             raise NotFound("nothing there")
         yield b""
         yield b"one"
@@ -92,7 +92,7 @@ async def test_refusals_are_json_with_a_sentence(api: DockerApi, request_line: s
     assert found.status == status and sentence in found.json["message"]
 
 
-async def test_answers_without_a_body(api: DockerApi) -> None:
+async def test_responses_without_a_body(api: DockerApi) -> None:
     assert await ask(api, "DELETE", "/containers/web") == (204, None)
     assert await ask(api, "DELETE", "/containers/same") == (304, None)
 

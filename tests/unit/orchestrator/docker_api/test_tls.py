@@ -1,4 +1,4 @@
-"""People with a certificate of the swarm use a node's API over the network, with the rights of their role."""
+"""Users with a certificate of the swarm use a node's API over the network, with the rights of their role."""
 
 from __future__ import annotations
 
@@ -207,8 +207,8 @@ async def test_strangers_cannot_connect(served: ServedApi, tmp_path: Path) -> No
             raise ConnectionResetError
 
 
-async def test_a_client_may_end_its_own_direction_first(served: ServedApi, tmp_path: Path) -> None:
-    """As `docker run -i` does it, by TLS's own goodbye."""
+async def test_a_client_may_half_close_its_connection(served: ServedApi, tmp_path: Path) -> None:
+    """As `docker run -i` does it, with TLS's close_notify."""
     async with serving(served, tmp_path) as api:
         files = api.certificate("ann", Role.ADMIN)
 

@@ -20,7 +20,7 @@ from tests.unit.orchestrator.docker_api.support import api_with, document
 
 
 class Client:
-    """A connection that an answer has taken over."""
+    """A connection that a response has taken over."""
 
     def __init__(self, *typed: bytes) -> None:
         self._typed = list(typed)
@@ -52,7 +52,7 @@ async def session(
     ends: bool = True,
     query: str = "stdin=1&stdout=1&stderr=1",
 ) -> bytes:
-    """What the container gets, which writes to both of its outputs and then ends."""
+    """What the container gets, which writes to both of its outputs and then exits."""
     started, path = asyncio.Event(), tmp_path / "attach"
     api = api_with(routes, node(path, terminal=terminal, started=started))
     answer = await document(api, "POST", f"/containers/web/attach?stream=1&{query}", headers={"upgrade": "tcp"})
@@ -95,7 +95,7 @@ async def test_the_detach_keys_end_the_connection_but_not_the_container(tmp_path
     assert client.heard == b""
 
 
-async def test_a_client_that_read_too_slowly_hears_that_output_is_missing(
+async def test_a_client_that_read_too_slowly_is_notified_that_output_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Attachment, "read", AsyncMock(side_effect=DeadlineExceeded("too slow")))

@@ -11,7 +11,7 @@ from swarm.errors import Unavailable
 from orchestrator.docker_api.node.events import merged
 
 
-async def test_a_client_hears_nothing_before_every_source_watches() -> None:
+async def test_a_client_gets_nothing_before_every_source_has_subscribed() -> None:
     watching = asyncio.Event()
 
     async def early() -> AsyncGenerator[bytes, None]:

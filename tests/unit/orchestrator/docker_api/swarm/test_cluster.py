@@ -1,4 +1,4 @@
-"""Docker's API for the swarm: specs go both ways unchanged, and requests get the answers that clients expect."""
+"""Docker's API for the swarm: specs go both ways unchanged, and requests get the responses that clients expect."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ def auth_header(**fields: str) -> str:
         ("", None),
     ],
 )
-async def test_the_clients_login_is_kept_for_its_registry(
+async def test_the_clients_credentials_are_kept_for_their_registry(
     header: str, login: tuple[str, str, str] | None, client: SwarmClient, served: ServedApi
 ) -> None:
     _, made = await client.ask("POST", "/services/create", WEB, headers={"x-registry-auth": header})

@@ -8,11 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
-from swarm.v1.containers_pb2 import LocalContainer
 
-from orchestrator.docker.usage import stats
 from orchestrator.docker_api.router import DockerApi
 from orchestrator.store import Create, Update
 from tests.unit.orchestrator.api.support import ServedApi, web
@@ -58,7 +55,7 @@ async def listed(api: DockerApi, **query: str) -> list[str]:
     return [each["Id"] for each in found]
 
 
-async def test_the_list_has_what_runs_and_on_demand_what_ended(api: DockerApi) -> None:
+async def test_the_list_has_what_runs_and_on_demand_what_exited(api: DockerApi) -> None:
     assert await listed(api) == ["up-task"]
     assert set(await listed(api, all="1")) == {"up-task", "down-task"}
     assert await listed(api, limit="-1") == ["up-task"], "docker-py sends -1 for no limit"
@@ -136,14 +133,3 @@ async def test_a_command_is_known_before_it_starts(api: DockerApi) -> None:
     assert found["ProcessConfig"] == {
         "tty": True, "entrypoint": "ls", "arguments": ["-l"], "privileged": False, "user": "me",
     }  # fmt: skip
-
-
-def test_clients_calculate_the_share_of_one_cpu() -> None:
-    """As the docker CLI does it, from two measurements."""
-    before, now = inside.TaskUsage(at=10, cpu_seconds=1), inside.TaskUsage(at=12, cpu_seconds=2)
-    shown = stats(LocalContainer(), inside.LookResponse(tasks=[now]), inside.LookResponse(tasks=[before]), 0)
-    used, earlier = shown["cpu_stats"], shown["precpu_stats"]
-    share = (used["cpu_usage"]["total_usage"] - earlier["cpu_usage"]["total_usage"]) / (
-        used["system_cpu_usage"] - earlier["system_cpu_usage"]
-    )
-    assert share * used["online_cpus"] == 0.5
