@@ -15,11 +15,14 @@ manager before the leader would declare them down.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import math
 from collections.abc import Callable, Iterable
 
 from swarm.clock import Clock, timestamp
 from swarm.ids import IdSource
 from swarm.pulse import Pulse
+from swarm.rpc.call_priority import CallPriority
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -28,13 +31,14 @@ from orchestrator.dispatcher.assignments.large_services import Threshold
 from orchestrator.dispatcher.assignments.tracker import MirrorDiff, Mirrors
 from orchestrator.dispatcher.liveness import LEADERLESS_CHECKS, LeaderContact
 from orchestrator.dispatcher.sessions.outbox import Outbox
+from orchestrator.dispatcher.sessions.send_queue import BATCH, SendQueue
 from orchestrator.dispatcher.sessions.session import NO_MANAGER, Session, wanted_of
 from orchestrator.dispatcher.sessions.settings import SettingsSource, period_of
 from orchestrator.dispatcher.sessions.statuses import StatusQueue
-from orchestrator.dispatcher.sessions.turns import Turns
 from orchestrator.dispatcher.sessions.uplink import Uplink, for_leadership
 from orchestrator.store import Events, Snapshot, Store, Watch, kinds
 
+LARGE_DEPLOYMENT = 30  # sessions that get tasks from one batch of store events
 VOUCH_PAUSE = 0.1  # seconds between two acknowledgements for all sessions
 
 MakeUplink = Callable[["Dispatcher", Leadership, str], Uplink | None]
@@ -50,13 +54,15 @@ class Dispatcher:
     def __init__(
         self, store: Store, *, node_id: str, leadership: Callable[[], Leadership], make_uplink: MakeUplink,
         election_timeout: Callable[[], float], is_current: Callable[[], bool],
-        clock: Clock, ids: IdSource,
+        call_priority: CallPriority, clock: Clock, ids: IdSource,
     ) -> None:  # fmt: skip
         self.node_id = node_id
         self.clock = clock
         self.pulse = Pulse()
         self.statuses = StatusQueue()
-        self._turns = Turns(clock.monotonic)
+        self._queue: SendQueue[Outbox] = SendQueue()
+        self._enqueued = Pulse()
+        self._call_priority = call_priority
         self._store = store
         self._ids = ids
         self._leadership = leadership
@@ -145,7 +151,7 @@ class Dispatcher:
         session_id = f"{int(self.clock.wall() * 1000):013x}-{self._ids()}"
         settings = self._settings.of(node_id)
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
-        outbox = Outbox(start, lambda: self._complete(session), terse=hello.HasField("holdings"))
+        outbox = Outbox(start, lambda: self._complete(session), self._enqueue, terse=hello.HasField("holdings"))
         session: Session = Session(node_id, session_id, hello, outbox, settings=settings)
         session.to_program = self._mirrors.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
@@ -252,10 +258,9 @@ class Dispatcher:
 
     def acknowledge(self, sequences: dict[str, int]) -> None:
         """Tells these reporters that their statuses are committed."""
-        sessions = [each for name in sequences if (each := self._sessions.get(name.removeprefix("session/")))]
-        self._turns.line_up([session.outbox for session in sessions], more_follows=False)
-        for session in sessions:
-            session.outbox.acknowledge(sequences[session.reporter])
+        for reporter, sequence in sequences.items():
+            if session := self._sessions.get(reporter.removeprefix("session/")):
+                session.outbox.acknowledge(sequence, urgent=not self._throttled)
 
     def grant(self, session_id: str, leases: dispatcher.Leases) -> None:
         """Passes the leader's answer to the agent that asked."""
@@ -269,7 +274,7 @@ class Dispatcher:
             return
         self._watermark = index
         for session in self._sessions_of(self._mirrors.stopping_nodes):
-            session.outbox.watermark(index)
+            session.outbox.watermark(index, urgent=not self._throttled)
 
     def end_session(self, session_id: str, end: dispatcher.SessionEnd) -> None:
         """Ends a session of this manager for the leader."""
@@ -292,7 +297,7 @@ class Dispatcher:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._follow_store())
             group.create_task(self._vouch())
-            group.create_task(self._turns.run())
+            group.create_task(self._send())
             group.create_task(self._follow_leadership())
             group.create_task(self._watch_leader())
 
@@ -326,20 +331,48 @@ class Dispatcher:
         self.pulse.beat()
 
     def _distribute(self, diff: MirrorDiff) -> None:
-        programming, epoch, sessions = diff.programming(), self.position[0], self._sessions_of(diff.concerned())
-        self._turns.line_up([session.outbox for session in sessions], more_follows=True)
-        for session in sessions:
-            if changes := diff.of(session.node_id, session.reader):
-                programs = programming is None or session.node_id in programming or session.reader in diff.readers
-                if programs:
-                    session.to_program = diff.index
-                session.outbox.add(
-                    epoch, diff.index, changes, may_wait=diff.may_wait(changes), same_endpoints=not programs
-                )
-                if session.node_id in diff.replacing:
-                    session.outbox.resume()
-                if self._watermark and self._mirrors.is_stopping(session.node_id):
-                    session.outbox.watermark(self._watermark)
+        programming, epoch = diff.programming(), self.position[0]
+        updates = [
+            (session, changes, programming is None or session.node_id in programming or session.reader in diff.readers)
+            for session in self._sessions_of(diff.concerned())
+            if (changes := diff.of(session.node_id, session.reader))
+        ]
+        if sum(not programs for _, _, programs in updates) >= LARGE_DEPLOYMENT:
+            self._queue.throttle(self.clock.monotonic())
+        throttled = self._throttled
+        for session, changes, programs in updates:
+            if programs:
+                session.to_program = diff.index
+            # New endpoints must not queue behind the tasks of a large deployment.
+            bulk = (diff.may_wait(changes) and not throttled) if programs else throttled
+            urgent = not bulk or session.node_id in diff.replacing
+            session.outbox.add(epoch, diff.index, changes, urgent=urgent, same_endpoints=not programs)
+            if self._watermark and self._mirrors.is_stopping(session.node_id):
+                session.outbox.watermark(self._watermark, urgent=urgent)
+
+    @property
+    def _throttled(self) -> bool:
+        return self._queue.is_throttled(self.clock.monotonic())
+
+    def _enqueue(self, outbox: Outbox, urgent: bool) -> None:
+        ready_at = self._queue.ready_at()
+        self._queue.put(outbox, self.clock.monotonic(), urgent=urgent)
+        if self._queue.ready_at() < ready_at:
+            self._enqueued.beat()
+
+    async def _send(self) -> None:
+        """Releases the outboxes when the send queue allows it."""
+        while True:
+            delay = self._queue.ready_at() - self.clock.monotonic()
+            if delay > 0:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(delay if math.isfinite(delay) else None):
+                        await self._enqueued.wait()
+            batch = self._queue.take(self.clock.monotonic())
+            for outbox in batch:
+                outbox.release()
+            if len(batch) == BATCH:
+                await self._call_priority.yield_to_calls()
 
     async def _vouch(self) -> None:
         """Acknowledges for the sessions that changes of large services did not reach. The leader waits for them, too.

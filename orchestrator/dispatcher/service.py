@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Callable
 
@@ -24,7 +23,6 @@ from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.dispatcher.relay.client import RelayClient
 from orchestrator.dispatcher.relay.server import RelayServicer
 from orchestrator.dispatcher.session_service import SessionServicer
-from orchestrator.dispatcher.sessions.turns import Turnstile
 from orchestrator.dispatcher.sessions.uplink import Uplink
 from orchestrator.store import Store, Transactions
 
@@ -60,11 +58,11 @@ class DispatcherService:
             election_timeout=consensus.election_timeout,
             is_current=consensus.is_current,
             make_uplink=self._make_uplink,
+            call_priority=transactions.call_priority,
             clock=clock,
             ids=ids,
         )
-        self._turnstile = Turnstile(transactions.call_priority.yield_to_calls)
-        self._sessions = SessionServicer(self.hub, self._turnstile)
+        self._sessions = SessionServicer(self.hub)
         self.shut_down = self._sessions.shut_down
         consensus.on_leadership(self.hub.leadership_changed)
 
@@ -74,9 +72,7 @@ class DispatcherService:
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._turnstile.run())
-            group.create_task(self.hub.run())
+        await self.hub.run()
 
     @property
     def session_count(self) -> int:

@@ -25,7 +25,7 @@ from typing import Any
 import grpc
 from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError, Unauthenticated, Unavailable
 from swarm.rpc.cancellation import cancelled
-from swarm.rpc.limits import RateLimit, SharedRate
+from swarm.rpc.limits import RateLimit
 from swarm.rpc.servers import caller_address, current_peer
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
@@ -33,7 +33,6 @@ from orchestrator.api.volumes.declarations import volume_users
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.sessions.reports import check_description, check_hello
 from orchestrator.dispatcher.sessions.session import NO_MANAGER, Session
-from orchestrator.dispatcher.sessions.turns import Turnstile
 from orchestrator.identity.membership import check_move
 from orchestrator.store.threads import in_thread
 
@@ -43,8 +42,6 @@ HELLO_TIMEOUT = 10.0  # seconds in which an agent must send its hello
 LEADER_TIMEOUT = 2.0  # seconds that an agent waits here for a leader to be known
 CATCH_UP_TIMEOUT = 1.5  # seconds that an agent waits until this replica has caught up
 MAXIMUM_SESSIONS = 4_000
-SENDINGS = (200, 100)  # times that all sessions together get messages: average per second, and burst
-LONGEST_REST = 0.5  # seconds between two sendings to one session, if all together exceed that rate
 BEGINNINGS = (1 / 2, 20)  # sessions that one node may start: average per second, and burst
 MESSAGES = (100, 1_000)  # messages that one node may send: the same; a large message counts as several
 MESSAGE_BYTES = 16 << 10  # bytes that count as one message
@@ -72,12 +69,10 @@ async def _written(context: grpc.aio.ServicerContext[Any, Any], messages: list[b
 class SessionServicer:
     """The gRPC service `Dispatcher`. Its responses are already serialized, so `add_to` registers it by hand."""
 
-    def __init__(self, hub: Dispatcher, turnstile: Turnstile) -> None:
+    def __init__(self, hub: Dispatcher) -> None:
         self._hub = hub
-        self._turnstile = turnstile
         self._beginnings = RateLimit(*BEGINNINGS)
         self._messages = RateLimit(*MESSAGES)
-        self._sendings = SharedRate(*SENDINGS)
         self._closed: Refusal | None = None
 
     def shut_down(self) -> None:
@@ -127,13 +122,11 @@ class SessionServicer:
         del hello  # the session has a smaller one
         reader = asyncio.create_task(self._read(session, requests, check_caller))
         try:
-            while messages := await session.outbox.next(self._turnstile.enter):
+            while messages := await session.outbox.next():
                 check_caller()
                 if not await _written(context, messages):
                     return
-                messages.clear()  # a complete set is large, and the next news may be far off
-                if rest := self._sendings.pause(self._hub.clock.monotonic(), LONGEST_REST):
-                    await asyncio.sleep(rest)
+                messages.clear()  # a complete set is large, and the next message may be far off
         finally:
             self._hub.finish(session)
             await cancelled(reader)

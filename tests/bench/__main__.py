@@ -1,8 +1,9 @@
-"""`./dev bench [--vs-docker] [--runs N] [--sizes 1,10,30,100]`: rounds of the scenarios, the subjects taking turns.
+"""`./dev bench [--vs-docker] [--runs N] [--sizes 1,10,30,100]`: rounds of the scenarios, alternating between the subjects.
 
 `./dev bench --raft [--runs N]` measures the replicated log alone: see `tests.bench.raft`.
 `./dev bench --failover [--trials N]` measures how long a lost leader costs writes: see `tests.bench.failover`.
 `./dev bench --scale [--hosts N --tasks M]` measures large swarms with simulated hosts: see `tests.bench.scale`.
+`./dev bench --scale --join [--hosts N]` measures how long hosts take to join: see `tests.bench.scale.joins`.
 `./dev bench --dashboard SERVICES` measures whether the web page stays smooth: see `tests.bench.dashboard`."""
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=30, help="of each kind, with --failover")
     parser.add_argument("--stack", action="store_true", help="only what stacks of 10 and 100 services cost the agents")
     parser.add_argument("--scale", action="store_true", help="only large swarms: real managers, simulated hosts")
+    parser.add_argument("--join", action="store_true", help="with --scale: only how long 3,000 hosts take to join")
     parser.add_argument("--hosts", type=int, help="with --scale: one size instead of four")
     parser.add_argument("--tasks", type=int, help="with --scale")
     parser.add_argument("--managers", type=int, help="with --scale (default: 1, and 3 for more than 1,000 hosts)")
@@ -66,7 +68,10 @@ def main() -> None:
         stack.main()
         return
     if options.scale:
-        scale.main(options.hosts, options.tasks, options.managers)
+        if options.join:
+            scale.join(options.hosts, options.managers)
+        else:
+            scale.main(options.hosts, options.tasks, options.managers)
         return
     if options.failover:
         failover.main(options.trials)

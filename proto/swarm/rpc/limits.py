@@ -44,20 +44,6 @@ class RateLimit:
 
 
 @dataclass
-class SharedRate:
-    """All callers together do `burst` things at once, and `rate` per second in the long run. They take turns."""
-
-    rate: float
-    burst: float
-    _paid: float = -math.inf
-
-    def pause(self, now: float, longest: float) -> float:
-        """Counts an action. Returns the seconds until the caller's next one, at most `longest`."""
-        self._paid = min(max(self._paid, now - self.burst / self.rate) + 1 / self.rate, now + longest)
-        return max(0.0, self._paid - now)
-
-
-@dataclass
 class Slots:
     """At most `each` calls at a time for one key, and `together` for all keys."""
 

@@ -51,8 +51,12 @@ def until(what, condition, pause=0.1):
     raise TimeoutError(f"{what}: not within {LIMIT:g} s")
 
 
+def address_of(host):
+    return f"{PREFIX}.{1 + host // 250}.{1 + host % 250}"
+
+
 def cpu_of(process):
-    """Seconds of processor time of all its threads."""
+    """Seconds of CPU time of all its threads."""
     return time.clock_gettime(~process.pid << 3 | 2)  # what clock_getcpuclockid(3) returns
 
 
@@ -108,11 +112,11 @@ class Swarm:
         self._unplugged = Counter()
 
     def start(self):
-        cluster_id, hosts, peers = self._found()
+        cluster_id, hosts, peers = self._initialize()
         for manager in self.managers:
             manager.start(self.addresses)
         rest = [hosts[first : first + HOSTS_OF_A_PROCESS] for first in range(1, len(hosts), HOSTS_OF_A_PROCESS)]
-        for number, part in enumerate([hosts[:1], *rest]):
+        for number, part in enumerate([hosts[:1], *rest] if hosts else []):
             path = self.directory / f"hosts-{number}"
             path.write_bytes(pickle.dumps(Plan(cluster_id, self.addresses, self.hosts, part, peers)))
             command = [sys.executable, "-m", "tests.bench.scale.hosts", path]
@@ -121,8 +125,8 @@ class Swarm:
                 self.processes.append(subprocess.Popen(command, text=True, cwd=ROOT, **pipes))
         self.totals()
 
-    def _found(self):
-        """Writes all nodes into the swarm's first transaction. Enrolment is not what is measured here."""
+    def _initialize(self):
+        """Writes all nodes into the swarm's first transaction. `joins` measures real enrolment."""
         first = self.managers[0]
         init = first.command("init", "--hostname", "m1", "--availability", "drain")
         subprocess.run(init, check=True, stdout=subprocess.DEVNULL, cwd=ROOT, timeout=LIMIT)
@@ -151,8 +155,7 @@ class Swarm:
             TlsFiles(manager.directory / "state" / "certificates").write(tls.key, tls.certificate, tls.ca)
         hosts = []
         for number in range(self.hosts):
-            address = f"{PREFIX}.{1 + number // 250}.{1 + number % 250}"
-            node, tls = add(types.NODE_ROLE_WORKER, address, types.AVAILABILITY_ACTIVE)
+            node, tls = add(types.NODE_ROLE_WORKER, address_of(number), types.AVAILABILITY_ACTIVE)
             resources = types.Resources(nano_cpus=64 * 10**9, memory_bytes=256 << 30)
             node.description.MergeFrom(
                 types.NodeDescription(

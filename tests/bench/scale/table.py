@@ -12,6 +12,7 @@ import time
 import grpc
 from swarm.specs.modes import MAX_REPLICAS
 
+from tests.bench.scale import joins
 from tests.bench.scale.placing import decide_alone
 from tests.bench.scale.swarm import LIMIT, cpu_of, large_swarm, until
 
@@ -111,6 +112,7 @@ def deploy(swarm, tasks):
     yield "  leader's CPU for each, ms", 1000 * meter.cpu() / tasks
     yield "  hosts' CPU for each, ms", 1000 * meter.hosts_cpu() / tasks
     yield "  bytes to agents for each", meter.count("bytes") / tasks
+    yield "  messages to each agent", meter.count("messages") / swarm.hosts
     yield "  longest wait for the API, s", max(waits)
 
 
@@ -188,6 +190,12 @@ def measure(hosts, tasks, managers):
 
 def shown(value):
     return "–" if math.isnan(value) else f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def join(hosts, managers):
+    hosts, managers = hosts or 3_000, managers or 1
+    for figure, value in [("hosts", hosts), ("managers", managers), *joins.measure(hosts, managers)]:
+        print(f"{figure:40}{shown(value):>10}")
 
 
 def main(hosts, tasks, managers):

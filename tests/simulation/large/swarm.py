@@ -82,6 +82,7 @@ class Manager:
             make_uplink=self.uplink,
             election_timeout=view.election_timeout,
             is_current=view.is_current,
+            call_priority=self.transactions.call_priority,
             clock=swarm.loop,
             ids=swarm.ids,
         )

@@ -537,17 +537,6 @@ async def test_a_manager_that_shuts_down_takes_no_new_session() -> None:
             assert agent.ended.reason == dispatcher.SESSION_END_REASON_SHUTTING_DOWN
 
 
-async def test_a_replacement_does_not_wait_for_its_turn() -> None:
-    world = await founded()
-    async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
-        await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
-        await agent.until(lambda: agent.mirror.position > (0, 0))
-        (session,) = swarm.managers["m1"].service.hub.sessions()
-        session.outbox.defer()
-        await swarm.transactions.commit([Create(task("t1", "n1"))])
-        await agent.until(lambda: agent.mirror.names(TASK) == {"t1"})
-
-
 async def test_a_manager_does_not_keep_the_state_that_it_began_with() -> None:
     world = await founded()
     await world.commit(Create(task("t1", "n1")))

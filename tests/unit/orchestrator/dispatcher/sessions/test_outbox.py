@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from orchestrator.dispatcher.assignments import wire
@@ -16,8 +15,8 @@ def peer(node_id: str, name: str = "") -> bytes:
     return wire.changed(dispatcher.AssignedObject(peer=dispatcher.NodePeer(node_id=node_id, name=name)))
 
 
-def made() -> Outbox:
-    return Outbox(dispatcher.SessionStart(session_id="s1"), lambda: (1, 10, [peer("whole")]))
+def made(*, terse: bool = False, enqueue=lambda outbox, urgent: None) -> Outbox:
+    return Outbox(dispatcher.SessionStart(session_id="s1"), lambda: (1, 10, [peer("whole")]), enqueue, terse=terse)
 
 
 def said(outbox: Outbox) -> list[dispatcher.ManagerMessage]:
@@ -94,44 +93,42 @@ def test_the_end_comes_at_once_and_last() -> None:
     assert (message.end.reason, message.end.message) == (dispatcher.SESSION_END_REASON_NO_LEADER, "first")
 
 
-async def test_endpoints_that_begin_to_serve_wait_for_one_another_and_for_nothing_else(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(module, "PATIENCE", 0.05)
-    outbox = made()
-    said(outbox)
-
-    def serve(index: int, name: str, *, may_wait: bool = True) -> None:
-        outbox.add(1, index, {wire.peer_key(name): peer(name)}, may_wait=may_wait)
-
-    serve(11, "n1")
-    assert kinds(said(outbox)) == ["assignments"], "the first goes at once"
-    serve(12, "n2")
-    serve(13, "n3")
-    outbox.acknowledge(7)
-    assert kinds(said(outbox)) == ["status_ack"], "an acknowledgement does not take them along"
-    async with asyncio.timeout(20):
-        (data,) = await outbox.next()
-    message = dispatcher.ManagerMessage.FromString(data)
-    assert message.assignments.index == 13
-    assert [change.peer.node_id for change in message.assignments.changes] == ["n2", "n3"]
-    serve(14, "n4")
-    assert said(outbox) == []
-    serve(15, "n5", may_wait=False)
-    (message,) = said(outbox)
-    assert [change.peer.node_id for change in message.assignments.changes] == ["n4", "n5"], (
-        "what is urgent takes them along"
-    )
+async def test_only_the_start_and_the_end_bypass_the_send_queue() -> None:
+    queued = []
+    outbox = made(enqueue=lambda _, urgent: queued.append(urgent))
+    assert len(await outbox.next()) == 2
+    sending = asyncio.create_task(outbox.next())
+    outbox.add(1, 11, {wire.peer_key("n1"): peer("n1")}, urgent=False)
+    outbox.acknowledge(7, urgent=False)
+    outbox.watermark(11, urgent=False)
+    outbox.leases(dispatcher.Leases(request=1))
+    outbox.settings(dispatcher.SessionSettings())
+    await asyncio.sleep(0)
+    assert (queued, sending.done()) == ([False, False, False, True, True], False)
+    outbox.release()
+    sent = [dispatcher.ManagerMessage.FromString(data) for data in await sending]
+    assert kinds(sent) == ["settings", "leases", "assignments", "status_ack", "watermark"]
+    outbox.end(dispatcher.SESSION_END_REASON_REMOVED, "")
+    assert len(await outbox.next()) == 1
 
 
-async def test_a_watermark_never_overtakes_changes_that_wait() -> None:
-    outbox = made()
+def test_assignments_carry_the_acknowledgement_unless_the_agent_is_older() -> None:
+    new, old = made(terse=True), made()
+    for outbox in (new, old):
+        said(outbox)
+        outbox.add(1, 11, {wire.peer_key("n1"): peer("n1")}, same_endpoints=True)
+        outbox.acknowledge(7)
+    (message,) = said(new)
+    assert message.assignments.status_ack == 7 and message.assignments.same_endpoints
+    assert kinds(said(old)) == ["assignments", "status_ack"]
+
+
+def test_a_set_with_any_changed_endpoint_needs_a_network_ack() -> None:
+    outbox = made(terse=True)
     said(outbox)
     for index in (11, 12):
-        outbox.add(1, index, {wire.peer_key(f"n{index}"): peer(f"n{index}")}, may_wait=True)
-        said(outbox) if index == 11 else None
-    outbox.watermark(12)
-    assert kinds(said(outbox)) == ["assignments", "watermark"]
+        outbox.add(1, index, {wire.peer_key("n1"): peer("n1")}, same_endpoints=index == 12)
+    assert not said(outbox)[0].assignments.same_endpoints
 
 
 async def test_after_the_end_there_is_nothing_more() -> None:

@@ -1,0 +1,94 @@
+"""Decides when each session may send. Nothing else delays a message to an agent. Pure: the time is passed in.
+
+A message costs the manager and the agent far more than a task in it. So the queue holds sessions, each at most once, and
+a session sends all that its outbox has collected meanwhile. Sessions leave the queue in rounds:
+
+* **Urgent** messages all leave in the next round. It starts at once, unless the manager has exceeded `RATE`.
+* **Bulk** messages join a round every `BULK_INTERVAL`. During a large deployment (`throttle`) they get only half of
+  `RATE`, oldest first, and those that have waited for `MAX_BULK_WAIT`.
+
+The worst delay until its round starts is therefore:
+
+    urgent                             MAX_PAUSE                  0.5 s
+    bulk                               BULK_INTERVAL + MAX_PAUSE  0.7 s
+    bulk during a large deployment     MAX_BULK_WAIT + MAX_PAUSE  10.5 s
+
+After that, a session waits at most for one write to each other session. The dispatcher writes to `BATCH` sessions at a
+time, and lets short API calls finish between two batches (`CallPriority`).
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Generic, TypeVar
+
+K = TypeVar("K", bound=Hashable)
+
+RATE = 200  # sessions per second
+BURST = 100  # sessions
+MAX_PAUSE = 0.5  # seconds between two rounds, however far the rate is exceeded
+BULK_INTERVAL = 0.2  # seconds
+MAX_BULK_WAIT = 10.0  # seconds
+THROTTLE_TIMEOUT = 0.4  # seconds after its last part at which a large deployment counts as complete
+BATCH = 50  # sessions; writing to them takes about 20 ms
+
+
+class SendQueue(Generic[K]):
+    """`put` the sessions that have messages, and `take` them from `ready_at` on. `now` is a monotonic clock."""
+
+    def __init__(self) -> None:
+        self._released: OrderedDict[K, None] = OrderedDict()  # their round has started
+        self._urgent: dict[K, None] = {}
+        self._bulk: OrderedDict[K, float] = OrderedDict()  # since when, oldest first
+        self._next_round = self._next_bulk = self._throttled_until = -math.inf
+
+    def put(self, session: K, now: float, *, urgent: bool) -> None:
+        """Queues the session. One that is queued already keeps its place, unless it becomes urgent."""
+        if session in self._released or session in self._urgent:
+            return
+        if urgent:
+            self._bulk.pop(session, None)
+            self._urgent[session] = None
+        else:
+            self._bulk.setdefault(session, now)
+
+    def throttle(self, now: float) -> None:
+        """Call this for each part of a large deployment. More will follow, so later messages carry more tasks."""
+        self._throttled_until = now + THROTTLE_TIMEOUT
+
+    def is_throttled(self, now: float) -> bool:
+        return now < self._throttled_until
+
+    def ready_at(self) -> float:
+        """The time from which `take` returns sessions. Infinite if the queue is empty."""
+        if self._released:
+            return -math.inf
+        if self._urgent:
+            return self._next_round
+        if self._bulk:
+            overdue_at = next(iter(self._bulk.values())) + MAX_BULK_WAIT
+            return max(self._next_round, min(self._next_bulk, overdue_at))
+        return math.inf
+
+    def take(self, now: float) -> list[K]:
+        """Removes and returns the next batch of sessions that may send."""
+        if now >= self._next_round:
+            sessions = [*self._urgent, *self._take_bulk(now)]
+            self._urgent.clear()
+            self._released.update(dict.fromkeys(sessions))
+            paid_at = max(self._next_round, now - BURST / RATE) + len(sessions) / RATE
+            self._next_round = min(paid_at, now + MAX_PAUSE)
+        return [self._released.popitem(last=False)[0] for _ in range(min(BATCH, len(self._released)))]
+
+    def _take_bulk(self, now: float) -> list[K]:
+        quota = 0.0
+        if self._bulk and now >= self._next_bulk:
+            quota, self._next_bulk = math.inf, now + BULK_INTERVAL
+            if self.is_throttled(now):
+                quota, self._next_bulk = RATE / 2 * BULK_INTERVAL, min(self._next_bulk, self._throttled_until)
+        sessions: list[K] = []
+        while self._bulk and (len(sessions) < quota or now >= next(iter(self._bulk.values())) + MAX_BULK_WAIT):
+            sessions.append(self._bulk.popitem(last=False)[0])
+        return sessions
