@@ -35,7 +35,7 @@ class StateMachine(Protocol):
 
 @dataclass(frozen=True)
 class Member:
-    """A manager in the log: a node with its log. The address (HOST:PORT) may change."""
+    """A manager in the log: a node and the id of its log. The address (HOST:PORT) may change."""
 
     node_id: str
     address: str
@@ -130,7 +130,7 @@ class Consensus(Protocol):
     def status(self) -> ConsensusStatus: ...
 
     async def add_member(self, member: Member, *, timeout: float) -> None:
-        """Adds a member, or changes its address. Works on the leader only. Returns when the member has its vote.
+        """Adds a member, or changes its address. Works on the leader only. Returns when the member is a voter.
 
         Raises Unavailable, or FailedPrecondition if another change is under way or the quorum would be lost.
         """

@@ -1,4 +1,7 @@
-"""The allocator chooses addresses, virtual IPs, published ports, subnets and VNIs."""
+"""The allocator chooses addresses, virtual IPs, published ports, subnets and VNIs.
+
+Pure functions of a snapshot; `step` is the entry point. It imports only `orchestrator.store` and `swarm`.
+"""
 
 from orchestrator.allocator.step import Rotation, step, waits
 

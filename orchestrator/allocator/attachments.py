@@ -1,6 +1,6 @@
-"""Gives addresses to containers that people run by hand on attachable networks of the swarm.
+"""Allocates addresses for standalone containers on attachable overlay networks.
 
-A node lists them in its description, and the answers are in `Node.attachments`. An address stays with its container as
+A node lists its requests in its description, and the results are in `Node.attachments`. An address stays with its container as
 long as the node repeats the request unchanged.
 """
 
@@ -11,54 +11,54 @@ from collections.abc import Callable, Iterable
 from swarm.names import endpoint_mac
 from swarm.v1.types_pb2 import AttachmentRequest, ContainerAttachment, NetworkAttachment
 
-from orchestrator.allocator.networks import AddressBook
+from orchestrator.allocator.networks import AddressPool
 from orchestrator.store import Change, Snapshot, Update, copy_of, features
 
 
-def attach_containers(snapshot: Snapshot, book_of: Callable[[str], AddressBook | None]) -> Iterable[Change]:
-    """Answers new requests and drops the answers to those that are gone. `book_of` returns a network's addresses."""
+def attach_containers(snapshot: Snapshot, pool_of: Callable[[str], AddressPool | None]) -> Iterable[Change]:
+    """Allocates for new requests and releases the addresses of withdrawn ones. `pool_of` returns a network's addresses."""
     if features.level_of(snapshot.cluster) < features.ATTACHMENTS:
         return
     for node in sorted(snapshot.nodes.with_attachments(), key=lambda node: node.id):
         wanted = list(node.description.attachments)
-        if wanted == [answer.request for answer in node.attachments]:
+        if wanted == [result.request for result in node.attachments]:
             continue
-        kept = [answer for answer in node.attachments if answer.request in wanted]
-        for answer in node.attachments:
-            book = book_of(answer.attachment.network_id) if answer not in kept else None
-            if book is not None:
-                book.give_back(answer.attachment.address.partition("/")[0])
+        kept = [result for result in node.attachments if result.request in wanted]
+        for result in node.attachments:
+            pool = pool_of(result.attachment.network_id) if result not in kept else None
+            if pool is not None:
+                pool.release(result.attachment.address.partition("/")[0])
         changed = copy_of(node)
         del changed.attachments[:]
         for request in wanted:
-            known = next((answer for answer in kept if answer.request == request), None)
-            changed.attachments.append(known or _answer(snapshot, request, book_of))
+            known = next((result for result in kept if result.request == request), None)
+            changed.attachments.append(known or _allocate(snapshot, request, pool_of))
         yield Update(changed)
 
 
-def _answer(
-    snapshot: Snapshot, request: AttachmentRequest, book_of: Callable[[str], AddressBook | None]
+def _allocate(
+    snapshot: Snapshot, request: AttachmentRequest, pool_of: Callable[[str], AddressPool | None]
 ) -> ContainerAttachment:
-    answer = ContainerAttachment(request=request)
+    result = ContainerAttachment(request=request)
     network = snapshot.networks.get(request.network) or snapshot.networks.by_name(request.network)
-    book = book_of(network.id) if network is not None else None
-    if network is None or book is None:
-        answer.error = f"network {request.network} not found"
+    pool = pool_of(network.id) if network is not None else None
+    if network is None or pool is None:
+        result.error = f"network {request.network} not found"
     elif not network.spec.attachable:
-        answer.error = f"Could not attach to network {network.spec.name}: it is not manually attachable"
-    elif request.address and not book.take_this(request.address):
-        answer.error = f"Address already in use, or not in network {network.spec.name}: {request.address}"
+        result.error = f"Could not attach to network {network.spec.name}: it is not manually attachable"
+    elif request.address and not pool.take_requested(request.address):
+        result.error = f"Address already in use, or not in network {network.spec.name}: {request.address}"
     else:
-        address = request.address or book.take()
+        address = request.address or pool.take()
         if address is None:
-            answer.error = f'network "{network.spec.name}" has no free address'
+            result.error = f'network "{network.spec.name}" has no free address'
         else:
-            answer.attachment.CopyFrom(
+            result.attachment.CopyFrom(
                 NetworkAttachment(
                     network_id=network.id,
-                    address=book.with_prefix(address),
+                    address=pool.with_prefix(address),
                     mac=endpoint_mac(address),
                     aliases=request.names,
                 )
             )
-    return answer
+    return result

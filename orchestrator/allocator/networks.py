@@ -79,7 +79,7 @@ def _candidates(snapshot: Snapshot) -> Iterator[ipaddress.IPv4Network]:
         yield from pool.subnets(new_prefix=max(length, pool.prefixlen))
 
 
-class AddressBook:
+class AddressPool:
     """Gives out the free addresses of one network during one step."""
 
     def __init__(self, snapshot: Snapshot, network: Network, rotation: Rotation) -> None:
@@ -90,7 +90,7 @@ class AddressBook:
         self._taken = {network.gateway}
         self._services = snapshot.services
         for node in snapshot.nodes.with_attachments():
-            given = (answer.attachment for answer in node.attachments)
+            given = (result.attachment for result in node.attachments)
             self._taken.update(bare_address(one.address) for one in given if one.network_id == network.id)
         self._full = False
         rotation.begin_after_newest(snapshot, network.id)
@@ -109,8 +109,8 @@ class AddressBook:
         self._taken.add(address)
         return address
 
-    def take_this(self, text: str) -> bool:
-        """Takes an address that somebody asks for. Returns whether it is free and belongs to containers."""
+    def take_requested(self, text: str) -> bool:
+        """Takes a requested address. Returns whether it was free and is a usable address of the subnet."""
         number = _number(text)
         first, last = int(self._subnet.network_address) + 1, int(self._subnet.broadcast_address) - 1
         if not first <= number <= last or self._is_taken(number):
@@ -118,7 +118,7 @@ class AddressBook:
         self._taken.add(_dotted(number))
         return True
 
-    def give_back(self, address: str) -> None:
+    def release(self, address: str) -> None:
         """Releases an address that was taken in this step."""
         self._taken.discard(address)
         self._full = False

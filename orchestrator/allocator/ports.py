@@ -12,10 +12,8 @@ from collections.abc import Callable, Mapping
 from swarm.specs.ports import SWARM_PORTS, PortKey, port_key
 from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, PUBLISH_MODE_INGRESS, PortConfig, Service
 
-from orchestrator.allocator.rotation import Rotation
+from orchestrator.allocator.rotation import FIRST_PORT, LAST_PORT, Rotation
 from orchestrator.store import Snapshot
-
-FIRST_PORT, LAST_PORT = 30_000, 32_767
 
 
 def is_ingress(port: PortConfig) -> bool:
@@ -62,7 +60,7 @@ def publish(
 
             own = kept.get(_identity(port), [])
             found = next((number for number in own if not taken(number)), None)
-            found = found or rotation.next("port", FIRST_PORT, LAST_PORT, taken)
+            found = found or rotation.next("port", *rotation.port_range, taken)
             if found is None:
                 return None
             chosen.published_port = found
@@ -84,13 +82,13 @@ def host_mode_ports(snapshot: Snapshot) -> dict[PortKey, set[str]]:
     return found
 
 
-def _chosen_before(service: Service, asked_for: set[PortKey]) -> dict[tuple[int, str, bool], list[int]]:
+def _chosen_before(service: Service, requested: set[PortKey]) -> dict[tuple[int, str, bool], list[int]]:
     """The present numbers of the service's ports, which it can keep. A target port may be published several times.
 
     Numbers that the allocator chose come before numbers that the user once chose."""
     found: dict[tuple[int, str, bool], list[int]] = {}
     for port in sorted(service.published_ports, key=lambda port: not FIRST_PORT <= port.published_port <= LAST_PORT):
-        if port_key(port) not in asked_for:
+        if port_key(port) not in requested:
             found.setdefault(_identity(port), []).append(port.published_port)
     return found
 

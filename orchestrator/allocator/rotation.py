@@ -13,12 +13,15 @@ from dataclasses import dataclass, field
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import bare_address
 
+FIRST_PORT, LAST_PORT = 30_000, 32_767
+
 
 @dataclass
 class Rotation:
     """The last number that was given out for each cursor: for each network's addresses, for VNIs and for published ports."""
 
     cursors: dict[str, int] = field(default_factory=dict)
+    port_range: tuple[int, int] = (FIRST_PORT, LAST_PORT)  # inclusive
 
     def next(self, cursor: str, first: int, last: int, taken: Callable[[int], bool]) -> int | None:
         """Returns the next free number after the cursor and moves the cursor there. None if all are taken.

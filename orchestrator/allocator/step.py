@@ -2,10 +2,10 @@
 
 * Networks get a VNI and a subnet.
 * Services get their published ports and a virtual IP on each of their networks.
-* Containers that people run by hand get an address on the networks that they ask for.
+* Standalone containers get an address on the networks that they request.
 * Tasks get an address on each of their networks, and on the ingress network if their service publishes ports there.
 
-A task for which something is missing stays NEW, and its status says why. If a network is full, a task may wait for the
+A task whose allocation fails stays NEW, and its status says why. If a network is full, a task may wait for the
 address of its predecessor. The controllers then stop that task first, and nothing else gets the address.
 """
 
@@ -33,7 +33,7 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.allocator.attachments import attach_containers
-from orchestrator.allocator.networks import AddressBook, allocate_network, needs_allocation
+from orchestrator.allocator.networks import AddressPool, allocate_network, needs_allocation
 from orchestrator.allocator.ports import has_ingress_ports, host_mode_ports, publish
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of
@@ -64,17 +64,17 @@ def step(snapshot: Snapshot, services: Iterable[str] | None, now: float, rotatio
     allocation = _Allocation(snapshot, now, rotation)
     new = [task for task in snapshot.tasks.unplaced() if task.status.state == TASK_STATE_NEW]
     new.sort(key=lambda task: (task.service_id, task.slot, task.id))
-    heirs = {task.id: task for task in new if needs_old_address(task) and not _predecessors(snapshot, task)}
-    for task in heirs.values():
+    successors = {task.id: task for task in new if needs_old_address(task) and not _predecessors(snapshot, task)}
+    for task in successors.values():
         changes += allocation.task(task)
     ids = sorted(snapshot.services.ids() if services is None else services)
     for service_id in ids:
         service = snapshot.services.get(service_id)
         if service is not None and not service.removing:
             changes += allocation.service(service)
-    changes += attach_containers(snapshot, allocation.book)
+    changes += attach_containers(snapshot, allocation.pool)
     for task in new:
-        if task.id not in heirs:
+        if task.id not in successors:
             changes += allocation.task(task)
     return Decision(tuple(changes))
 
@@ -128,7 +128,7 @@ class _Allocation:
         self.at = timestamp(now)
         self.rotation = rotation
         self._networks: dict[str, list[tuple[str, Sequence[str]]]] = {}  # by revision
-        self.books: dict[str, AddressBook] = {}
+        self.pools: dict[str, AddressPool] = {}
         self.reserved_ports: set[PortKey] = set()
         self.services: dict[str, Service] = {}  # as they are after this step
 
@@ -161,17 +161,17 @@ class _Allocation:
             return []
         existing = {vip.network_id: vip for vip in service.virtual_ips}
         wanted: list[VirtualIp] = []
-        given: list[tuple[AddressBook, str]] = []
+        given: list[tuple[AddressPool, str]] = []
         for network_id, _ in networks_of(self.snapshot, service.spec.task):
             if network_id in existing:
                 wanted.append(existing[network_id])
                 continue
-            book = self.book(network_id)
-            address = book.take() if book is not None else None
-            if book is None or address is None:
-                _give_back(given)
+            pool = self.pool(network_id)
+            address = pool.take() if pool is not None else None
+            if pool is None or address is None:
+                _release(given)
                 return None
-            given.append((book, address))
+            given.append((pool, address))
             wanted.append(VirtualIp(network_id=network_id, address=address))
         return wanted
 
@@ -194,31 +194,31 @@ class _Allocation:
             yield from waiting_because(self.now, task, "no published port is free between 30000 and 32767")
             return
         attachments: list[NetworkAttachment] = []
-        given: list[tuple[AddressBook, str]] = []
+        given: list[tuple[AddressPool, str]] = []
         full: list[Network] = []
         for network_id, aliases in wanted:
-            book = self.book(network_id)
-            if book is None:
-                _give_back(given)
+            pool = self.pool(network_id)
+            if pool is None:
+                _release(given)
                 yield from waiting_because(
                     self.now, task, f"waits for network {network_id}, which does not exist or has no subnet"
                 )
                 return
-            address = book.take()
+            address = pool.take()
             if address is None:
-                full.append(book.network)
+                full.append(pool.network)
                 continue
-            given.append((book, address))
+            given.append((pool, address))
             attachments.append(
                 NetworkAttachment(
                     network_id=network_id,
-                    address=book.with_prefix(address),
+                    address=pool.with_prefix(address),
                     mac=endpoint_mac(address),
                     aliases=aliases,
                 )
             )
         if full:
-            _give_back(given)
+            _release(given)
             yield from waiting_because(self.now, task, self._why_no_address(task, full))
             return
         allocated = copy_of(task)
@@ -238,16 +238,16 @@ class _Allocation:
         lacking = [network for network in full if network.id not in held]
         return f'network "{(lacking or full)[0].spec.name}" has no free address{"" if lacking else TAKES_OLD_ADDRESS}'
 
-    def book(self, network_id: str) -> AddressBook | None:
-        if network_id not in self.books:
+    def pool(self, network_id: str) -> AddressPool | None:
+        if network_id not in self.pools:
             network: Network | None = self.snapshot.networks.get(network_id)
             if network is None or not network.subnet:
                 return None
-            self.books[network_id] = AddressBook(self.snapshot, network, self.rotation)
-        return self.books[network_id]
+            self.pools[network_id] = AddressPool(self.snapshot, network, self.rotation)
+        return self.pools[network_id]
 
 
-def _give_back(given: Iterable[tuple[AddressBook, str]]) -> None:
+def _release(given: Iterable[tuple[AddressPool, str]]) -> None:
     """Releases the addresses of a failed allocation so that other tasks can use them."""
-    for book, address in given:
-        book.give_back(address)
+    for pool, address in given:
+        pool.release(address)

@@ -22,10 +22,10 @@ async def list_events(
     The first answer comes at once, even if it has no events. Then the client knows where to go on after a lost connection."""
     position = history.newest if request.only_new and not request.after else request.after
     matching((), request.filters, _predicates())  # refuses unknown filters at once
-    with history.news() as news:
+    with history.updates() as updates:
         first = True
         while True:
-            news.clear()
+            updates.clear()
             found = history.after(position)
             for answer in _answers(found, request, position):
                 position = answer.index
@@ -37,7 +37,7 @@ async def list_events(
                 return
             try:
                 async with asyncio.timeout(left):
-                    await news.wait()
+                    await updates.wait()
             except TimeoutError:
                 return
 

@@ -5,7 +5,7 @@ the scheduler. Each works on the state that the previous one would lead to (`Sna
 can create a service's first tasks, give them addresses and assign them to nodes.
 
 The core remembers which slots (`agenda`) and nodes (`NodeCache`) changed, and when to look at each service again. So it
-must hear of every change (`touch`) before it decides on a snapshot that contains it.
+must be notified of every change (`touch`) before it decides on a snapshot that contains it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from orchestrator import allocator, scheduler
 from orchestrator.controllers.agenda import Agenda
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
-from orchestrator.controllers.moves import SETTLE, moves_by_themselves, rebalance
+from orchestrator.controllers.moves import SETTLE_DELAY, rebalance, rebalances_automatically
 from orchestrator.controllers.nodes import orphan_tasks
 from orchestrator.controllers.reaper import reap_versions
 from orchestrator.controllers.services import reconcile_service
@@ -63,14 +63,14 @@ class ControlCore:
     rotation: allocator.Rotation = field(default_factory=allocator.Rotation)
     budget: ReplacementBudget = field(default_factory=ReplacementBudget)
     volume_primaries: VolumePrimaries = field(default_factory=VolumePrimaries)
-    _node_cache: scheduler.NodeCache = field(default_factory=scheduler.NodeCache)
+    node_cache: scheduler.NodeCache = field(default_factory=scheduler.NodeCache)
     _agendas: dict[str, Agenda] = field(default_factory=dict)  # by service
     _services: set[str] = field(default_factory=set)  # the next round looks at these
     _nodes: set[str] = field(default_factory=set)
     _networks: bool = True
-    _attachments: bool = True  # containers that people run by hand may lack an address
+    _attachments: bool = True  # standalone containers may lack an address
     _versions: bool = True  # there may be unused old versions of secrets and configs
-    _volumes_at: float | None = 0.0  # when to look at the homes of volumes
+    _volumes_at: float | None = 0.0  # when to look at the primary nodes of volumes
     _waiting: set[str] = field(default_factory=set)  # services that lack a port or a virtual IP
     _dependent: set[str] = field(default_factory=set)  # services that wait for other services
     _rebalance_at: float | None = None  # when to check whether tasks should move
@@ -79,8 +79,8 @@ class ControlCore:
     _undecided: tuple[set[str], set[str], bool, bool] = field(default_factory=lambda: (set(), set(), False, False))
 
     def forget(self) -> None:
-        """Drops all that only saves time. The next round decides the same without it."""
-        self._node_cache, self._agendas = scheduler.NodeCache(), {}
+        """Drops all caches. The next round decides the same without them."""
+        self.node_cache, self._agendas = scheduler.NodeCache(self.node_cache.small), {}
 
     def touch_all(self, snapshot: Snapshot) -> None:
         """Makes the next round look at everything. Needed for a new leader and after a resync of the watch."""
@@ -93,7 +93,7 @@ class ControlCore:
         self._volumes_at = 0.0
 
     def touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:
-        """Notes which services and nodes the next round has to look at."""
+        """Records which services and nodes the next round has to look at."""
         nodes: set[str] = set()
         for change in changes:
             obj = change.old if change.new is None else change.new
@@ -113,7 +113,7 @@ class ControlCore:
                 self._volumes_at = 0.0
                 self._touch_services(_users(snapshot, obj.spec.name))
             elif change.kind is kinds.NODE:
-                self._node_cache.touch(change.id)
+                self.node_cache.touch(change.id)
                 self._attachments |= _attachments(change.old) != _attachments(change.new)
                 self._touch_contents(snapshot, change)
                 if _matters(change):
@@ -128,10 +128,10 @@ class ControlCore:
             self._services.add(task.service_id)
         else:
             self._touch_slot(task.service_id, slot_key(task))
-            self._node_cache.touch(task.node_id)
+            self.node_cache.touch(task.node_id)
 
     def _touch_contents(self, snapshot: Snapshot, change: ObjectChange) -> None:
-        """Touches the volumes of a changed node, and the services whose contents may have got a rival."""
+        """Touches the volumes of a changed node, and the services whose contents may now conflict."""
         old, new = _volume_reports(change.old), _volume_reports(change.new)
         if _matters(change) or old != new:
             self._volumes_at = 0.0
@@ -167,8 +167,8 @@ class ControlCore:
             return snapshot.size()
         services = self._services | _due(self._service_wakes, now)
         slots = sum(1 + (self._agendas.get(id_) or Agenda()).size(snapshot, id_) for id_ in services)
-        anew = filter(None, map(snapshot.services.get, services - self._agendas.keys()))
-        slots += len(snapshot.nodes) * sum(mode_of(service).follows_nodes for service in anew)
+        fresh = filter(None, map(snapshot.services.get, services - self._agendas.keys()))
+        slots += len(snapshot.nodes) * sum(mode_of(service).follows_nodes for service in fresh)
         return slots + len(self._nodes) + snapshot.tasks.unplaced_count()
 
     def decide(self, snapshot: Snapshot, now: float, steady: float) -> Decision:
@@ -194,8 +194,8 @@ class ControlCore:
         if versions:
             changes += reap_versions(snapshot)
         provisional = snapshot.with_changes(changes) if changes else snapshot
-        if nodes and any(map(moves_by_themselves, snapshot.services)):
-            self._rebalance_at = now + SETTLE
+        if nodes and any(map(rebalances_automatically, snapshot.services)):
+            self._rebalance_at = now + SETTLE_DELAY
         elif self._rebalance_at is not None and self._rebalance_at <= now:
             moves = rebalance(provisional, now, self.new_id)
             self._rebalance_at = moves.wake_at
@@ -216,16 +216,16 @@ class ControlCore:
         if provisional.tasks.unplaced_count():
             for kind, id_ in map(key_of_change, [each for each in changes if not isinstance(each, Create | Update)]):
                 if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
-                    self._node_cache.touch(snapshot.tasks[id_].node_id)
-            changes += scheduler.step(provisional, now, self._node_cache, pending).changes
-        merged = sorted(merge_changes([*moved, *changes]), key=_turn)
+                    self.node_cache.touch(snapshot.tasks[id_].node_id)
+            changes += scheduler.step(provisional, now, self.node_cache, pending).changes
+        merged = sorted(merge_changes([*moved, *changes]), key=_commit_order)
         return Decision(tuple(merged), self.wake_at())
 
     def again(self) -> None:
         """Makes the next round repeat the last one, whose changes were not committed."""
         services, nodes, networks, versions = self._undecided
         self._touch_services(services)
-        self._node_cache = scheduler.NodeCache()
+        self.node_cache = scheduler.NodeCache(self.node_cache.small)
         self._nodes |= nodes
         self._networks |= networks
         self._versions |= versions
@@ -248,7 +248,7 @@ class ControlCore:
         room = MAX_ADDED
         for service_id in sorted(services, key=lambda id_: (_is_large(snapshot, id_), id_)):
             if not room:
-                self._services.add(service_id)  # it may lack replicas, and no event would say so
+                self._services.add(service_id)  # it may lack replicas, and no event would trigger another round
             agenda = self._agendas.pop(service_id, None) or Agenda()
             decision = reconcile_service(
                 snapshot, service_id, now, agenda, new_id=self.new_id, budget=self.budget, room=room
@@ -257,7 +257,7 @@ class ControlCore:
             changes += decision.changes
             _remember(self._service_wakes, service_id, decision.wake_at)
             service = snapshot.services.get(service_id)
-            if service is not None and (service.removing or mode_of(service).slots_rest):
+            if service is not None and (service.removing or mode_of(service).skips_idle_slots):
                 self._agendas[service_id] = agenda
             (self._dependent.add if service is not None and service.waiting else self._dependent.discard)(service_id)
         return changes
@@ -266,7 +266,7 @@ class ControlCore:
 def _has_only_started(snapshot: Snapshot, change: ObjectChange) -> bool:
     """Whether a task that is alone in its slot has started to serve, while its service has no update.
 
-    Its slot rested before or is still open, and its node's tally is the same. In a large deployment this is every
+    Its slot was idle before or is still open, and its node's tally is the same. In a large deployment this is every
     second change."""
     old, new = change.old, change.new
     if not isinstance(old, Task) or not isinstance(new, Task):
@@ -288,7 +288,7 @@ def _is_large(snapshot: Snapshot, service_id: str) -> bool:
     return service is not None and service.spec.mode.replicated.replicas > MAX_ADDED
 
 
-def _turn(change: Change) -> int:
+def _commit_order(change: Change) -> int:
     """Removals go first, because a later step may have given a freed name or address away. Tasks go last, because a large
     round takes several entries, and they rely on the other objects."""
     return 1 + isinstance(change.object, Task) if isinstance(change, Create | Update) else 0
@@ -315,7 +315,7 @@ def _attachments(obj: object) -> Sequence[AttachmentRequest]:
 
 
 def _volume_reports(obj: object) -> set[tuple[str, bytes]]:
-    """All that a node says about volumes, each report with the name of its volume."""
+    """All of a node's reports about volumes, each with the name of its volume."""
     if not isinstance(obj, Node):
         return set()
     description = obj.description

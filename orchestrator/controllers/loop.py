@@ -1,12 +1,12 @@
 """The leader's control loop. It passes events to `ControlCore` and commits the changes that the core decides.
 
 The loop waits for the next event or the core's next wake-up time. It never polls. If a transaction conflicts with another
-write, the core decides again from the newest snapshot. The loop ends when this manager no longer leads. The next leader
+write, the core decides again from the newest snapshot. The loop exits when this manager no longer leads. The next leader
 starts a new loop and needs nothing from the old one.
 
-Most rounds are short. But some look at all slots of a service, or at everything. If that is much, the core decides on a
-thread, and heartbeats and the API go on meanwhile. After a long round that changes little, the loop rests for as long.
-Otherwise each status of a wide update would start another, and they would fill the processor.
+Most rounds are short. But some look at all slots of a service, or at everything. The core decides such large rounds on a
+thread, so heartbeats and the API are not blocked. After a long round that changes little, the loop pauses for as long as the
+round took. Otherwise each status report of a wide update would start another round, and they would saturate the CPU.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from orchestrator.store.threads import LARGE
 from orchestrator.store.transactions import MANY_CHANGES
 
 BARRIER_TIMEOUT = 10.0  # seconds
-PAUSE = 0.5  # seconds before a retry if the disk or the queue was full
+RETRY_DELAY = 0.5  # seconds before a retry if the disk or the queue was full
 LONG_ROUND = 0.02  # seconds
-LONGEST_REST = 0.15  # seconds
+MAX_PAUSE = 0.15  # seconds
 MAX_CONFLICTS = 1000  # in a row; more means that the decision can never be committed
 
 log = logging.getLogger(__name__)
@@ -54,14 +54,16 @@ class ControlLoop:
         clock: Clock,
         new_id: IdSource,
         observer: RoundObserver = lambda changes, seconds: None,
+        retry_delay: float = RETRY_DELAY,
     ) -> None:
+        self._retry_delay = retry_delay
         self._store = store
         self._transactions = transactions
         self._clock = clock
         self._new_id = new_id
         self._observer = observer
-        self._rest_until = 0.0
-        self._snapshot = store.snapshot()  # the newest one that the core has heard of
+        self._pause_until = 0.0
+        self._snapshot = store.snapshot()  # the newest one that the core was notified of
 
     async def run(self) -> None:
         """Runs until this manager no longer leads. Start it after leadership is `ready`."""
@@ -71,13 +73,13 @@ class ControlLoop:
             core.touch_all(self._snapshot)
             while await self._round(core, watch):
                 await self._wait(core, watch)
-        log.info("the control loop ends: this manager does not lead any more")
+        log.info("the control loop stops: this manager is no longer the leader")
 
     async def _round(self, core: ControlCore, watch: Watch) -> bool:
         """Decides and commits until there is nothing left to change. Returns False if this manager no longer leads."""
         conflicts = 0
         while True:
-            if (rest := self._rest_until - self._clock.monotonic()) > 0:
+            if (rest := self._pause_until - self._clock.monotonic()) > 0:
                 await asyncio.sleep(rest)
             began = self._clock.monotonic()
             decision = await self._decide(core, watch.take())
@@ -89,7 +91,7 @@ class ControlLoop:
                 # AlreadyExists: another service published a port that this round had chosen.
                 core.again()
                 conflicts += 1
-                log.debug("decided anew: %s", error)
+                log.debug("retrying the round after a conflict: %s", error)
                 if conflicts > MAX_CONFLICTS:
                     raise InternalError(f"the control loop cannot write its decisions: {error}") from error
             except (OutcomeUnknown, ResourceExhausted, Unavailable) as error:
@@ -114,7 +116,7 @@ class ControlLoop:
                 else:
                     return True
             log.warning("the control loop waits: %s", error)
-            await asyncio.sleep(PAUSE)  # no event tells when there is room again
+            await asyncio.sleep(self._retry_delay)  # no event signals that there is room again
             if not unsure:
                 return self._transactions.may_write()
         return False
@@ -133,7 +135,7 @@ class ControlLoop:
             decision = await asyncio.to_thread(core.decide, snapshot, now, steady)
         took = self._clock.monotonic() - steady
         if took >= LONG_ROUND and len(decision.changes) < MANY_CHANGES:
-            self._rest_until = steady + took + min(took, LONGEST_REST)
+            self._pause_until = steady + took + min(took, MAX_PAUSE)
         return decision
 
     async def _wait(self, core: ControlCore, watch: Watch) -> None:

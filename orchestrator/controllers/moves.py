@@ -19,18 +19,18 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.rebalancing import Move, plan_moves
 from orchestrator.store import Create, Decision, Snapshot
 
-SETTLE = 30.0  # seconds without a change of any node before automatic rebalancing begins
-PAUSE = 10.0  # seconds between two checks while tasks move
+SETTLE_DELAY = 30.0  # seconds without a change of any node before automatic rebalancing begins
+CHECK_INTERVAL = 10.0  # seconds between two checks while tasks move
 
 
-def moves_by_themselves(service: Service) -> bool:
+def rebalances_automatically(service: Service) -> bool:
     return service.spec.rebalance == REBALANCE_AUTO
 
 
 def rebalance(snapshot: Snapshot, now: float, new_id: Callable[[], str]) -> Decision:
     """Begins the next moves of all services with automatic rebalancing, and says when to check again."""
-    plan = plan_moves(snapshot, filter(moves_by_themselves, snapshot.services), now)
-    again = now + PAUSE if plan.begin or plan.later or plan.under_way else None
+    plan = plan_moves(snapshot, filter(rebalances_automatically, snapshot.services), now)
+    again = now + CHECK_INTERVAL if plan.begin or plan.later or plan.under_way else None
     return Decision(tuple(begin_moves(snapshot, plan.begin, now, new_id)), again)
 
 

@@ -1,7 +1,7 @@
-"""How fast the tasks of a service are replaced.
+"""Limits how many tasks of a service are replaced at the same time.
 
-While a prepared task takes over, its slot has no task that serves. Several may be ready at the same moment, for example when
-a registry is back or a node has room again. `Turns` keeps them from taking over all at once.
+While a prepared task takes over, its slot has no serving task. Several may be ready at the same moment, for example when
+a registry is back or a node has room again. `HandoverLimiter` keeps them from taking over all at once.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from swarm.v1.types_pb2 import (
     UpdateConfig,
 )
 
-from orchestrator.controllers.restarts import ended_by_itself
-from orchestrator.controllers.service_view import Place, ServiceView, Slot
+from orchestrator.controllers.restarts import exited_by_itself
+from orchestrator.controllers.service_view import NodeCondition, ServiceView, Slot
 from orchestrator.store import earliest
 from orchestrator.store.states import has_run, is_ended, is_healthy, needs_old_address
 
@@ -51,12 +51,12 @@ def parallelism(config: UpdateConfig, slots: int) -> int:
 
 
 @dataclass
-class Turns:
+class HandoverLimiter:
     """Decides in each round which slots may stop their old task for a prepared one."""
 
     state: ServiceView
     slots: Sequence[Slot]
-    next_at: float | None = None  # when the next turn comes by time alone
+    next_at: float | None = None  # when a delay expires and lets the next slot proceed
     _between: int | None = None  # slots whose old task has stopped and whose new one does not serve yet
     _settling: list[float] = field(default_factory=list)  # when the delay after each earlier replacement ends
 
@@ -64,11 +64,11 @@ class Turns:
         """Whether `new` may take over from `old` now.
 
         With a new spec, as many slots change at the same time as the update allows. With the same spec, for example after a
-        drain, one slot has to go on serving."""
+        drain, one slot has to keep serving."""
         if self._between is None:
             self._between = sum(map(self._is_between, self.slots))
             self._settling = [at for slot in self.slots if (at := self._settles_at(slot)) > self.state.now]
-        config, slots = config_of(self.state.service), len(self.slots) + len(self.state.resting)
+        config, slots = config_of(self.state.service), len(self.slots) + len(self.state.idle)
         if self.state.is_dirty(old) and not self.state.is_dirty(new):
             busy, most = self._between + len(self._settling), parallelism(config, slots)
         else:
@@ -80,18 +80,18 @@ class Turns:
         return True
 
     def waits_for(self, slot: Slot) -> bool:
-        """Whether the slot may hold up the turn of another."""
+        """Whether the slot may delay the handover of another."""
         return self._is_between(slot) or (len(slot.tasks) > 1 and self._settles_at(slot) > self.state.now)
 
     def _is_between(self, slot: Slot) -> bool:
         newest = slot.newest
-        has_turn = newest.status.state >= TASK_STATE_READY or needs_old_address(newest) or newest.stop_first_reason
-        if slot.older or is_ended(newest) or not has_turn or is_healthy(newest):
+        may_start = newest.status.state >= TASK_STATE_READY or needs_old_address(newest) or newest.stop_first_reason
+        if slot.older or is_ended(newest) or not may_start or is_healthy(newest):
             return False
         crashes = sum(
-            task.revision_id == newest.revision_id and ended_by_itself(task) and has_run(task) for task in slot.tasks
+            task.revision_id == newest.revision_id and exited_by_itself(task) and has_run(task) for task in slot.tasks
         )
-        return crashes < CRASH_LOOP and self.state.place(newest) is Place.FINE
+        return crashes < CRASH_LOOP and self.state.node_condition(newest) is NodeCondition.OK
 
     def _settles_at(self, slot: Slot) -> float:
         newest = slot.newest

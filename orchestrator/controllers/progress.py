@@ -1,8 +1,8 @@
 """Measures the progress of a service after a change, and decides whether the change succeeded.
 
-A slot has arrived if its task has the current spec and is healthy (for a job: completed). A task that completed and is not
-restarted has arrived too. A change has converged when all slots have arrived, no update is under way, and the tasks have run
-for the monitor period. The monitor period catches programs that fail soon after their start.
+A slot has converged if its task has the current spec and is healthy (for a job: completed). So has a slot whose task
+completed and is not restarted. A change has converged when all slots have, no update is in progress, and the tasks have run
+for the monitor period. The monitor period catches processes that fail soon after their start.
 """
 
 from __future__ import annotations
@@ -46,19 +46,19 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.dependencies import describe, unmet_dependency
 from orchestrator.controllers.modes import Mode, mode_of
 from orchestrator.controllers.pace import monitor_period
-from orchestrator.controllers.restarts import ended_by_itself, failures_up_to, restart_at
+from orchestrator.controllers.restarts import exited_by_itself, failures_up_to, restart_at
 from orchestrator.controllers.service_view import ServiceState, Slot
 from orchestrator.controllers.slots import policy_of
-from orchestrator.controllers.stall_reason import obstacle, remark_on
+from orchestrator.controllers.stall_reason import remark_on, stall_reason
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, is_wanted
 from orchestrator.store.task_table import slot_key
 
-MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot end in a row, which takes at least 7 s
-MAX_LOOKED = 100  # slots with the newest troubled tasks; one reason is enough
+MAX_FAILURES_IN_A_ROW = 5  # a change has failed if this many tasks of one slot exit in a row, which takes at least 7 s
+MAX_EXAMINED = 100  # slots with the newest troubled tasks; one reason is enough
 MAX_PROBLEM = 300  # characters; short because lists show a problem for each service
-_UNDER_WAY = (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED)
-_BAD_ENDS = {
+_IN_PROGRESS = (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED)
+_FAILED_UPDATES = {
     UPDATE_STATE_PAUSED: (OUTCOME_PAUSED, "the update of service {} is paused"),
     UPDATE_STATE_ROLLBACK_PAUSED: (OUTCOME_PAUSED, "the rollback of service {} is paused"),
     UPDATE_STATE_ROLLBACK_COMPLETED: (OUTCOME_ROLLED_BACK, "the update of service {} failed and was rolled back"),
@@ -75,7 +75,7 @@ class Counts(NamedTuple):
 
     @property
     def left(self) -> int:
-        """How many tasks should run, or still have to."""
+        """How many tasks should be running: the desired ones that have not completed."""
         return max(0, self.desired - self.completed)
 
 
@@ -101,8 +101,8 @@ class TaskCounts:
 
     def problem(self, service: Service) -> str:
         """Why a task of the service does not run, from the status of this task or of the one before it. May be empty."""
-        troubled = nsmallest(MAX_LOOKED, self._snapshot.tasks.troubled(service.id), key=_age)
-        # A later run of a job outdates the problems of earlier ones.
+        troubled = nsmallest(MAX_EXAMINED, self._snapshot.tasks.troubled(service.id), key=_age)
+        # A later run of a job supersedes the problems of earlier ones.
         keys = None if troubled and service.runs else set(map(slot_key, troubled))
         newest: dict[tuple[int, str], Task] = {}
         for task in sorted(
@@ -138,7 +138,7 @@ class RolloutProgress:
     """The progress of a service and the outcome of its last change. The lists contain the newest task of each slot."""
 
     outcome: Outcome.ValueType = OUTCOME_UNSPECIFIED
-    message: str = ""  # describes the outcome, or what holds the service up
+    message: str = ""  # describes the outcome, or what blocks the service
     arrived: list[Task] = field(default_factory=list)
     failed: list[Task] = field(default_factory=list)  # failed and not restarted
     pending: list[Task] = field(default_factory=list)
@@ -164,7 +164,7 @@ def measure(snapshot: Snapshot, service: Service, before: UpdateStatus, now: flo
     waits = service.waiting and not service.stopped
     progress.outcome, progress.message = _outcome_of_waiting(state) if waits else _outcome(state, progress, before)
     if progress.outcome == OUTCOME_UNSPECIFIED and not progress.message:
-        progress.message = obstacle(snapshot, service, now) or _remark(state, slots)
+        progress.message = stall_reason(snapshot, service, now) or _remark(state, slots)
     return progress
 
 
@@ -191,7 +191,7 @@ def _list_for(state: ServiceState, mode: Mode, slot: Slot, progress: RolloutProg
         return progress.pending
     if mode.has_arrived(newest):
         return progress.arrived
-    if not ended_by_itself(newest) or restart_at(newest, slot.tasks, policy_of(state, newest)) is not None:
+    if not exited_by_itself(newest) or restart_at(newest, slot.tasks, policy_of(state, newest)) is not None:
         return progress.pending
     return progress.arrived if newest.status.state == TASK_STATE_COMPLETE else progress.failed
 
@@ -206,20 +206,20 @@ def _stable_in(service: Service, tasks: Sequence[Task], now: float) -> float:
 def _outcome(state: ServiceState, progress: RolloutProgress, before: UpdateStatus) -> tuple[Outcome.ValueType, str]:
     service = state.service
     name, status = service.spec.name, service.update_status
-    asked_for = before.state == UPDATE_STATE_ROLLBACK_STARTED and status.state == UPDATE_STATE_ROLLBACK_COMPLETED
-    is_news = (status.state, status.started_at) != (before.state, before.started_at)
-    if is_news and not asked_for and status.state in _BAD_ENDS:
-        outcome, sentence = _BAD_ENDS[status.state]
+    requested = before.state == UPDATE_STATE_ROLLBACK_STARTED and status.state == UPDATE_STATE_ROLLBACK_COMPLETED
+    is_new = (status.state, status.started_at) != (before.state, before.started_at)
+    if is_new and not requested and status.state in _FAILED_UPDATES:
+        outcome, sentence = _FAILED_UPDATES[status.state]
         what, _, reason = status.message.partition(": ")  # `update paused: 1 failed, first web.1: exit code 3`
         return outcome, ": ".join(filter(None, (sentence.format(name), reason or what)))
-    if status.state in _UNDER_WAY:
+    if status.state in _IN_PROGRESS:
         return OUTCOME_UNSPECIFIED, ""
     failure = _failure(state, progress)
     if failure:
         return OUTCOME_FAILED, f"service {name} did not converge: {failure}"
     if progress.stable_in != 0:
         return OUTCOME_UNSPECIFIED, ""
-    verb = "rolled back" if asked_for else "converged"
+    verb = "rolled back" if requested else "converged"
     if service.stopped:
         return OUTCOME_CONVERGED, f"service {name} is stopped"
     remark = "its update is still paused" if is_paused(service) else _ended(progress.arrived)
@@ -254,7 +254,7 @@ def _tasks(count: int) -> str:
 def _failure(state: ServiceState, progress: RolloutProgress) -> str:
     """Why the change has failed. Empty if it may still succeed."""
     restarting = [
-        task for task in progress.pending if ended_by_itself(task) and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
+        task for task in progress.pending if exited_by_itself(task) and failures_up_to(task) >= MAX_FAILURES_IN_A_ROW
     ]
     if restarting:
         failed, rest = restarting, f"{failures_up_to(restarting[0])} times in a row; the swarm keeps restarting it"

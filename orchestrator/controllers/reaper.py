@@ -6,7 +6,7 @@ Their desired state is REMOVE until the node returns or is removed.
 
 A service that is stopped or has no replicas keeps its last tasks. So their logs can be read, and new tasks return to the nodes
 with their volumes. For the same reason each slot keeps the last task that ran, however many have failed to start since, and
-a service with volumes keeps that of the slots that it no longer has.
+a service with volumes keeps the last task of the slots that it no longer has.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def _forgettable(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...], 
     finished = [task for task in tasks if not is_wanted(task) and may_forget(snapshot, task)]
     is_listed = any(run.number == tasks[0].run for run in service.runs) or (is_idle and not tasks[0].run)
     if not any(map(is_wanted, tasks)) and not is_listed:
-        # The service no longer has this slot. It may get it back, and then the slot's volume counts.
+        # The service no longer has this slot. It may get it back, and then needs the slot's volume.
         binds = not tasks[0].run and any(local_volumes(snapshot, service.spec.task, with_fresh=False))
         primary = next((task for task in reversed(finished) if has_run(task)), None) if binds else None
         return [task for task in finished if task is not primary or task.node_id not in snapshot.nodes]

@@ -35,13 +35,13 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.pace import parallelism
-from orchestrator.controllers.service_view import Place, ServiceState, Slot
+from orchestrator.controllers.service_view import NodeCondition, ServiceState, Slot
 from orchestrator.scheduler.filters import Demand, Refusals, demand_of
 from orchestrator.scheduler.nodes import NodeTally, tally
 from orchestrator.store import Snapshot
 from orchestrator.store.states import is_healthy, is_live
 
-FAILURES_FOR = 300.0  # seconds; no task moves to a node on which the service failed within this time
+FAILURE_WINDOW = 300.0  # seconds; no task moves to a node on which the service failed within this time
 _IDLE = (UPDATE_STATE_UNSPECIFIED, UPDATE_STATE_COMPLETED, UPDATE_STATE_ROLLBACK_COMPLETED)
 
 
@@ -56,7 +56,7 @@ class Plan:
 
     begin: list[Move] = field(default_factory=list)
     later: list[Move] = field(default_factory=list)
-    under_way: bool = False  # earlier replacements have not ended yet
+    under_way: bool = False  # earlier replacements have not finished yet
 
 
 def plan_moves(snapshot: Snapshot, services: Iterable[Service], now: float) -> Plan:
@@ -188,7 +188,7 @@ def _may_move(state: ServiceState, slot: Slot) -> bool:
     if slot.older or slot.leaving or not newest.node_id or not is_healthy(newest):
         return False
     settled_at = seconds_of(newest.status.recorded_at) + seconds_of(state.service.spec.update.delay)
-    return settled_at <= state.now and state.place(newest) is Place.FINE
+    return settled_at <= state.now and state.node_condition(newest) is NodeCondition.OK
 
 
 def _failures(snapshot: Snapshot, service: Service, now: float) -> Counter[str]:
@@ -197,7 +197,7 @@ def _failures(snapshot: Snapshot, service: Service, now: float) -> Counter[str]:
         task.node_id
         for task in snapshot.tasks.of_service(service.id)
         if task.status.state in (TASK_STATE_FAILED, TASK_STATE_REJECTED)
-        and seconds_of(task.status.recorded_at) > now - FAILURES_FOR
+        and seconds_of(task.status.recorded_at) > now - FAILURE_WINDOW
         and (node := snapshot.nodes.get(task.node_id)) is not None
         and seconds_of(task.meta.created_at) >= seconds_of(node.meta.updated_at)
     )

@@ -1,4 +1,4 @@
-"""Decides whether and when an ended task is restarted.
+"""Decides whether and when a task that has exited is restarted.
 
 The decision uses only data from the store, such as the slot's history and the number of failures in a row. So a new leader
 continues where the last one stopped.
@@ -27,18 +27,18 @@ STABLE_AFTER = 60.0  # seconds; a task that ran for longer resets the count of f
 MAXIMUM_BACKOFF = 60.0  # seconds
 
 
-def ended_by_itself(task: Task) -> bool:
-    """Whether the task ended without being told to: it is COMPLETE, FAILED or REJECTED."""
+def exited_by_itself(task: Task) -> bool:
+    """Whether the task exited without being told to stop: it is COMPLETE, FAILED or REJECTED."""
     return task.status.state in (TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_REJECTED)
 
 
 def failures_up_to(task: Task) -> int:
-    """How many tasks of the slot have ended in a row, including `task`. 0 if `task` ran for STABLE_AFTER."""
+    """How many tasks of the slot have exited in a row, including `task`. 0 if `task` ran for STABLE_AFTER."""
     return 0 if running_seconds(task) >= STABLE_AFTER else task.consecutive_failures + 1
 
 
 def running_seconds(task: Task) -> float:
-    """How many seconds an ended task ran, by its agent's clock. 0 if it never ran."""
+    """How many seconds a finished task ran, by its agent's clock. 0 if it never ran."""
     if not task.status.HasField("running_since"):
         return 0.0
     return max(0.0, seconds_of(task.status.at) - seconds_of(task.status.running_since))
@@ -50,7 +50,7 @@ def backoff(failures: int) -> float:
 
 
 def restart_at(task: Task, slot: Sequence[Task], policy: RestartPolicy) -> float | None:
-    """The wall-clock time at which to restart an ended task. None means never. `slot` contains all tasks of its slot."""
+    """The wall-clock time at which to restart a finished task. None means never. `slot` contains all tasks of its slot."""
     if task.status.state in (TASK_STATE_SHUTDOWN, TASK_STATE_ORPHANED):
         return 0.0  # the host stopped or was lost, so the task itself did not fail
     if policy.condition == RESTART_CONDITION_NONE:
@@ -67,7 +67,7 @@ def restart_at(task: Task, slot: Sequence[Task], policy: RestartPolicy) -> float
 def _restarts_before(task: Task, slot: Sequence[Task], policy: RestartPolicy, ended: float) -> int:
     """How often tasks of this slot and revision were restarted within the policy's window.
 
-    The window ends when the task ended, so the answer does not change with time. Tasks from before the service was stopped or
+    The window ends when the task exited, so the result does not change with time. Tasks from before the service was stopped or
     scaled down do not count."""
     opened = max((place for place, other in enumerate(slot) if other.opens_slot), default=0)
     since = ended - seconds_of(policy.window) if seconds_of(policy.window) else 0.0
@@ -77,6 +77,6 @@ def _restarts_before(task: Task, slot: Sequence[Task], policy: RestartPolicy, en
         if other.id != task.id
         and other.revision_id == task.revision_id
         and is_ended(other)
-        and ended_by_itself(other)
+        and exited_by_itself(other)
         and seconds_of(other.status.recorded_at) >= since
     )

@@ -1,4 +1,4 @@
-"""Starts the runs of a job and notes when they have ended.
+"""Starts the runs of a job and records when they have finished.
 
 One transaction writes a new run into its service, creates the run's first tasks, and records up to which time the schedule
 has been handled. So no planned run starts twice, even if the leader changes or the managers' clocks differ.
@@ -7,7 +7,7 @@ A planned run starts at its time or as soon as possible after it, at most `catch
 happens if an earlier run has not ended:
 
 * forbid: the new run waits until the earlier one has ended.
-* allow: the runs continue side by side.
+* allow: the runs run concurrently.
 * replace: the new run stops the earlier ones. If several runs are late, only the latest starts.
 """
 
@@ -30,7 +30,7 @@ from orchestrator.controllers.service_view import ServiceState
 from orchestrator.controllers.updates import end_rollback
 from orchestrator.store import copy_of
 
-MAX_SIDE_BY_SIDE = 20  # keeps a job that never ends from filling the cluster
+MAX_CONCURRENT_RUNS = 20  # keeps a job that never ends from filling the cluster
 
 
 class Runs(NamedTuple):
@@ -56,8 +56,8 @@ def open_runs(service: Service) -> list[JobRun]:
     return [run for run in service.runs if not run.replaced and (run.number == last or not run.HasField("ended_at"))]
 
 
-def is_asked_for(state: ServiceState) -> bool:
-    """Whether a user asked for a run that has not started yet.
+def is_run_requested(state: ServiceState) -> bool:
+    """Whether a user requested a run that has not started yet.
 
     Users do this by creating or changing a job. For a scheduled job they use `--force`."""
     last = last_run(state.service)
@@ -82,7 +82,7 @@ def bring_up_to_date(state: ServiceState, ended: Mapping[int, bool], keep: int) 
         if not run.HasField("ended_at"):
             run.ended_at.CopyFrom(timestamp(state.now))
     wake_at = None
-    if is_asked_for(state):
+    if is_run_requested(state):
         _start(state, service, None, replaces=service.spec.schedule.concurrency != CONCURRENCY_POLICY_ALLOW)
     elif is_scheduled(service):
         wake_at = _follow_schedule(state, service)
@@ -128,9 +128,9 @@ def _follow_schedule(state: ServiceState, service: Service) -> float | None:
         planned = after(too_old)
     if planned is None or planned > now:
         return planned
-    going_on = sum(not run.HasField("ended_at") for run in service.runs)
+    active = sum(not run.HasField("ended_at") for run in service.runs)
     replaces = schedule.concurrency == CONCURRENCY_POLICY_REPLACE
-    if not replaces and going_on >= (MAX_SIDE_BY_SIDE if schedule.concurrency == CONCURRENCY_POLICY_ALLOW else 1):
+    if not replaces and active >= (MAX_CONCURRENT_RUNS if schedule.concurrency == CONCURRENCY_POLICY_ALLOW else 1):
         return None  # the end of a run leads to the next round
     while replaces and (later := after(planned)) is not None and later <= now:
         planned = later

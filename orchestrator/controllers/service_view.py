@@ -1,6 +1,6 @@
 """One service and its slots in one snapshot, as the service controllers see them.
 
-A task is *current* while its desired state is READY or RUNNING, even if it has ended and is not replaced yet. If a slot has
+A task is *current* while its desired state is READY or RUNNING, even if it has exited and is not replaced yet. If a slot has
 two current tasks, the newest will replace the older one. A task is *leaving* from the time when it is told to stop until it
 has stopped.
 """
@@ -43,14 +43,14 @@ from orchestrator.store.states import is_confirmed_stopped, is_ended, is_wanted
 from orchestrator.store.task_table import SlotKey
 
 
-class Place(enum.Enum):
+class NodeCondition(enum.Enum):
     """The condition of a task's node."""
 
-    FINE = enum.auto()  # also if the task has no node yet
+    OK = enum.auto()  # also if the task has no node yet
     DRAINING = enum.auto()
     LOST = enum.auto()  # the node is down; the task may still run there
     GONE = enum.auto()  # the node was removed from the swarm
-    DATA_LEAVES = enum.auto()  # the tasks have to stop: a volume leaves the node, or has newer contents elsewhere
+    DATA_MOVING = enum.auto()  # the tasks have to stop: a volume leaves the node, or has newer contents elsewhere
 
 
 @dataclass
@@ -73,14 +73,14 @@ class Slot:
 
 @dataclass
 class ServiceState:
-    """One service in one snapshot, with questions about its tasks."""
+    """One service in one snapshot, with queries about its tasks."""
 
     snapshot: Snapshot
     service: Service
     revision: ServiceRevision
     now: float  # wall clock
     _dirty: dict[str, bool] = field(default_factory=dict, init=False)
-    _places: dict[tuple[str, int], Place] = field(default_factory=dict, init=False)
+    _conditions: dict[tuple[str, int], NodeCondition] = field(default_factory=dict, init=False)
 
     @cached_property
     def _host_ports(self) -> list[PortConfig]:
@@ -123,14 +123,18 @@ class ServiceState:
         leaving = {primary.node_id: False for primary in primaries if primary.next_node_id}
         return leaving | {primary.node_id: True for primary in primaries if primary.HasField("leaving_since")}
 
-    def place(self, task: Task) -> Place:
+    def node_condition(self, task: Task) -> NodeCondition:
         key = task.node_id, task.slot if self._has_slot_volumes else 0
-        found = self._places.get(key)
+        found = self._conditions.get(key)
         if found is None:
-            found = self._places[key] = self._place_of(*key)
+            found = self._conditions[key] = self._condition_of(*key)
         if task.status.state < TASK_STATE_ASSIGNED:  # it holds no data yet, and the scheduler checks its volumes
-            return Place.FINE if found is Place.DATA_LEAVES else found
-        return Place.DATA_LEAVES if found in (Place.FINE, Place.DRAINING) and self._is_outdated(task) else found
+            return NodeCondition.OK if found is NodeCondition.DATA_MOVING else found
+        return (
+            NodeCondition.DATA_MOVING
+            if found in (NodeCondition.OK, NodeCondition.DRAINING) and self._is_outdated(task)
+            else found
+        )
 
     def _is_outdated(self, task: Task) -> bool:
         """Whether the task uses a volume that has newer or diverged contents elsewhere."""
@@ -146,22 +150,26 @@ class ServiceState:
                 return True
         return False
 
-    def _place_of(self, node_id: str, slot: int) -> Place:
+    def _condition_of(self, node_id: str, slot: int) -> NodeCondition:
         if not node_id:
-            return Place.FINE
+            return NodeCondition.OK
         node = self.snapshot.nodes.get(node_id)
         if node is None:
-            return Place.GONE
+            return NodeCondition.GONE
         if node.status.state == NODE_STATE_DOWN:
-            return Place.LOST
+            return NodeCondition.LOST
         moving = self._moving(slot)
-        if node_id in moving:  # on a drained node the tasks go on until their volume has a copy elsewhere
-            return Place.DATA_LEAVES if moving[node_id] else Place.FINE
-        return Place.DRAINING if node.spec.availability == AVAILABILITY_DRAIN else Place.FINE
+        if node_id in moving:  # on a drained node the tasks keep running until their volume has a copy elsewhere
+            return NodeCondition.DATA_MOVING if moving[node_id] else NodeCondition.OK
+        return NodeCondition.DRAINING if node.spec.availability == AVAILABILITY_DRAIN else NodeCondition.OK
 
     def is_released(self, task: Task) -> bool:
         """Whether a successor may start, because the task has stopped or its node is lost."""
-        return is_confirmed_stopped(task) or is_ended(task) or self.place(task) in (Place.LOST, Place.GONE)
+        return (
+            is_confirmed_stopped(task)
+            or is_ended(task)
+            or self.node_condition(task) in (NodeCondition.LOST, NodeCondition.GONE)
+        )
 
     def spec_is_old(self, revision_id: str) -> bool:
         """Whether the tasks of a revision must be replaced by tasks of the service's current revision."""
@@ -196,18 +204,18 @@ def _replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
     """Whether the revisions differ so that new tasks must replace the old ones."""
     after, before = _to_compare(new), _to_compare(old)
     if after != before:
-        after = _without_news(after, before)
+        after = _without_new_declarations(after, before)
     if after == before or before.placement.platforms or not after.placement.platforms:
         return after != before
-    # If somebody has only found out the image's platforms, the old tasks may stay.
+    # If the only change is that the image's platforms are now known, the old tasks may stay.
     filled = TaskSpec()
     filled.CopyFrom(before)
     filled.placement.platforms.extend(after.placement.platforms)
     return after != filled
 
 
-def _without_news(after: TaskSpec, before: TaskSpec) -> TaskSpec:
-    """`after` as if nobody had declared the volumes that the tasks use already."""
+def _without_new_declarations(after: TaskSpec, before: TaskSpec) -> TaskSpec:
+    """`after` without new declarations of volumes that the tasks use already."""
     mounts = [(mount, old) for mount, old in zip(after.container.mounts, before.container.mounts, strict=False)]
     if not any(mount.HasField("declared") and not old.HasField("declared") for mount, old in mounts):
         return after
@@ -238,9 +246,9 @@ class ServiceView(ServiceState):
     new_id: Callable[[], str]
     budget: ReplacementBudget
     keys: Collection[SlotKey] | None = None  # the slots that this round looks at; None means all
-    resting: Collection[SlotKey] = ()  # the other slots that the service keeps; they only count (see `agenda`)
+    idle: Collection[SlotKey] = ()  # the other slots that the service keeps; they only count (see `agenda`)
     room: int = MAX_REPLICAS  # how many replicas this round may still add
-    first_awake: int = 1  # all slots with lower numbers rest
+    first_awake: int = 1  # all slots with lower numbers are idle
 
     def new_task(
         self,
@@ -254,16 +262,16 @@ class ServiceView(ServiceState):
         """Creates a task for a slot. The default revision is the service's current one.
 
         Set `opens_slot` if the service wants no other task in the slot, for example after `service start`."""
-        run, place = key if isinstance(key, tuple) else (0, key)
+        run, slot = key if isinstance(key, tuple) else (0, key)
         task = copy_of(self._blank_task)
         task.id, task.desired_state = self.new_id(), desired
         task.run, task.opens_slot, task.consecutive_failures = run, opens_slot, consecutive_failures
         if revision_id:
             task.revision_id = revision_id
-        if isinstance(place, int):
-            task.slot = place
+        if isinstance(slot, int):
+            task.slot = slot
         else:
-            task.node_id = place
+            task.node_id = slot
         return Create(task)
 
     @cached_property

@@ -9,7 +9,7 @@ from orchestrator.controllers.dependencies import unmet_dependency
 from orchestrator.controllers.losses import ReplacementBudget
 from orchestrator.controllers.modes import mode_of
 from orchestrator.controllers.modes.mode import Arrangement
-from orchestrator.controllers.pace import Turns
+from orchestrator.controllers.pace import HandoverLimiter
 from orchestrator.controllers.reaper import reap_service
 from orchestrator.controllers.service_view import ServiceView
 from orchestrator.controllers.slots import reconcile_slot
@@ -34,9 +34,7 @@ def reconcile_service(
     reaped = reap_service(snapshot, service_id, keys)
     if service is None or service.removing or revision is None:
         return reaped
-    view = ServiceView(
-        snapshot, service, revision, now, new_id, budget, keys, agenda.resting, room, agenda.first_awake()
-    )
+    view = ServiceView(snapshot, service, revision, now, new_id, budget, keys, agenda.idle, room, agenda.first_awake())
     decision = _reconcile(view, agenda)
     return Decision(decision.changes + reaped.changes, decision.wake_at)
 
@@ -57,12 +55,12 @@ def _reconcile(view: ServiceView, agenda: Agenda) -> Decision:
         update = reconcile_update(view, stay) if mode.updates_slots else UpdateDecision()
     changes += update.changes
     wakes: list[float | None] = [wake_at, update.wake_at]
-    turns = Turns(view, stay)
+    limiter = HandoverLimiter(view, stay)
     for slot in stay:
         if slot.key not in update.begun:
-            decision = reconcile_slot(view, slot, turns)
+            decision = reconcile_slot(view, slot, limiter)
             changes += decision.changes
             wakes.append(decision.wake_at)
-    if mode.slots_rest:
-        agenda.put_back(view, slots, turns)
+    if mode.skips_idle_slots:
+        agenda.put_back(view, slots, limiter)
     return Decision(tuple(changes), earliest(wakes))

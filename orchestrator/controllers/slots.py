@@ -4,14 +4,14 @@ There are three ways to replace a task. The desired states of the slot's tasks s
 can continue it.
 
 * *Prepared* (stop-first updates, drained nodes): the successor's desired state is READY. Its node prepares it while the old
-  task still serves. When it is ready and its turn has come (`Turns`), the old task stops. Then the successor's desired state
-  becomes RUNNING. If the successor cannot be prepared, the old task keeps running, unless its node is drained.
+  task still serves. When it is ready and the `HandoverLimiter` allows it, the old task stops. Then the successor's desired
+  state becomes RUNNING. If the successor cannot be prepared, the old task keeps running, unless its node is drained.
 * *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
 * *Immediate* (failed tasks, lost nodes): the old task is told to stop. The successor's desired state is RUNNING, or READY
   while another task of the slot is still stopping.
 
-In a full network, a successor can neither be prepared nor started first. The old task stops when its turn has come, and the
+In a full network, a successor can neither be prepared nor started first. The old task stops when the limiter allows it, and the
 successor gets its address.
 """
 
@@ -34,11 +34,11 @@ from swarm.v1.types_pb2 import (
     UpdateOrder,
 )
 
-from orchestrator.controllers.pace import Turns, config_of, outlived_at
-from orchestrator.controllers.restarts import backoff, ended_by_itself, failures_up_to, restart_at
-from orchestrator.controllers.service_view import Place, ServiceState, ServiceView, Slot, stop
+from orchestrator.controllers.pace import HandoverLimiter, config_of, outlived_at
+from orchestrator.controllers.restarts import backoff, exited_by_itself, failures_up_to, restart_at
+from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.store import Change, Decision, SetDesiredState, earliest
-from orchestrator.store.states import finds_no_place, is_ended, is_healthy, is_live, is_paused, needs_old_address
+from orchestrator.store.states import is_ended, is_healthy, is_live, is_paused, is_unplaceable, needs_old_address
 
 DRAIN_GRACE_PERIOD = 30.0  # seconds that a task on a drained node may keep serving while its successor is prepared
 
@@ -55,14 +55,14 @@ class _Plan:
         return Decision(tuple(self.changes), earliest(self.wakes))
 
 
-def reconcile_slot(view: ServiceView, slot: Slot, turns: Turns) -> Decision:
-    """Restarts ended tasks, continues replacements, and replaces tasks on lost or drained nodes.
+def reconcile_slot(view: ServiceView, slot: Slot, limiter: HandoverLimiter) -> Decision:
+    """Restarts exited tasks, continues replacements, and replaces tasks on lost or drained nodes.
 
     It does not begin updates: `reconcile_update` decides about these for the whole service."""
     if not slot.current or is_quiet(view, slot):
         return _NOTHING
     plan = _Plan()
-    if _is_given_up(view, slot):
+    if _is_abandoned(view, slot):
         return Decision((stop(slot.newest),))
     newest, older = slot.newest, list(_still_useful(view, slot, plan))
     keeper = next((task for task in reversed(older) if not view.is_dirty(task)), None)
@@ -70,17 +70,17 @@ def reconcile_slot(view: ServiceView, slot: Slot, turns: Turns) -> Decision:
         # The update was reverted during the replacement, so the old task has the wanted spec again.
         plan.changes += [stop(task) for task in slot.current if task.id != keeper.id]
         return plan.decision()
-    place = view.place(newest)
+    condition = view.node_condition(newest)
     if is_ended(newest):
         _restart(view, slot, newest, older, plan)
-    elif place in (Place.LOST, Place.GONE):
+    elif condition in (NodeCondition.LOST, NodeCondition.GONE):
         _replace_lost(view, slot, newest, older, plan)
-    elif place is Place.DATA_LEAVES:
+    elif condition is NodeCondition.DATA_MOVING:
         plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
-    elif place is Place.DRAINING:
+    elif condition is NodeCondition.DRAINING:
         _replace_draining(view, slot, newest, older, plan)
     elif older:
-        _hand_over(view, newest, older, plan, turns)
+        _hand_over(view, newest, older, plan, limiter)
     elif newest.desired_state == TASK_STATE_READY and not slot.leaving and not plan.changes:
         plan.changes.append(SetDesiredState(newest.id, TASK_STATE_RUNNING))
     return plan.decision()
@@ -92,7 +92,7 @@ def is_quiet(view: ServiceView, slot: Slot) -> bool:
     return (
         len(slot.current) == 1
         and newest.desired_state == TASK_STATE_RUNNING
-        and view.place(newest) is Place.FINE
+        and view.node_condition(newest) is NodeCondition.OK
         and (not is_ended(newest) or restart_at(newest, slot.tasks, policy_of(view, newest)) is None)
     )
 
@@ -100,13 +100,17 @@ def is_quiet(view: ServiceView, slot: Slot) -> bool:
 def _still_useful(view: ServiceView, slot: Slot, plan: _Plan) -> Iterator[Task]:
     """Yields the older tasks that can keep serving until the newest is ready. Stops the others."""
     for task in slot.older:
-        if is_ended(task) or task.status.state < TASK_STATE_RUNNING or view.place(task) in (Place.LOST, Place.GONE):
+        if (
+            is_ended(task)
+            or task.status.state < TASK_STATE_RUNNING
+            or view.node_condition(task) in (NodeCondition.LOST, NodeCondition.GONE)
+        ):
             plan.changes.append(stop(task))
         else:
             yield task
 
 
-def _is_given_up(view: ServiceView, slot: Slot) -> bool:
+def _is_abandoned(view: ServiceView, slot: Slot) -> bool:
     """Whether the slot keeps its old task because the update is paused before the new one works."""
     if not slot.older or not is_paused(view.service) or view.is_dirty(slot.newest) or not view.is_dirty(slot.older[-1]):
         return False
@@ -115,7 +119,7 @@ def _is_given_up(view: ServiceView, slot: Slot) -> bool:
 
 def _restart(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
     at = restart_at(newest, slot.tasks, policy_of(view, newest))
-    if _hurry_drained(view, newest, older, plan) and at is None and not newest.status.HasField("running_since"):
+    if _enforce_drain(view, newest, older, plan) and at is None and not newest.status.HasField("running_since"):
         # The old task still runs and its replacement never started, so keep retrying whatever the restart policy says.
         at = seconds_of(newest.status.recorded_at) + backoff(failures_up_to(newest))
     if at is None:
@@ -123,7 +127,7 @@ def _restart(view: ServiceView, slot: Slot, newest: Task, older: list[Task], pla
     if at > view.now:
         plan.wakes.append(at)
         return
-    failures = failures_up_to(newest) if ended_by_itself(newest) else 0
+    failures = failures_up_to(newest) if exited_by_itself(newest) else 0
     plan.changes += [stop(newest), _successor(view, slot, newest, older, failures)]
 
 
@@ -136,51 +140,51 @@ def _replace_lost(view: ServiceView, slot: Slot, newest: Task, older: list[Task]
 
 def _replace_draining(view: ServiceView, slot: Slot, newest: Task, older: list[Task], plan: _Plan) -> None:
     if older:
-        plan.changes += _begin_again(view, slot, _revision_for(view, newest))
+        plan.changes += _replace_successor(view, slot, _revision_for(view, newest))
     elif newest.status.state < TASK_STATE_RUNNING:
         plan.changes += [stop(newest), _successor(view, slot, newest, older, newest.consecutive_failures)]
     else:
         plan.changes += _prepared(view, slot, _revision_for(view, newest), config_of(view.service).order)
 
 
-def _hand_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, turns: Turns) -> None:
+def _hand_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> None:
     """Stops the older tasks if the newest can take over. Until then they keep serving."""
-    if newest.slot and newest.node_id and (finds_no_place(newest) or needs_old_address(newest)):
+    if newest.slot and newest.node_id and (is_unplaceable(newest) or needs_old_address(newest)):
         plan.changes.append(stop(newest))  # rebalancing chose its node, but there is no room for both tasks
-    elif _can_take_over(view, newest, older, plan, turns):
+    elif _can_take_over(view, newest, older, plan, limiter):
         plan.changes += [stop(task) for task in older]
     else:
-        _hurry_drained(view, newest, older, plan)
+        _enforce_drain(view, newest, older, plan)
 
 
-def _hurry_drained(view: ServiceView, newest: Task, older: list[Task], plan: _Plan) -> bool:
-    """Stops tasks on drained nodes if their time is over or no node can take the successor.
+def _enforce_drain(view: ServiceView, newest: Task, older: list[Task], plan: _Plan) -> bool:
+    """Stops tasks on drained nodes if their grace period is over or no node can take the successor.
 
     Returns whether any of the `older` tasks is on a drained node."""
-    drained = [task for task in older if view.place(task) is Place.DRAINING]
+    drained = [task for task in older if view.node_condition(task) is NodeCondition.DRAINING]
     for task in drained:
-        ends = _patience_ends(view, task, newest)
-        if finds_no_place(newest) or view.now >= ends:
+        ends = _drain_deadline(view, task, newest)
+        if is_unplaceable(newest) or view.now >= ends:
             plan.changes.append(stop(task))
         else:
             plan.wakes.append(ends)
     return bool(drained)
 
 
-def _patience_ends(view: ServiceView, drained: Task, newest: Task) -> float:
+def _drain_deadline(view: ServiceView, drained: Task, newest: Task) -> float:
     """When a task on a drained node has to stop: DRAIN_GRACE_PERIOD after its first successor was created.
 
-    After a retry the store may have forgotten the first successor. Then the time of the drain is used instead."""
+    After a retry the store may have dropped the first successor. Then the time of the drain is used instead."""
     retried = newest.consecutive_failures > 0
     since = view.snapshot.nodes[drained.node_id].meta.updated_at if retried else newest.meta.created_at
     return seconds_of(since) + DRAIN_GRACE_PERIOD
 
 
-def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, turns: Turns) -> bool:
+def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Plan, limiter: HandoverLimiter) -> bool:
     if newest.desired_state == TASK_STATE_READY or needs_old_address(newest):
-        if (newest.status.state >= TASK_STATE_READY or needs_old_address(newest)) and turns.take(older[-1], newest):
+        if (newest.status.state >= TASK_STATE_READY or needs_old_address(newest)) and limiter.take(older[-1], newest):
             return True
-        plan.wakes.append(turns.next_at)
+        plan.wakes.append(limiter.next_at)
         return False
     if not is_healthy(newest):
         return False
@@ -193,7 +197,7 @@ def _successor(view: ServiceView, slot: Slot, old: Task, older: list[Task], fail
     """Creates the task that replaces `old`, which is told to stop."""
     desired: TaskState.ValueType = TASK_STATE_RUNNING
     if older:
-        desired = _way_of(old)
+        desired = _retry_state(old)
     elif slot.leaving or any(_may_run(view, task) for task in slot.current):
         desired = TASK_STATE_READY
     return view.new_task(slot.key, revision_id=_revision_for(view, old), desired=desired, consecutive_failures=failures)
@@ -212,15 +216,15 @@ def _prepared(view: ServiceView, slot: Slot, revision_id: str, order: UpdateOrde
     return [view.new_task(slot.key, revision_id=revision_id)]
 
 
-def _begin_again(view: ServiceView, slot: Slot, revision_id: str) -> list[Change]:
+def _replace_successor(view: ServiceView, slot: Slot, revision_id: str) -> list[Change]:
     """Replaces the newest task, which has not taken over yet, by another successor."""
     newest = slot.newest
     if newest.desired_state == TASK_STATE_READY:
-        return [stop(newest), view.new_task(slot.key, revision_id=revision_id, desired=_way_of(newest))]
+        return [stop(newest), view.new_task(slot.key, revision_id=revision_id, desired=_retry_state(newest))]
     return [stop(newest)]  # it may run already, so the next successor has to wait until it has stopped
 
 
-def _way_of(successor: Task) -> TaskState.ValueType:
+def _retry_state(successor: Task) -> TaskState.ValueType:
     """The desired state for another try: RUNNING with the order start-first, even if there was no room for both tasks."""
     return TASK_STATE_RUNNING if successor.stop_first_reason else successor.desired_state
 
@@ -229,7 +233,7 @@ def begin_update(view: ServiceView, slot: Slot, order: UpdateOrder.ValueType) ->
     """Replaces a slot's newest task by one of the service's current revision."""
     newest = slot.newest
     if slot.older:  # the previous update has not finished in this slot
-        return _begin_again(view, slot, view.revision.id)
+        return _replace_successor(view, slot, view.revision.id)
     if is_ended(newest) or newest.status.state < TASK_STATE_ASSIGNED:
         desired = TASK_STATE_READY if slot.leaving else TASK_STATE_RUNNING
         return [stop(newest), view.new_task(slot.key, desired=desired)]

@@ -1,7 +1,7 @@
-"""Says why a service makes no headway: what keeps its newest tasks from running.
+"""Explains why a service is stalled: what keeps its newest tasks from running.
 
 Pure. The progress of commands, `service ps`, `status` and alerts use the same sentences. A step that usually takes a moment
-counts as an obstacle only after `SLOW` seconds.
+counts as a stall only after `SLOW` seconds.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from orchestrator.store.task_table import slot_key
 SLOW = 5.0  # seconds in one step
 
 
-def obstacle(snapshot: Snapshot, service: Service, now: float) -> str:
+def stall_reason(snapshot: Snapshot, service: Service, now: float) -> str:
     """Why the service does not get the tasks that it should have, for example `web.2: no suitable node: …`.
 
-    Names the first such task. Empty if all goes on, and if nothing should go on: the service is stopped, or its update is
-    paused. `now` is the wall-clock time."""
+    Names the first such task. Empty if the service makes progress, or is not expected to: the service is stopped, or its update
+    is paused. `now` is the wall-clock time."""
     if service.removing or service.stopped or is_paused(service):
         return ""
     for _, tasks in sorted(snapshot.tasks.slots(service.id), key=lambda slot: (slot[1][0].slot, slot[1][0].node_id)):
@@ -55,7 +55,7 @@ def reason_of(snapshot: Snapshot, task: Task, now: float) -> str:
 
 
 def remark_on(service: Service, tasks: Sequence[Task]) -> str:
-    """Why a slot has two tasks, although its new one makes headway. `tasks` are those of the slot, oldest first."""
+    """Why a slot has two tasks, although its new one makes progress. `tasks` are those of the slot, oldest first."""
     current = [task for task in tasks if is_wanted(task) and not is_ended(task)]
     new, old = current[-1] if current else None, current[0] if len(current) > 1 else None
     if new is not None and new.stop_first_reason and new.status.state < TASK_STATE_RUNNING:

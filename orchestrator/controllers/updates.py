@@ -4,8 +4,8 @@ The whole state of an update is in the store: in the service and its tasks. Thes
 
 * *dirty*: its newest task has an old spec.
 * *in flight*: it got a new task, and this task has not taken over yet or the update's delay has not passed. At most
-  `parallelism` slots are in flight. Slots whose new task finds no place do not count, so that the others go on.
-* *failed*: a task of the new revision ended before it ran or within the monitor period.
+  `parallelism` slots are in flight. Slots whose new task cannot be placed do not count, so that the others proceed.
+* *failed*: a task of the new revision exited before it ran or within the monitor period.
 
 An update is complete when no slot is dirty or in flight and the last monitor period is over.
 """
@@ -40,16 +40,16 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.controllers.pace import config_of, monitor_period, parallelism
-from orchestrator.controllers.restarts import ended_by_itself, restart_at, running_seconds
+from orchestrator.controllers.restarts import exited_by_itself, restart_at, running_seconds
 from orchestrator.controllers.service_view import ServiceView, Slot
 from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.store import Change, Decision, Update, copy_of, earliest
-from orchestrator.store.states import finds_no_place, is_ended, is_healthy
+from orchestrator.store.states import is_ended, is_healthy, is_unplaceable
 from orchestrator.store.task_table import SlotKey
 
-MAX_UNPLACED = 100  # new tasks of a service that wait for a place; more would only repeat the reason
+MAX_UNPLACED = 100  # new tasks of a service that wait for placement; more would only repeat the reason
 _IDLE = (UPDATE_STATE_UNSPECIFIED, UPDATE_STATE_COMPLETED, UPDATE_STATE_ROLLBACK_COMPLETED)
-_GOING_BACK, _WENT_BACK = "rolling back", "rolled back"
+_ROLLING_BACK, _ROLLED_BACK = "rolling back", "rolled back"
 _RUNNING = (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED)
 
 
@@ -80,9 +80,9 @@ def reconcile_update(view: ServiceView, slots: Sequence[Slot]) -> UpdateDecision
         return UpdateDecision()
     if state in _IDLE:
         started = _with_status(view, view.service, UPDATE_STATE_UPDATING, "update in progress")
-        return _go_on(view, started, slots, [Update(started)])
+        return _advance(view, started, slots, [Update(started)])
     if state in _RUNNING:
-        return _go_on(view, view.service, slots, [])
+        return _advance(view, view.service, slots, [])
     return UpdateDecision()  # paused
 
 
@@ -94,14 +94,14 @@ def is_watched(view: ServiceView, slot: Slot) -> bool:
     return bool(found.in_flight or found.watched or found.unfinished or found.failed)
 
 
-def _go_on(view: ServiceView, service: Service, slots: Sequence[Slot], changes: list[Change]) -> UpdateDecision:
+def _advance(view: ServiceView, service: Service, slots: Sequence[Slot], changes: list[Change]) -> UpdateDecision:
     now = timestamp(view.now)
     if seconds_of(now) < seconds_of(service.update_status.started_at):
         # The clock of the previous leader was ahead. Without this, new tasks would seem to be older than the update.
         service = copy_of(service)
         service.update_status.started_at.CopyFrom(now)
         changes = [*changes, Update(service)]
-    config, total = config_of(service), len(slots) + len(view.resting)
+    config, total = config_of(service), len(slots) + len(view.idle)
     progress = _measure(view, service, config, slots)
     if _too_many_failed(progress, config, total):
         acted = _act_on_failure(view, service, config, progress, slots)
@@ -125,7 +125,7 @@ def _go_on(view: ServiceView, service: Service, slots: Sequence[Slot], changes: 
 def end_rollback(status: UpdateStatus, now: float) -> None:
     """Marks a rollback as completed. The message still says why the update failed."""
     status.state = UPDATE_STATE_ROLLBACK_COMPLETED
-    status.message = status.message.replace(_GOING_BACK, _WENT_BACK, 1)
+    status.message = status.message.replace(_ROLLING_BACK, _ROLLED_BACK, 1)
     status.completed_at.CopyFrom(timestamp(now))
 
 
@@ -160,8 +160,8 @@ def _measure(view: ServiceView, service: Service, config: UpdateConfig, slots: S
                 progress.watched.append(ran_since + monitor)
         elif failure is None:  # the update does not wait for failed slots
             progress.unfinished += 1
-            progress.unplaced += finds_no_place(newest)
-            progress.in_flight += _was_updated(view, slot) and not finds_no_place(newest)
+            progress.unplaced += is_unplaceable(newest)
+            progress.in_flight += _was_updated(view, slot) and not is_unplaceable(newest)
     return progress
 
 
@@ -175,7 +175,7 @@ def _failure(view: ServiceView, slot: Slot, began: float, monitor: float) -> Tas
     for task in reversed(slot.tasks):
         if (
             task.revision_id == view.revision.id
-            and ended_by_itself(task)
+            and exited_by_itself(task)
             and seconds_of(task.meta.created_at) >= began
             and (running_seconds(task) <= monitor)
         ):
@@ -205,18 +205,18 @@ def _act_on_failure(
     if service.update_status.state == UPDATE_STATE_ROLLBACK_STARTED:
         return _with_status(view, service, UPDATE_STATE_ROLLBACK_PAUSED, f"rollback paused: {what}")
     if config.failure_action == FAILURE_ACTION_ROLLBACK:
-        previous, why_not = _way_back(view, service, slots)
+        previous, why_not = _rollback_target(view, service, slots)
         if previous is not None:
-            back = _with_status(view, service, UPDATE_STATE_ROLLBACK_STARTED, f"{_GOING_BACK}: {what}")
+            back = _with_status(view, service, UPDATE_STATE_ROLLBACK_STARTED, f"{_ROLLING_BACK}: {what}")
             # Restore only the task spec. The service keeps its other settings.
             back.spec.task.CopyFrom(previous.spec.task)
-            back.revision_id, back.previous_revision_id = previous.id, ""  # nobody wants to return to what failed
+            back.revision_id, back.previous_revision_id = previous.id, ""  # never roll back to the failed revision
             return back
         what += f"; not rolled back, because {why_not}"
     return _with_status(view, service, UPDATE_STATE_PAUSED, f"update paused: {what}")
 
 
-def _way_back(view: ServiceView, service: Service, slots: Sequence[Slot]) -> tuple[ServiceRevision | None, str]:
+def _rollback_target(view: ServiceView, service: Service, slots: Sequence[Slot]) -> tuple[ServiceRevision | None, str]:
     """The revision to roll back to, or None and the reason why there is none."""
     previous = view.snapshot.revisions.get(service.previous_revision_id)
     if previous is None or not _found_another_spec(view, service, slots):
@@ -233,7 +233,7 @@ def _found_another_spec(view: ServiceView, service: Service, slots: Sequence[Slo
     If only ports changed, they had the same one. Then the previous revision belongs to an earlier update, and a rollback to it
     would be wrong."""
     began = seconds_of(service.update_status.started_at)
-    for slot in (*slots, *view.slots(view.resting)):
+    for slot in (*slots, *view.slots(view.idle)):
         found = [task for task in slot.tasks if seconds_of(task.meta.created_at) < began]
         if found and view.spec_is_old(found[-1].revision_id):
             return True

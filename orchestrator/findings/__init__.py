@@ -1,8 +1,8 @@
-"""Everything in the swarm that is not well: the one list for `swarmctl status`, the dashboard, metrics and notifications.
+"""All problems of the swarm: the one list for `swarmctl status`, the dashboard, metrics and notifications.
 
 Each finding says what is wrong, where, since when, how urgent it is, and what to do. Pure functions of a snapshot and of
 what the leading manager observes (`Observed`). One module for each subject: managers, nodes, services, volumes, and the swarm
-itself.
+itself. May import `controllers`, `identity` and the layers below them.
 """
 
 from __future__ import annotations

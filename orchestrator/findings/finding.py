@@ -1,4 +1,4 @@
-"""What a finding is made of, and what the managers know besides the replicated state."""
+"""The fields of a finding, and what the managers know besides the replicated state."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.consensus import ConsensusStatus
 
-# Severities, the most urgent first. Only a note is no problem: it is meant to be so, or passes by itself.
+# Severities, the most urgent first. A note is not a problem: the state is intended or temporary.
 CRITICAL = "critical"  # a service, data or the control of the swarm is lost, or will be after the next failure
 WARNING = "warning"
 NOTE = "note"
@@ -19,10 +19,10 @@ SEVERITIES = (CRITICAL, WARNING, NOTE)
 
 @dataclass(frozen=True)
 class Observed:
-    """What only the leading manager knows."""
+    """What only the leader knows."""
 
     consensus: ConsensusStatus
-    losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down lately
+    losses: Mapping[str, int] = field(default_factory=dict)  # node id → how often the node went down recently
     undelivered: str = ""  # why notifications do not arrive
 
 

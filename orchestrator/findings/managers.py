@@ -1,4 +1,4 @@
-"""Managers that are lost, have no vote, or are too few."""
+"""Managers that are lost, are not voters yet, or are too few."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
-JOINING = 60.0  # seconds that a new manager may need to join the others and to get its vote
+JOIN_GRACE_PERIOD = 60.0  # seconds that a new manager may need to join the others and become a voter
 
 
 def manager_findings(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:
@@ -30,7 +30,7 @@ def voters(consensus: ConsensusStatus) -> list[str]:
 
 
 def lost_managers(consensus: ConsensusStatus) -> set[str]:
-    """The ids of the voters that do not answer."""
+    """The ids of the voters that are unreachable."""
     return {member.member.node_id for member in consensus.members if not member.learner and not member.reachable}
 
 
@@ -39,18 +39,18 @@ def _lost(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
     needed, left = count // 2 + 1, count - len(lost)
     remaining = f"{left} of {count} managers {'is' if left == 1 else 'are'} left, and {needed} are needed"
     if left < needed:
-        remaining += "; until another one is back, nobody can change the swarm"
+        remaining += "; until another one is back, the swarm cannot be changed"
     elif left == needed:
-        remaining += "; if another manager fails, nobody can change the swarm"
+        remaining += "; if another manager fails, the swarm cannot be changed"
     for node_id in sorted(lost, key=snapshot.nodes.name_of):
         name, node = snapshot.nodes.name_of(node_id), snapshot.nodes.get(node_id)
         since = 0.0
-        # If its agent answers, its host lives. Without a leader nobody checks this.
+        # If its agent responds, its host is up. Only a leader checks this.
         if consensus.leader_id and node is not None and node.status.state == types.NODE_STATE_READY:
             if snapshot.cluster is not None and snapshot.cluster.spec.autolock:
                 advice = "it may wait for the unlock key. Run there: swarmctl swarm unlock"
             else:
-                advice = "look there why it does not run: /var/lib/swarm/logs/manager.log"
+                advice = "see on that host why it does not run: /var/lib/swarm/logs/manager.log"
         else:
             final = (
                 f"swarmctl node rm --force {name}"
@@ -71,7 +71,7 @@ def _lost(snapshot: Snapshot, consensus: ConsensusStatus) -> Iterator[Finding]:
 
 
 def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) -> Iterator[Finding]:
-    """Managers that still join. Those that need too long are a problem."""
+    """Managers that are still joining. It is a problem if they take too long."""
     voting, members = set(voters(consensus)), {member.member.node_id for member in consensus.members}
     for node in sorted(snapshot.nodes, key=node_name):
         if (node.spec.desired_role or node.role) != types.NODE_ROLE_MANAGER or node.id in voting:
@@ -84,8 +84,8 @@ def _without_vote(snapshot: Snapshot, consensus: ConsensusStatus, now: float) ->
             name,
             "without-vote",
             f"{what}, so it protects the swarm from no failure",
-            f"look there why: /var/lib/swarm/logs/manager.log. To give it up: swarmctl node demote {name}",
-            severity=WARNING if now - since > JOINING else NOTE,
+            f"see on that host why: /var/lib/swarm/logs/manager.log. To cancel the promotion: swarmctl node demote {name}",
+            severity=WARNING if now - since > JOIN_GRACE_PERIOD else NOTE,
             since=since,
         )
 

@@ -17,15 +17,15 @@ from orchestrator.store.history import History
 from orchestrator.store.tables import node_name
 
 FLAPS = 3  # losses within FLAPPING_FOR from which a node counts as unstable
-FLAPPING_FOR = 3600.0  # seconds
-CONNECTING = 60.0  # seconds in which a new node opens its first session
+FLAP_WINDOW = 3600.0  # seconds
+CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
 
 
 def losses(history: History, now: float) -> Counter[str]:
-    """How often each node went down lately, by node id."""
+    """How often each node went down recently, by node id."""
     return Counter(
         event.id
-        for event in history.of("node", "update", since=now - FLAPPING_FOR)
+        for event in history.of("node", "update", since=now - FLAP_WINDOW)
         if event.attributes.get("state.new") == "down" and event.attributes.get("reason") != NODE_LEFT
     )
 
@@ -73,8 +73,8 @@ def _state(node: types.Node, now: float) -> Finding | None:
             advice = f"start swarmd there. If the host is lost: swarmctl node rm --force {name}"
         case _:
             since = seconds_of(node.meta.created_at)
-            kind, problem, advice = "unconnected", "has not connected yet", "look whether swarmd runs there"
-            severity = WARNING if now - since > CONNECTING else NOTE
+            kind, problem, advice = "unconnected", "has not connected yet", "check that swarmd runs there"
+            severity = WARNING if now - since > CONNECT_GRACE_PERIOD else NOTE
     return finding("node", name, kind, problem, advice, severity=severity, since=since)
 
 

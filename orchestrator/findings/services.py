@@ -1,4 +1,4 @@
-"""Services that lack tasks, keep failing, or make no headway."""
+"""Services that lack tasks, keep failing, or are stalled."""
 
 from __future__ import annotations
 
@@ -13,26 +13,21 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.controllers.progress import Counts, TaskCounts
-from orchestrator.controllers.restarts import STABLE_AFTER, ended_by_itself, failures_up_to, running_seconds
-from orchestrator.controllers.stall_reason import obstacle
+from orchestrator.controllers.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, running_seconds
+from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
 from orchestrator.findings.volumes import other_contents
 from orchestrator.scheduler.volumes import placement, remedies
-from orchestrator.scheduler.volumes.primaries import ANEW, OTHERWISE, local_volumes
+from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.store import Snapshot
-from orchestrator.store.states import has_run, is_live, is_paused, is_wanted
+from orchestrator.store.states import has_run, is_live, is_paused, is_wanted, was_rolled_back
 
 CRASHES = 3  # failures in a row from which a service counts as crashing
-RESTARTS = 3  # failures of tasks that first ran well, within RESTARTS_FOR
-RESTARTS_FOR = 3600.0  # seconds
+RESTARTS = 3  # failures of tasks that had been running for a while, within RESTARTS_FOR
+RESTART_WINDOW = 3600.0  # seconds
 STALLED_AFTER = 600.0  # seconds that a starting task may stay in one state
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
 MOVED_FOR = 86400.0  # seconds for which data that stayed on another node is mentioned
-_WAYS_OUT = {
-    remedies.OTHERWISE: "go on elsewhere",
-    OTHERWISE: "go on elsewhere, with an empty or a restored volume",
-    ANEW: "begin anew",
-}
 
 
 def service_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
@@ -59,7 +54,7 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             severity=severity,
             since=seconds_of(service.update_status.completed_at),
         )
-    elif data_lost := next(filter(None, map(_lacks_data, unplaced)), None):
+    elif data_lost := next(filter(None, map(remedies.split_status, unplaced)), None):
         where, advice = data_lost
         problem = f"waits for its data ({_running(found)}): {where}"
         yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
@@ -93,11 +88,9 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
             severity=severity,
             since=waits_since,
         )
-    elif (missing or _is_updating(service)) and (reason := obstacle(snapshot, service, now)):
+    elif (missing or _is_updating(service)) and (reason := stall_reason(snapshot, service, now)):
         stuck = bool(unplaced) or _is_stalled(service, tasks, now)
-        verb = (
-            ("cannot go on with its update" if _is_updating(service) else "does not start") if stuck else "is starting"
-        )
+        verb = ("cannot continue its update" if _is_updating(service) else "does not start") if stuck else "is starting"
         yield finding(
             "service",
             name,
@@ -113,26 +106,12 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
     yield from _history(snapshot, service, tasks, now)
 
 
-def _lacks_data(task: types.Task) -> tuple[str, str] | None:
-    """Where the data of a waiting task is, and what to do. None if it waits for something else."""
-    message = task.status.message.removeprefix("no suitable node: ")
-    for separator in (remedies.CHOOSE, remedies.TOGETHER):
-        where, found, way = message.partition(separator)
-        if found:
-            return where, separator.removeprefix("; ") + way
-    for separator, otherwise in _WAYS_OUT.items():
-        where, found, way = message.partition(separator)
-        if found:
-            return where, f"bring the {'files' if placement.MISSING in where else 'node'} back. Or {otherwise}: {way}"
-    return None
-
-
 def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.Task], now: float) -> Iterator[Finding]:
-    """What happened to the service lately, although its tasks run now."""
+    """What happened to the service recently, although its tasks run now."""
     name, update = service.spec.name, service.update_status
-    again = [task for task in tasks if _failed_after_a_while(task) and _ended_at(task) > now - RESTARTS_FOR]
+    again = [task for task in tasks if _failed_after_a_while(task) and _exited_at(task) > now - RESTART_WINDOW]
     if len(again) >= RESTARTS:
-        newest = max(again, key=_ended_at)
+        newest = max(again, key=_exited_at)
         yield finding(
             "service",
             name,
@@ -141,10 +120,7 @@ def _history(snapshot: Snapshot, service: types.Service, tasks: Sequence[types.T
             f"swarmctl service logs --all {name}",
         )
     since = seconds_of(update.completed_at)
-    went_back = (
-        update.state == types.UPDATE_STATE_ROLLBACK_COMPLETED and "failed" in update.message
-    )  # nobody asked for it
-    if went_back and now - since < ROLLED_BACK_FOR:
+    if was_rolled_back(service) and now - since < ROLLED_BACK_FOR:
         yield finding(
             "service",
             name,
@@ -181,10 +157,10 @@ def _left_data(
             service.spec.name,
             "data-elsewhere",
             f"runs on {here}, but what it wrote to its volume {volume} before is on {there}",
-            f"to go on with those older contents (the present ones become {volume}.before-TIME): "
+            f"to continue with those older contents (the present ones become {volume}.before-TIME): "
             f"swarmctl volume backup --node {there} {volume} | "
             f"swarmctl volume restore --restart --node {here} {volume}. "
-            f"To give them up: swarmctl volume rm --node {there} {volume}, or if {there} is gone: swarmctl node rm {there}",
+            f"To discard them: swarmctl volume rm --node {there} {volume}, or if {there} is gone: swarmctl node rm {there}",
             since=since,
         )
     elif is_live(current) and now - since < MOVED_FOR:
@@ -206,7 +182,7 @@ def _running(counts: Counts) -> str:
 
 
 def _last_ended(service: types.Service) -> types.JobRun | None:
-    """The last run of a job that has ended. None if there is none, or if it was cut short for another one."""
+    """The last run of a job that has finished. None if there is none, or if it was replaced by another one."""
     return next((run for run in reversed(service.runs) if run.HasField("ended_at") and not run.replaced), None)
 
 
@@ -214,7 +190,7 @@ def _last_ended(service: types.Service) -> types.JobRun | None:
 
 
 def _crashing(tasks: Sequence[types.Task], now: float) -> tuple[str, types.Task] | None:
-    """Why tasks fail again and again, and the newest one that did."""
+    """Why tasks keep failing, and the newest one that did."""
     for task in tasks:
         if is_wanted(task) and _failures(task, now) >= CRASHES:
             newest = _newest_failed([each for each in tasks if each.slot == task.slot])
@@ -225,25 +201,25 @@ def _crashing(tasks: Sequence[types.Task], now: float) -> tuple[str, types.Task]
 
 
 def _newest_failed(tasks: Sequence[types.Task]) -> types.Task | None:
-    failed = [task for task in tasks if task.status.error and ended_by_itself(task)]
+    failed = [task for task in tasks if task.status.error and exited_by_itself(task)]
     return max(failed, key=lambda task: task.meta.created_index, default=None)
 
 
 def _failures(task: types.Task, now: float) -> int:
     """How many tasks of the slot have failed in a row. 0 if this one has run for a while."""
-    if ended_by_itself(task):
+    if exited_by_itself(task):
         return failures_up_to(task) if task.status.error else 0
     ran = now - seconds_of(task.status.running_since) if task.status.HasField("running_since") else 0.0
     return task.consecutive_failures if ran < STABLE_AFTER else 0
 
 
 def _failed_after_a_while(task: types.Task) -> bool:
-    """Not with its host, because a restart of the host is no fault of the service."""
+    """Leaves out failures from a restart of the host, which are no fault of the service."""
     failed = task.status.state == types.TASK_STATE_FAILED and "the host restarted" not in task.status.error
     return failed and running_seconds(task) >= STABLE_AFTER
 
 
-def _ended_at(task: types.Task) -> float:
+def _exited_at(task: types.Task) -> float:
     return seconds_of(task.status.recorded_at)
 
 
@@ -253,11 +229,11 @@ def _is_updating(service: types.Service) -> bool:
 
 def _is_stalled(service: types.Service, tasks: Sequence[types.Task], now: float) -> bool:
     """Whether a task has been starting for very long."""
-    patience = STALLED_AFTER + seconds_of(service.spec.task.container.health.start_period)
+    timeout = STALLED_AFTER + seconds_of(service.spec.task.container.health.start_period)
     return any(
         is_live(task)
         and task.status.state < types.TASK_STATE_RUNNING
-        and now - seconds_of(task.status.recorded_at) > patience
+        and now - seconds_of(task.status.recorded_at) > timeout
         for task in tasks
     )
 

@@ -103,7 +103,7 @@ def _pools(snapshot: Snapshot, spec: types.ClusterSpec) -> Iterator[Finding]:
             "pools-exhausted",
             f"The swarm's address pools have room for {room} networks, and {used} are in use",
             "swarmctl network create --subnet CIDR NAME uses other addresses; swarmctl network prune frees some",
-            severity=WARNING if room >= SMALL_POOLS else NOTE,  # somebody chose such small ones
+            severity=WARNING if room >= SMALL_POOLS else NOTE,  # the operator chose small pools on purpose
         )
 
 
@@ -111,7 +111,9 @@ def _networks(snapshot: Snapshot) -> Iterator[Finding]:
     for network in sorted(snapshot.networks, key=lambda network: network.spec.name):
         if not network.subnet:
             continue
-        room = max(1, ipaddress.IPv4Network(network.subnet, strict=False).num_addresses - 3)  # ends and gateway
+        room = max(
+            1, ipaddress.IPv4Network(network.subnet, strict=False).num_addresses - 3
+        )  # network, broadcast and gateway addresses
         used = len(snapshot.tasks.addresses(network.id))
         if used >= room * CROWDED:
             name = network.spec.name
@@ -125,7 +127,7 @@ def _networks(snapshot: Snapshot) -> Iterator[Finding]:
 
 
 def _versions(snapshot: Snapshot) -> Iterator[Finding]:
-    """During an upgrade this passes by itself."""
+    """Only a note, because this is normal during an upgrade."""
     hosts: dict[str, list[str]] = {}
     for node in sorted(snapshot.nodes, key=node_name):
         if node.status.state == types.NODE_STATE_READY and node.description.engine_version:

@@ -1,4 +1,4 @@
-"""Volumes whose home is lost, whose contents conflict, or whose copies are missing, late or in use."""
+"""Volumes whose primary node is lost, whose contents conflict, or whose copies are missing, late or in use."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from orchestrator.scheduler.volumes.placement import (
     to_allow_users,
     where_lost,
 )
-from orchestrator.scheduler.volumes.remedies import reference, undecided, way_out
+from orchestrator.scheduler.volumes.remedies import reference, remedy_commands, undecided
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
-FIRST_COPY = 30.0  # seconds in which nobody expects a copy from a new home
-MENTIONED_FOR = 86400.0  # seconds for which it is said that a copy took over
+FIRST_COPY_GRACE_PERIOD = 30.0  # seconds before the first copy from a new primary is expected
+MENTIONED_FOR = 86400.0  # seconds for which the promotion of a copy is mentioned
 _NODES = "swarmctl node ls shows which nodes are up"
 _RETRIED = "remove the cause; the node tries again by itself"
 
@@ -56,7 +56,7 @@ def volume_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
 
 
 def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
-    """Says that tasks cannot use the volume, because its home is lost or its contents may not be the newest."""
+    """Says that tasks cannot use the volume, because its primary node is lost or its contents may not be the newest."""
     name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     if volume.home.node_id and is_lost(snapshot, volume):
         return _lost(snapshot, volume)
@@ -66,7 +66,7 @@ def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | Non
         problem = undecided(snapshot, volume) if has_primary(volume) else ""
     if not problem:
         return None
-    advice = f"choose its contents; the others are kept: {way_out(snapshot, volume)}"
+    advice = f"choose its contents; the others are kept: {remedy_commands(snapshot, volume)}"
     return finding("volume", name, "contents-conflict", problem, advice, severity=CRITICAL)
 
 
@@ -74,15 +74,15 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
     primary, copy = snapshot.nodes.get(volume.home.node_id), successor_copy(snapshot, volume)
     where, gone = where_lost(snapshot, volume), is_gone(snapshot, volume)
     back = "let its host join again" if primary is None else f"bring the {'files' if gone else 'node'} back"
-    advice = f"{back}. Or go on elsewhere: {way_out(snapshot, volume)}"
+    advice = f"{back}. Or continue elsewhere: {remedy_commands(snapshot, volume)}"
     since = seconds_of(primary.status.since) if primary is not None and not gone else 0.0
     is_leased = primary is None or report_of(primary, volume).leased
-    goes_on = copy is not None and volume.spec.copies.HasField("failover") and is_leased
-    if copy is not None and goes_on:
+    fails_over = copy is not None and volume.spec.copies.HasField("failover") and is_leased
+    if copy is not None and fails_over:
         where += f"; the copy on {_name(copy)} will take over"
         if since:
             where += f" at {show_time(since + max(TAKEN_AFTER, seconds_of(volume.spec.copies.failover)), '')}"
-    severity = WARNING if goes_on else CRITICAL
+    severity = WARNING if fails_over else CRITICAL
     return finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
 
 
@@ -101,11 +101,11 @@ def _moving(snapshot: Snapshot, volume: types.Volume) -> Finding:
 
 def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | None:
     """Says that the volume has fewer recent copies than it should have."""
-    patience = max(LATE, 5 * seconds_of(volume.spec.copies.every))
+    max_age = max(LATE, 5 * seconds_of(volume.spec.copies.every))
     wanted, copies = volume.spec.copies.count, copies_of(snapshot, volume)
-    recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < patience]
+    recent = [copy for copy in copies if now - seconds_of(copy.held.contents_at) < max_age]
     age, problem = now - seconds_of(volume.home.since), _problem(snapshot, volume)
-    if len(recent if age >= patience else copies) >= wanted or age < FIRST_COPY:
+    if len(recent if age >= max_age else copies) >= wanted or age < FIRST_COPY_GRACE_PERIOD:
         if not problem or volume.home.next_node_id:
             return None
         return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", _RETRIED)
@@ -123,7 +123,7 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
 
 
 def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
-    """Says that the tasks could not go on with any copy."""
+    """Says that the tasks could not run with any copy."""
     copy = newest_copy(snapshot, volume)
     if copy is not None and (other := left_behind(snapshot, volume, copy.node)):
         problem = f"has a copy, but its tasks also need the volume {other}, which has none"
@@ -153,7 +153,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
         "volume",
         name,
         "copy-in-use",
-        f"went on {contents} on {snapshot.nodes.name_of(volume.home.node_id)}, in place of its earlier contents",
+        f"continued {contents} on {snapshot.nodes.name_of(volume.home.node_id)}, in place of its earlier contents",
         advice,
         since=seconds_of(volume.home.since),
         severity=NOTE,
@@ -161,7 +161,7 @@ def _replaced(snapshot: Snapshot, volume: types.Volume) -> Finding:
 
 
 def other_contents(snapshot: Snapshot, name: str, node_id: str) -> Iterator[Finding]:
-    """Names the contents that other nodes have of a volume that is in use on this node. Only older ones can go safely."""
+    """Names the contents that other nodes have of a volume that is in use on this node. Only older ones are safe to remove."""
     found = candidates(snapshot, name)
     ours = on_node(found, node_id, own=True)
     shown: list[str] = []
@@ -201,7 +201,7 @@ def _elsewhere(snapshot: Snapshot, name: str, node_id: str) -> Iterator[tuple[ty
 
 
 def _problem(snapshot: Snapshot, volume: types.Volume) -> str:
-    """What the home says about its last copy."""
+    """The problem that the primary node reports about its last copy."""
     node = snapshot.nodes.get(volume.home.node_id)
     held = node.description.volumes if node is not None else ()
     return next((each.problem for each in held if each.name == volume.spec.name), "")

@@ -311,7 +311,7 @@ class Manager:
         try:
             await self._cluster.start()
             await self.consensus.start()
-            collector.relieve()
+            collector.exempt_store()
             coroutines = [
                 self._dispatcher.run(),
                 self._leader_work.run(),

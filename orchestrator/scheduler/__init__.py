@@ -1,4 +1,8 @@
-"""The scheduler assigns tasks to nodes, or explains why no node is suitable."""
+"""The scheduler assigns tasks to nodes, or explains why no node is suitable.
+
+Pure functions of a snapshot; `step` is the entry point, and `volumes/` has the rules for tasks with volumes. It imports only
+`orchestrator.store` and `swarm`.
+"""
 
 from swarm.specs.constraints import check_key, parse_constraint
 

@@ -73,7 +73,7 @@ class Demand:
     constraints: Sequence[Constraint]
     resources: Resources
     max_replicas_per_node: int
-    version: Need  # an older agent would run the tasks without what the field says
+    version: Need  # an older agent would run the tasks without that field
     platforms: Sequence[Platform] = ()  # of the image; empty: unknown
 
     def static_refusal(self, node: Node, refusals: Refusals, *, has_data: bool = False) -> Reason | None:

@@ -1,7 +1,7 @@
-"""What the scheduler remembers between its steps, so that placing a task need not look at every node.
+"""The scheduler's cache between steps, so that placing a task need not look at every node.
 
-The census has the tally of each node, and the spread trees that were used last. If a node or one of its tasks changes, the next
-step counts this node again. A tree hears of it when it is used again. A new census decides the same, only more slowly.
+It holds the tally of each node, and the most recently used spread trees. If a node or one of its tasks changes, the next
+step counts this node again. A tree is updated when it is next used. An empty cache decides the same, only more slowly.
 
 Small services with the same placement share a tree. Their rankings differ only in the few nodes that have their tasks.
 """
@@ -12,7 +12,7 @@ from collections.abc import Hashable
 
 from orchestrator.scheduler.filters import Demand, Refusals
 from orchestrator.scheduler.nodes import NodeTally, tally
-from orchestrator.scheduler.spread import Seeker, SpreadTree
+from orchestrator.scheduler.spread import PlacementRequest, SpreadTree
 from orchestrator.store import Snapshot
 
 MAX_TREES = 32  # a tree of 3,000 nodes takes 1 MiB
@@ -20,7 +20,8 @@ SMALL = 1 / 8  # of all nodes; a service with tasks on more has a tree of its ow
 
 
 class NodeCache:
-    def __init__(self) -> None:
+    def __init__(self, small: float = SMALL) -> None:
+        self.small = small
         self.tallies: dict[str, NodeTally] = {}
         self.explanations: dict[Hashable, str] = {}  # why no node is suitable; valid until a tally changes
         self._touched: set[str] = set()
@@ -66,21 +67,21 @@ class NodeCache:
         """The nodes with live tasks of the service."""
         return [self.tallies[node_id] for node_id in self._nodes_of.get(service_id, ())]
 
-    def tree(self, seeker: Seeker, demand: Demand) -> SpreadTree:
-        """The suitable nodes, ranked for `seeker`. Valid until the next call."""
-        revision = seeker.revision
-        is_small = len(self._nodes_of.get(revision.service_id, ())) <= SMALL * len(self.tallies)
+    def tree(self, request: PlacementRequest, demand: Demand) -> SpreadTree:
+        """The suitable nodes, ranked for `request`. Valid until the next call."""
+        revision = request.revision
+        is_small = len(self._nodes_of.get(revision.service_id, ())) <= self.small * len(self.tallies)
         owner = revision.spec.task.placement.SerializeToString() if is_small else revision.id
-        key = owner, seeker.companions, demand.version.level
+        key = owner, request.companions, demand.version.level
         known = self._trees.pop(key, None)
-        tree, outdated = self._trees[key] = known or (SpreadTree(seeker), set(self.tallies))
+        tree, outdated = self._trees[key] = known or (SpreadTree(request), set(self.tallies))
         if len(self._trees) > MAX_TREES:
             del self._trees[next(iter(self._trees))]
-        before, tree.seeker = tree.seeker, seeker
-        outdated.update(node_id for node_id, _ in before.avoided.items() ^ seeker.avoided.items())
-        if (before.revision.id, before.ports) != (revision.id, seeker.ports):
+        before, tree.request = tree.request, request
+        outdated.update(node_id for node_id, _ in before.avoided.items() ^ request.avoided.items())
+        if (before.revision.id, before.ports) != (revision.id, request.ports):
             outdated.update(
-                tree.refused, *(self._nodes_of.get(each.revision.service_id, ()) for each in (before, seeker))
+                tree.refused, *(self._nodes_of.get(each.revision.service_id, ()) for each in (before, request))
             )
         unread = Refusals()
         for node_id in outdated:

@@ -66,7 +66,7 @@ class NodeTally:
 
 
 def tally(snapshot: Snapshot, node: Node) -> NodeTally:
-    """Counts the tasks and free resources of one node. Stopping tasks hold their resources until they have ended."""
+    """Counts the tasks and free resources of one node. Stopping tasks hold their resources until they have exited."""
     resources = node.description.resources
     made = NodeTally(node, resources.nano_cpus, resources.memory_bytes, 0)
     for (revision_id, is_wanted), count in snapshot.tasks.loads(node.id).items():

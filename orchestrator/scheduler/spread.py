@@ -8,8 +8,8 @@ the old revision.
 Nodes that run other services with the same volumes come first, because the data is there.
 
 If the revision keeps failing on a node, each failure there counts like a task. Otherwise a broken node would attract all tasks:
-they end there at once, so the node always looks empty. But failures count for no more than that. If a service fails everywhere,
-for example while its database is away, its tasks must not gather on the node with the fewest failures. A slot
+they exit there at once, so the node always looks empty. But failures count for no more than that. If a service fails
+everywhere, for example while its database is down, its tasks must not gather on the node with the fewest failures. A slot
 that keeps failing on one node tries another.
 
 Choosing a node costs O(branches + log nodes), and so does a change of one node.
@@ -35,12 +35,12 @@ Refuses = Callable[[NodeTally], bool]
 Rank = tuple[bool, int, int, int, int, str]
 
 AVOIDED_FROM = 3  # recent failures of a revision on a node before the node is avoided
-FAILURES_FOR = 300.0  # seconds for which a failure counts against its node
+FAILURE_WINDOW = 300.0  # seconds for which a failure counts against its node
 
 
 def avoided_nodes(snapshot: Snapshot, revision: ServiceRevision, now: float) -> dict[str, int]:
     """The nodes on which the revision keeps failing, each with the number of its recent failures."""
-    counts = snapshot.tasks.failures(revision.id, now - FAILURES_FOR, now)
+    counts = snapshot.tasks.failures(revision.id, now - FAILURE_WINDOW, now)
     return {node_id: count for node_id, count in counts.items() if count >= AVOIDED_FROM}
 
 
@@ -53,8 +53,8 @@ def failing_node(snapshot: Snapshot, task: Task) -> str:
     return nodes.pop() if len(nodes) == 1 else ""
 
 
-class Seeker(NamedTuple):
-    """The tasks that look for nodes."""
+class PlacementRequest(NamedTuple):
+    """The tasks to place, and what affects their ranking of nodes."""
 
     revision: ServiceRevision
     avoided: Mapping[str, int]  # see `avoided_nodes`
@@ -73,15 +73,15 @@ class _Branch:
 class SpreadTree:
     """The nodes that can run the tasks of one revision. `put` a node again after its tally has changed."""
 
-    def __init__(self, seeker: Seeker) -> None:
-        self.seeker = seeker
+    def __init__(self, request: PlacementRequest) -> None:
+        self.request = request
         self.refused: set[str] = set()
-        self._preferences = list(seeker.revision.spec.task.placement.spread)
+        self._preferences = list(request.revision.spec.task.placement.spread)
         self._root = _Branch()
         self._nodes: dict[str, tuple[NodeTally, int, list[_Branch]]] = {}  # with the tasks that it adds to its branches
 
     def put(self, tally: NodeTally) -> None:
-        revision, avoided, companions, _ = self.seeker
+        revision, avoided, companions, _ = self.request
         node_id, tasks = tally.node.id, tally.by_service.get(revision.service_id, 0)
         self.remove(node_id)
         leaf = self._root
@@ -113,14 +113,14 @@ class SpreadTree:
             for branch in path:
                 branch.tasks -= tasks
 
-    def best(self, refuses: Refuses, *, rather_not: str = "") -> NodeTally | None:
+    def best(self, refuses: Refuses, *, last_resort: str = "") -> NodeTally | None:
         """The best node that is not refused, or None. A refused node is not offered again until it is `put` again.
 
-        The node `rather_not` comes last."""
+        The node `last_resort` comes last."""
         found = self._best_in(self._root, refuses)
-        if found is None or found.node.id != rather_not:
+        if found is None or found.node.id != last_resort:
             return found
-        self.remove(rather_not)
+        self.remove(last_resort)
         other = self._best_in(self._root, refuses)
         self.put(found)
         return other or found

@@ -5,10 +5,10 @@ may still get the node of its predecessor in the slot. Then it starts after its 
 even if the service's tasks should start first.
 
 A task with volumes or host directories returns to the node where its slot ran last, because its data is there. If that node
-cannot run it, a task with a named volume waits, and others get another node (`primaries`). A new task prefers nodes of other
-services that use the same volumes.
+cannot run it, a task with a named volume waits, and others get another node (`primaries`). A new task prefers nodes of the
+other services that use the same volumes.
 
-Volumes with copies or backups have one home for all tasks (`volumes`). The first task that gets a node makes that the home.
+Volumes with copies or backups have one primary node for all tasks (`volumes.placement`). The first task's node becomes it.
 
 Whatever chose the node, a task waits for the task that it replaces (`writers`) and for the current contents (`admission`).
 
@@ -41,12 +41,18 @@ from swarm.v1.types_pb2 import (
 from orchestrator.scheduler.filters import Refusals, demand_of, explain, explain_one
 from orchestrator.scheduler.node_cache import NodeCache
 from orchestrator.scheduler.nodes import NodeTally
-from orchestrator.scheduler.spread import Seeker, avoided_nodes, failing_node
+from orchestrator.scheduler.spread import PlacementRequest, avoided_nodes, failing_node
 from orchestrator.scheduler.volumes.admission import admit
 from orchestrator.scheduler.volumes.companions import Companions, companions
 from orchestrator.scheduler.volumes.contents import awaited_node
-from orchestrator.scheduler.volumes.placement import NEEDS, begin, volumes_with_primary
-from orchestrator.scheduler.volumes.primaries import is_sent_away, local_volumes, primary_of, waits_for, why_missing
+from orchestrator.scheduler.volumes.placement import NEEDS, set_primary, volumes_with_primary
+from orchestrator.scheduler.volumes.primaries import (
+    is_excluded_by_name,
+    local_volumes,
+    primary_of,
+    waits_for,
+    why_missing,
+)
 from orchestrator.scheduler.volumes.remedies import waits_for_primary, why_not_on_primary, why_undecided
 from orchestrator.scheduler.volumes.writers import OldWriters
 from orchestrator.store import Change, Decision, SetDesiredState, Snapshot, Update, copy_of
@@ -98,7 +104,7 @@ class _Group:
         *,
         new_primaries: dict[str, Volume],
     ) -> None:
-        """`new_primaries`: the volumes that got their first home in this step. The group adds to them."""
+        """`new_primaries`: the volumes that got their first primary node in this step. The group adds to them."""
         self.sharing = sharing
         self.snapshot = snapshot
         self.revision = revision
@@ -116,11 +122,11 @@ class _Group:
             return
         self.demand, writers = replace(demand, version=max(demand.version, NEEDS)), OldWriters(self.snapshot)
         awaited = awaited_node(self.snapshot) if any(local_volumes(self.snapshot, spec, with_fresh=False)) else None
-        unheard = "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
-        for task in tasks:  # one by one, because the first may choose the home of the others
+        unreported = "" if awaited is None else f"waits for {node_name(awaited)} to report its volumes after a recovery"
+        for task in tasks:  # one by one, because the first may choose the primary node of the others
             found = volumes_with_primary(self.snapshot, spec, task.service_name, task.slot)
             volumes = [self.new_primaries.get(volume.id, volume) for volume in found]
-            if message := unheard or writers.why_wait(task, spec) or why_undecided(self.snapshot, volumes):
+            if message := unreported or writers.why_wait(task, spec) or why_undecided(self.snapshot, volumes):
                 yield from waiting_because(self.now, task, message)
             elif volumes:
                 yield from self._place_on_primary(task, volumes)
@@ -134,12 +140,14 @@ class _Group:
         waiting = {task.id: task for task in tasks}
         for change in changes:
             if isinstance(change, Update) and isinstance(assigned := change.object, Task):
-                verdict = admit(self.snapshot, assigned, self.revision.spec.task, self.snapshot.nodes[assigned.node_id])
-                if verdict.refusal:
+                admission = admit(
+                    self.snapshot, assigned, self.revision.spec.task, self.snapshot.nodes[assigned.node_id]
+                )
+                if admission.refusal:
                     self.cache.touch(assigned.node_id)  # its tally has counted the task
-                    yield from waiting_because(self.now, waiting[assigned.id], verdict.refusal)
+                    yield from waiting_because(self.now, waiting[assigned.id], admission.refusal)
                     continue
-                assigned.supersedes.extend(verdict.supersedes)
+                assigned.supersedes.extend(admission.supersedes)
             yield change
 
     def _place_on_primary(self, task: Task, volumes: Sequence[Volume]) -> Iterable[Change]:
@@ -150,11 +158,11 @@ class _Group:
         for volume in volumes:
             if node_id and not volume.home.node_id:
                 self.new_primaries[volume.id] = copy_of(volume)
-                begin(self.snapshot, self.new_primaries[volume.id], node_id, self.now, keeps_own=True)
+                set_primary(self.snapshot, self.new_primaries[volume.id], node_id, self.now, keeps_own=True)
         return changes
 
     def _return_to(self, volumes: Sequence[Volume], task: Task) -> Iterable[Change]:
-        """Assigns a task to the home of its volumes, or says why it waits."""
+        """Assigns a task to the primary node of its volumes, or says why it waits."""
         primary, refusals = self.tallies.get(volumes[0].home.node_id), Refusals()
         message = why_not_on_primary(self.snapshot, task, volumes)
         if not message and primary is not None:
@@ -216,12 +224,12 @@ class _Group:
         if primary is None:
             return None
         found, refusals = self.tallies[primary.node_id], Refusals()
-        if not is_sent_away(found.node, self.demand) and (message := self._why_missing(task, found)):
+        if not is_excluded_by_name(found.node, self.demand) and (message := self._why_missing(task, found)):
             return list(waiting_because(self.now, task, message))
         assigned = self._assign_to(task, found, refusals, has_data=True)
         if assigned is not None:
             return [assigned]
-        if not primary.volume or is_sent_away(found.node, self.demand):
+        if not primary.volume or is_excluded_by_name(found.node, self.demand):
             return None
         (reason,) = refusals.counts
         service = self.snapshot.services.get(task.service_id) or self.revision
@@ -229,7 +237,7 @@ class _Group:
         return list(waiting_because(self.now, task, message))
 
     def _why_missing(self, task: Task, found: NodeTally) -> str:
-        is_up = found.node.status.state == NODE_STATE_READY  # the ways out need the node
+        is_up = found.node.status.state == NODE_STATE_READY  # the remedies need the node
         return why_missing(self.snapshot, task, self.revision.spec.task, found.node) if is_up else ""
 
     def _assign_to(self, task: Task, found: NodeTally, refusals: Refusals, *, has_data: bool = False) -> Change | None:
@@ -249,11 +257,11 @@ class _Group:
         demand, unread, why_not = self.demand, Refusals(), self.cache.explanations
         retries = any(task.consecutive_failures for task in tasks)
         avoided = avoided_nodes(self.snapshot, self.revision, self.now) if retries else {}
-        tree = self.cache.tree(Seeker(self.revision, avoided, self.sharing, ports), demand)
+        tree = self.cache.tree(PlacementRequest(self.revision, avoided, self.sharing, ports), demand)
         for task in tasks:
             found = tree.best(
                 lambda each: demand.dynamic_refusal(each, tasks[0], unread) is not None,
-                rather_not=failing_node(self.snapshot, task),
+                last_resort=failing_node(self.snapshot, task),
             )
             if found is not None:
                 yield self._assign(task, found)

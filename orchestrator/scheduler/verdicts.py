@@ -9,7 +9,7 @@ from swarm.v1.types_pb2 import PUBLISH_MODE_HOST, Node, Service, ServiceRevision
 
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
 from orchestrator.scheduler.nodes import NodeTally, tally
-from orchestrator.scheduler.spread import Seeker, SpreadTree, avoided_nodes
+from orchestrator.scheduler.spread import PlacementRequest, SpreadTree, avoided_nodes
 from orchestrator.scheduler.volumes.companions import companions
 from orchestrator.store import Snapshot
 
@@ -51,7 +51,9 @@ def verdicts(snapshot: Snapshot, service: Service, revision: ServiceRevision, no
 
 def _best(suitable: Sequence[NodeTally], snapshot: Snapshot, revision: ServiceRevision, now: float) -> NodeTally | None:
     tree = SpreadTree(
-        Seeker(revision, avoided_nodes(snapshot, revision, now), companions(snapshot, [revision])[revision.id])
+        PlacementRequest(
+            revision, avoided_nodes(snapshot, revision, now), companions(snapshot, [revision])[revision.id]
+        )
     )
     for found in suitable:
         tree.put(found)

@@ -1,6 +1,6 @@
 """The replicated state of the cluster: tables, snapshots, transactions and watches. Only committed entries change it.
 
-See docs/architecture.md, "The store".
+It imports only `orchestrator.consensus` and `swarm`. See docs/architecture.md, "The store".
 """
 
 from orchestrator.store import kinds

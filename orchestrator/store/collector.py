@@ -5,7 +5,7 @@ else runs in the process meanwhile. That is long enough to lose an election. The
 cycles, so reference counting frees them. Therefore each collection first takes the new ones off the collector's lists.
 
 `gc.freeze` cannot do this job, because it freezes all objects of the moment. A call that ends with an exception leaves a cycle,
-and a frozen cycle would keep its snapshot in memory for ever.
+and a frozen cycle would keep its snapshot in memory forever.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def acyclic(kind: T) -> T:
     return kind
 
 
-def relieve() -> None:
+def exempt_store() -> None:
     """From now on, the collector ignores all that exists now, and the objects of stores. Call it when a manager has started."""
     gc.collect()
     gc.freeze()

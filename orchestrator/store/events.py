@@ -21,7 +21,7 @@ from orchestrator.store.tables import node_name
 
 
 def events_of(changes: Iterable[ObjectChange], snapshot: Snapshot) -> Iterator[types.Event]:
-    """The events that `changes` are worth. `snapshot` is the state after them."""
+    """The events for `changes`. `snapshot` is the state after them."""
     for change in changes:
         describe = _DESCRIBED.get(change.kind, _of_object)
         for action, attributes in describe(change.old, change.new, snapshot):
@@ -34,7 +34,7 @@ Described = Iterator[tuple[str, dict[str, str]]]  # actions, each with its attri
 
 
 def _of_object(old: Any, new: Any, snapshot: Snapshot) -> Described:
-    """Of the kinds that have no function of their own."""
+    """Describes the kinds that have no function of their own."""
     attributes = {"name": (new or old).spec.name}
     if new is None:
         yield "remove", attributes
@@ -79,7 +79,7 @@ def _node_fields(node: types.Node) -> dict[str, str]:
 
 
 def _of_service(old: types.Service | None, new: types.Service | None, snapshot: Snapshot) -> Described:
-    """A service counts as removed as soon as somebody asked for it. Its tasks end a little later."""
+    """A service counts as removed as soon as the removal is requested. Its tasks stop a little later."""
     service = new or old
     assert service is not None
     attributes = {"name": service.spec.name}
@@ -158,7 +158,7 @@ def _word(enum: Any, value: int) -> str:
 
 _DESCRIBED: Mapping[Kind[Any], Callable[[Any, Any, Snapshot], Described]] = {
     kinds.CLUSTER: _nothing,
-    kinds.REVISION: _nothing,  # the event of its service says it
+    kinds.REVISION: _nothing,  # its service's event covers it
     kinds.SERVICE_LOGINS: _nothing,
     kinds.NODE: _of_node,
     kinds.SERVICE: _of_service,

@@ -1,11 +1,11 @@
 """Feature levels of the log. They allow upgrading one manager at a time.
 
 A manager can read every level up to `SUPPORTED`. It writes at the cluster's level (`Cluster.feature_level`), which rises
-only when all managers support a higher one. So every manager can read the whole log. If an older program is started on a
+only when all managers support a higher one. So every manager can read the whole log. If an older binary is started on a
 newer log, it stops before its state can differ from that of the others.
 
 Raise `SUPPORTED` with every change that an older manager would misread: a new kind of action or object, or a field that
-changes how an entry is applied. One new level for each release is enough. Settings that people choose need no check here:
+changes how an entry is applied. One new level for each release is enough. Settings that users choose need no check here:
 the option `known_since` of their field holds them back (`swarm.feature_levels`). See docs/extending.md.
 """
 

@@ -94,22 +94,22 @@ class History:
         return next((event.attributes["name"] for event in reversed(removals) if event.id == object_id), "")
 
     @contextlib.contextmanager
-    def news(self) -> Iterator[asyncio.Event]:
+    def updates(self) -> Iterator[asyncio.Event]:
         """An `asyncio.Event` of the running loop that is set whenever events were added."""
         reader = _Reader(asyncio.get_running_loop())
         self._readers.add(reader)
         try:
-            yield reader.news
+            yield reader.updates
         finally:
             self._readers.discard(reader)
 
 
 class _Reader:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.news = asyncio.Event()
+        self.updates = asyncio.Event()
         self._loop = loop
 
     def wake(self) -> None:
-        if not self.news.is_set():
+        if not self.updates.is_set():
             with contextlib.suppress(RuntimeError):  # raised if the reader's loop is closed
-                self._loop.call_soon_threadsafe(self.news.set)
+                self._loop.call_soon_threadsafe(self.updates.set)

@@ -1,6 +1,6 @@
 """The interface of all stored objects.
 
-Objects are the protobuf messages of `types.proto`. All readers share the objects of a snapshot, so nobody may change them in
+Objects are the protobuf messages of `types.proto`. All readers share the objects of a snapshot, so never change them in
 place. Use `copy_of` and change the copy.
 """
 

@@ -112,7 +112,7 @@ def check_task(tasks: TaskEditor, old: Task | None, new: Task) -> None:
                 f"task {new.id} moved on in the meantime (state {before}, not {after}); read it again and repeat"
             )
         if new.desired_state < old.desired_state:
-            raise Conflict(f"task {new.id} is wanted to end already; read it again and repeat")
+            raise Conflict(f"task {new.id} was already told to stop; read it again and repeat")
         if old.attachments == new.attachments:
             return
     if is_confirmed_stopped(new):

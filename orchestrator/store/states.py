@@ -1,4 +1,4 @@
-"""Questions about the state of a task or an update: has the task ended, does it serve, is the update paused?
+"""Predicates on the state of a task or an update: has the task finished, is it serving, is the update paused?
 
 The observed state of a task only moves forward (`TaskState` is ordered). The managers set the states up to ASSIGNED, the
 agent sets those from ACCEPTED, and the node controller sets ORPHANED.
@@ -19,6 +19,7 @@ from swarm.v1.types_pb2 import (
     TASK_STATE_RUNNING,
     TASK_STATE_SHUTDOWN,
     UPDATE_STATE_PAUSED,
+    UPDATE_STATE_ROLLBACK_COMPLETED,
     UPDATE_STATE_ROLLBACK_PAUSED,
     Service,
     Task,
@@ -39,19 +40,19 @@ def is_ended(task: Task) -> bool:
 
 
 def is_wanted(task: Task) -> bool:
-    """Whether nobody told the task to end. It may have ended by itself."""
+    """Whether the task was not told to stop. It may have exited by itself."""
     return task.desired_state < TASK_STATE_SHUTDOWN
 
 
 def is_live(task: Task) -> bool:
-    """Whether the task has neither ended nor been told to end. It may still be starting."""
+    """Whether the task has neither exited nor been told to stop. It may still be starting."""
     return task.status.state < TASK_STATE_COMPLETE and is_wanted(task)
 
 
 def is_confirmed_stopped(task: Task) -> bool:
     """Whether the task certainly runs on no host, so that its addresses are free and the store may remove it.
 
-    Either its agent confirmed this, or the task was told to end before it had a node."""
+    Either its agent confirmed this, or the task was told to stop before it had a node."""
     state = task.status.state
     if state == TASK_STATE_ORPHANED:
         return task.status.stopped or not task.node_id
@@ -80,7 +81,7 @@ def is_serving(task: Task) -> bool:
     return task.desired_state == TASK_STATE_RUNNING and is_healthy(task)
 
 
-def finds_no_place(task: Task) -> bool:
+def is_unplaceable(task: Task) -> bool:
     """Whether the task waits for an address or a node that its own slot cannot free, and its status says why."""
     return task.status.state <= TASK_STATE_PENDING and bool(task.status.message) and not needs_old_address(task)
 
@@ -93,3 +94,8 @@ def needs_old_address(task: Task) -> bool:
 def is_paused(service: Service) -> bool:
     """Whether the service's update or rollback is paused."""
     return service.update_status.state in (UPDATE_STATE_PAUSED, UPDATE_STATE_ROLLBACK_PAUSED)
+
+
+def was_rolled_back(service: Service) -> bool:
+    """Whether a failed update was rolled back automatically. Only a rollback on request leaves a previous revision."""
+    return service.update_status.state == UPDATE_STATE_ROLLBACK_COMPLETED and not service.previous_revision_id

@@ -36,7 +36,8 @@ MAX_REQUESTS = 20_000  # request ids that are remembered; the oldest are forgott
 class Store:
     """A `consensus.StateMachine`. All methods except `apply`, `capture` and `restore` are safe on any thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, request_window: int = REQUEST_WINDOW, max_requests: int = MAX_REQUESTS) -> None:
+        self._request_window, self._max_requests = request_window, max_requests
         self._snapshot = Snapshot()
         self._requests: dict[str, Request] = {}
         self._request_order: deque[str] = deque()
@@ -138,7 +139,9 @@ class Store:
     def _expire_requests(self, index: int) -> None:
         """Forgets old request ids. Depends on index and count only, so that every member forgets the same ones."""
         order = self._request_order
-        while order and (len(order) >= MAX_REQUESTS or self._requests[order[0]].index + REQUEST_WINDOW < index):
+        while order and (
+            len(order) >= self._max_requests or self._requests[order[0]].index + self._request_window < index
+        ):
             del self._requests[order.popleft()]
 
 

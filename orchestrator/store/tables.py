@@ -163,7 +163,7 @@ class NodeTable(Table[Node]):
         return self._find("manager", True)
 
     def with_attachments(self) -> tuple[Node, ...]:
-        """The nodes with containers that people run by hand on networks of the swarm."""
+        """The nodes with standalone containers on overlay networks."""
         return self._find("attachments", True)
 
     def with_volume(self, name: str) -> tuple[Node, ...]:
@@ -175,7 +175,7 @@ class NodeTable(Table[Node]):
         return self._find("contents", name)
 
     def with_history(self, name: str) -> tuple[Node, ...]:
-        """The nodes whose contents of this name had a home, or superseded others."""
+        """The nodes whose contents of this name had a primary node, or superseded others."""
         return self._find("history", name)
 
     def name_of(self, node_id: str) -> str:

@@ -1,7 +1,7 @@
 """The table of tasks.
 
-There are many more of them than of other objects, so nobody should have to look at all of them. The table finds tasks by slot
-and by address. All else that it derives is one kind of thing: a *tally*, which counts members. `_entries` says what a task adds
+Tasks far outnumber other objects, so no caller should have to scan them all. The table finds tasks by slot and by address.
+Every other index is a *tally*, which counts members. `_entries` says what a task adds
 to which tallies, and the editor applies the difference between the old and the new task.
 """
 
@@ -30,7 +30,7 @@ SlotKey = (
     int | str | tuple[int, int | str]
 )  # a slot number, or a node id for global services; for jobs with the run's number
 _Nested = Map[Any, Map[Any, Any]]
-_Entry = tuple[str, str, Hashable]  # the name of a tally, whose tally it is, and a member
+_Entry = tuple[str, str, Hashable]  # the name of a tally, its owner, and a member
 _EMPTY: Map[Any, Any] = Map()
 _MINUTE = 60
 
@@ -165,7 +165,7 @@ class TaskTable(Table[Task]):
         return any(state == TASK_STATE_COMPLETE for state, _, _ in self.states(service_id))
 
     def troubled(self, service_id: str) -> Iterator[Task]:
-        """The wanted tasks that do not run, and that have an error, find no place, or replace a task that failed."""
+        """The wanted tasks that do not run, and that have an error, cannot be placed, or replace a task that failed."""
         return self._with_ids(self._tally("troubled", service_id))
 
     def failures(self, revision_id: str, since: float, until: float) -> Counter[str]:
@@ -239,7 +239,7 @@ class TaskEditor(Editor[Task]):
             if task is not None:
                 for entry in _entries(task):
                     steps[entry] = steps.get(entry, 0) + step
-        held, holds = _places(old), _places(new)
+        held, holds = _addresses(old), _addresses(new)
         if held != holds:
             for network_id, address in held - holds:
                 if self.holder(network_id, address) == id_:
@@ -268,7 +268,7 @@ class TaskEditor(Editor[Task]):
         return TaskTable(self._objects.finish(), *indexes)
 
 
-def _places(task: Task | None) -> set[tuple[str, str]]:
+def _addresses(task: Task | None) -> set[tuple[str, str]]:
     """The networks and addresses that the task holds. It holds them until it is confirmed stopped."""
     if task is None or not task.attachments or is_confirmed_stopped(task):
         return set()

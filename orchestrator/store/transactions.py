@@ -27,7 +27,7 @@ from orchestrator.store.store import Store
 
 MAX_ENTRY_BYTES = 1024 * 1024  # for one transaction; `split_changes` splits larger decisions
 SHORT_ENTRY_BYTES = 48 * 1024  # for work that can be split: all other reads and writes wait while an entry is applied
-MANY_CHANGES = 50  # in one entry; such work gives way to calls
+MANY_CHANGES = 50  # in one entry; such work yields to API calls
 DEFAULT_TIMEOUT = 10.0  # seconds
 MAX_CONFLICTS = 10  # attempts of one `update`
 

@@ -1,4 +1,4 @@
-"""Watches tell a reader what changed in the store since its last snapshot.
+"""A watch notifies a reader of what changed in the store since its last snapshot.
 
 The Raft thread applies entries and adds their changes to each watch. The reader takes them on its own event loop. Several
 changes of one object are merged into one, so a slow reader gets fewer and larger batches. If more than `limit` objects are
@@ -123,7 +123,7 @@ class Watch:
         return await self.next()
 
     def close(self) -> None:
-        """Ends the watch. A reader that waits in `next` gets Unavailable."""
+        """Closes the watch. A reader that waits in `next` gets Unavailable."""
         self._closed = True
         self._unsubscribe(self)
         with contextlib.suppress(RuntimeError):  # raised if the reader's loop is closed

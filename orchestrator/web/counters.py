@@ -13,7 +13,7 @@ from swarm.clock import seconds_of
 from swarm.monitoring.histogram import Histogram
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.restarts import ended_by_itself
+from orchestrator.controllers.restarts import exited_by_itself
 from orchestrator.store import ObjectChange, Store
 
 _SECONDS = (0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
@@ -41,7 +41,7 @@ class TaskCounters:
         at, created = seconds_of(new.status.recorded_at), seconds_of(new.meta.created_at)
         if state == before or at < self._since:
             return
-        if ended_by_itself(new):
+        if exited_by_itself(new):
             self.ended[new.service_id][state] += 1
         if created < self._since:
             return

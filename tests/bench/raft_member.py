@@ -139,7 +139,7 @@ class MemberProcess:
         await self.server.start()
         began = time.monotonic()
         await self.node.start()
-        collector.relieve()
+        collector.exempt_store()
         self.loaded = time.monotonic() - began
         self.ticks.attach(self.node)
         self.node.on_leadership(lambda leadership: self.terms.add(leadership.term))

@@ -24,7 +24,7 @@ from orchestrator.api.volumes.single_writers import check_declaration
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, may_conflict, on_node, rivals
 from orchestrator.scheduler.volumes.placement import users_of
 from orchestrator.scheduler.volumes.primaries import local_volumes, primaries_of, primary_of
-from orchestrator.scheduler.volumes.remedies import CHOOSE, volume_named, way_out
+from orchestrator.scheduler.volumes.remedies import CHOOSE, remedy_commands, volume_named
 from orchestrator.scheduler.volumes.writers import volume_names
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.states import is_ended, is_wanted
@@ -156,7 +156,7 @@ def check_dispensable(snapshot: Snapshot, node: types.Node, name: str) -> None:
         for primary in filter(None, map(snapshot.nodes.get, sorted(primaries_of(snapshot, service, name)))):
             conflict = conflict_on(snapshot, name, primary)
             if conflict is not None and own in conflict.rivals:
-                raise InUse(f'volume "{name}" {conflict}{CHOOSE}{way_out(snapshot, volume)}')
+                raise InUse(f'volume "{name}" {conflict}{CHOOSE}{remedy_commands(snapshot, volume)}')
             if conflict is None and primary.id == node.id and _keeps_slot(snapshot, service, volume, node):
                 raise InUse(
                     f'volume "{name}" on node "{node_name(node)}" has the data of service "{service.spec.name}"; remove '

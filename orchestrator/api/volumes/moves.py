@@ -22,24 +22,24 @@ from orchestrator.api.volumes.declarations import check_idle, check_one_primary,
 from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.rebalancing import Move
 from orchestrator.controllers.volumes.copies import siblings
-from orchestrator.controllers.volumes.primaries import refuge, take_promoted
+from orchestrator.controllers.volumes.primaries import drain_target, take_promoted
 from orchestrator.scheduler.filters import Refusals, demand_of, explain_one
 from orchestrator.scheduler.volumes.contents import candidates, conflict_on, on_node
 from orchestrator.scheduler.volumes.placement import (
     NEEDS,
-    begin,
     copies_of,
     default_copy,
     is_gone,
     is_lost,
     left_behind,
     newest_copy,
+    set_primary,
     to_allow,
     to_allow_users,
     where_lost,
 )
 from orchestrator.scheduler.volumes.primaries import command_to_move, local_volumes, primaries_of
-from orchestrator.scheduler.volumes.remedies import CHOOSE, volume_named, way_out
+from orchestrator.scheduler.volumes.remedies import CHOOSE, remedy_commands, volume_named
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features, kinds
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
@@ -90,7 +90,7 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
         for service in snapshot.services:
             if mounts_volume(service.spec.task, name):
                 way = _advice_without_primary(snapshot, service, name)
-                raise FailedPrecondition(f'volume "{name}" has no copies; to go on elsewhere: {way}')
+                raise FailedPrecondition(f'volume "{name}" has no copies; to continue elsewhere: {way}')
     volume = find(snapshot, kinds.VOLUME, name)
     if not volume.home.node_id and not candidates(snapshot, volume.spec.name):
         raise FailedPrecondition(f'volume "{volume.spec.name}" has no home yet, because no task has used it')
@@ -111,7 +111,9 @@ def _node_to_promote(
         problem = (
             "has other contents than its copies" if newest_copy(snapshot, volume) else "has no copy that can take over"
         )
-        raise FailedPrecondition(f'volume "{volume.spec.name}" {problem}; to go on: {way_out(snapshot, volume)}')
+        raise FailedPrecondition(
+            f'volume "{volume.spec.name}" {problem}; to go on: {remedy_commands(snapshot, volume)}'
+        )
     return copy.node
 
 
@@ -184,7 +186,7 @@ def move(
             continue
         if is_lost(snapshot, changed):
             way = (
-                way_out(snapshot, changed)
+                remedy_commands(snapshot, changed)
                 if _has_primary(snapshot, name)
                 else _advice_without_primary(snapshot, service, name)
             )
@@ -219,7 +221,7 @@ def follow_drain(
         )
         if not volumes:
             continue
-        target = refuge(snapshot.with_changes([_written(snapshot, volume) for volume in volumes]), volumes[0])
+        target = drain_target(snapshot.with_changes([_written(snapshot, volume) for volume in volumes]), volumes[0])
         for volume in volumes if target else ():
             volume.home.next_node_id = target
             changes.append(_written(snapshot, volume))
@@ -232,7 +234,7 @@ def _has_primary(snapshot: Snapshot, name: str) -> bool:
 
 
 def _advice_without_primary(snapshot: Snapshot, service: types_pb2.Service, name: str) -> str:
-    """Like `way_out`, for a volume that has no copies or backups and was never moved."""
+    """Like `remedy_commands`, for a volume that has no copies or backups and was never moved."""
     down = (node for node in snapshot.nodes.with_volume(name) if node.status.state == types_pb2.NODE_STATE_DOWN)
     return (
         f"{command_to_move(service.spec, next(down, types_pb2.Node()))} (without the data; if you have a backup, first: "
@@ -285,10 +287,12 @@ def _with_primary(
             raise FailedPrecondition(
                 f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to go on'
             )
-        begin(snapshot, volume, node.id, now, keeps_own=True)
+        set_primary(snapshot, volume, node.id, now, keeps_own=True)
     primary = snapshot.nodes.get(volume.home.node_id)
     if primary is not None and not is_lost(snapshot, volume) and (conflict := conflict_on(snapshot, name, primary)):
-        raise FailedPrecondition(f'volume "{name}" {conflict}{CHOOSE}{way_out(snapshot, volume_named(snapshot, name))}')
+        raise FailedPrecondition(
+            f'volume "{name}" {conflict}{CHOOSE}{remedy_commands(snapshot, volume_named(snapshot, name))}'
+        )
     return volume
 
 

@@ -52,7 +52,7 @@ def nodes_to_run_on(snapshot: Snapshot, service: Service, used: Collection[SlotK
 def _suitable(nodes: NodeTable, service: Service) -> tuple[int, list[str]]:
     """Of the suitable nodes that are up: how many are active, and the ids of the paused ones.
 
-    Each list of services asks this, and nodes seldom change. So the answers are kept as long as the table."""
+    Every service listing needs this, and nodes seldom change. So the result is cached for the life of the table."""
     known, key = _SUITABLE.setdefault(nodes, {}), service.spec.task.placement.SerializeToString()
     if key not in known:
         up = [node for node in _allowed(nodes, service).values() if node.status.state == NODE_STATE_READY]

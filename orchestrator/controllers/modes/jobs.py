@@ -3,7 +3,7 @@
 `orchestrator.controllers.runs` starts the runs of a job. Each run has its own slots. A slot is done when one of its tasks is
 COMPLETE. Until then, failed tasks are restarted according to the restart policy. A run ends when every slot is done or is no
 longer restarted. A change of the job's spec starts a new run instead of a rolling update. If the job has a schedule, the
-current run goes on. Its running tasks stay, and tasks that start later have the new spec. So a change can mend a run.
+current run continues. Its running tasks stay, and tasks that start later have the new spec. So a change can repair a run.
 """
 
 from __future__ import annotations
@@ -25,15 +25,14 @@ from swarm.v1.types_pb2 import (
 from orchestrator.controllers.modes.global_mode import nodes_to_run_on
 from orchestrator.controllers.modes.mode import Arrangement, Mode
 from orchestrator.controllers.reaper import history_limit
-from orchestrator.controllers.restarts import ended_by_itself, restart_at
-from orchestrator.controllers.runs import bring_up_to_date, is_asked_for, is_scheduled, last_run, open_runs
-from orchestrator.controllers.service_view import Place as Standing
-from orchestrator.controllers.service_view import ServiceState, ServiceView, Slot, stop
+from orchestrator.controllers.restarts import exited_by_itself, restart_at
+from orchestrator.controllers.runs import bring_up_to_date, is_run_requested, is_scheduled, last_run, open_runs
+from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot, stop
 from orchestrator.controllers.slots import begin_update, policy_of
 from orchestrator.store import Change, Snapshot, Update
 from orchestrator.store.states import is_ended
 
-MAX_ACTIVE = 2000  # tasks of a run at the same time, unless the job says otherwise
+MAX_ACTIVE = 2000  # tasks of a run at the same time, unless the job sets a limit
 
 Place = int | str  # a slot's number, or its node
 
@@ -42,13 +41,13 @@ class Job(Mode):
     """The common part of both job modes."""
 
     updates_slots = False
-    slots_rest = False
+    skips_idle_slots = False
 
     @abstractmethod
     def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
         """The slots that an open run should have. `used` contains the slots that have tasks."""
 
-    def most_at_once(self, service: Service) -> int:
+    def max_concurrent(self, service: Service) -> int:
         """How many tasks of a run may be active at the same time."""
         return MAX_ACTIVE
 
@@ -60,9 +59,9 @@ class Job(Mode):
 
     def awaited(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
         last = last_run(state.service)
-        if is_scheduled(state.service) and not is_asked_for(state):
-            by_hand = last is not None and not last.HasField("planned_at")
-            if last is None or not by_hand or last.revision_id != state.service.revision_id:
+        if is_scheduled(state.service) and not is_run_requested(state):
+            is_manual = last is not None and not last.HasField("planned_at")
+            if last is None or not is_manual or last.revision_id != state.service.revision_id:
                 return None
         ours = [slot for slot in slots if _counts(state.service, slot.tasks[0])]
         done = [
@@ -85,15 +84,15 @@ class Job(Mode):
         changes: list[Change] = [Update(service)] if service != view.service else []
         stay: list[Slot] = []
         for run in open_runs(service):
-            changes += self._go_on(view, run, by_run[run.number], stay)
+            changes += self._advance(view, run, by_run[run.number], stay)
         kept = {run.number for run in service.runs if not run.replaced}
         listed = {run.number for run in service.runs}
         for number, found in by_run.items():
-            if number not in kept:  # also give up the ended tasks of unlisted runs, so that the reaper removes them
+            if number not in kept:  # also release the finished tasks of unlisted runs, so that the reaper removes them
                 changes += _stopped(found.values(), also_ended=number not in listed)
         return Arrangement(changes, stay, wake_at)
 
-    def _go_on(self, view: ServiceView, run: JobRun, slots: dict[Place, Slot], stay: list[Slot]) -> Iterator[Change]:
+    def _advance(self, view: ServiceView, run: JobRun, slots: dict[Place, Slot], stay: list[Slot]) -> Iterator[Change]:
         """Stops surplus tasks, creates missing ones, and adds the active slots to `stay`."""
         places = self.places(view.snapshot, view.service, slots)
         under_way = 0
@@ -109,13 +108,13 @@ class Job(Mode):
             elif slot.newest.status.state < TASK_STATE_ASSIGNED and view.spec_is_old(slot.newest.revision_id):
                 under_way += 1
                 yield from begin_update(view, slot, UPDATE_ORDER_STOP_FIRST)  # the change may let it start
-            elif not _is_given_up(view, slot):
+            elif not _is_abandoned(view, slot):
                 under_way += 1
                 stay.append(slot)
         surplus = [slots[place] for place in slots.keys() - set(places)]
         # Do not stop tasks on lost nodes. They may complete there, but the job does not wait for them.
-        yield from _stopped(slot for slot in surplus if view.place(slot.tasks[-1]) is not Standing.LOST)
-        for place in missing[: max(0, min(self.most_at_once(view.service) - under_way, MAX_ACTIVE))]:
+        yield from _stopped(slot for slot in surplus if view.node_condition(slot.tasks[-1]) is not NodeCondition.LOST)
+        for place in missing[: max(0, min(self.max_concurrent(view.service) - under_way, MAX_ACTIVE))]:
             yield view.new_task((run.number, place), opens_slot=True)
 
     def _has_ended(self, view: ServiceView, slots: dict[Place, Slot]) -> bool:
@@ -123,7 +122,7 @@ class Job(Mode):
         if not places:
             return not self.follows_nodes  # a global job waits for the first suitable node
         return all(
-            place in slots and (self._is_done(slots[place]) or _is_given_up(view, slots[place])) for place in places
+            place in slots and (self._is_done(slots[place]) or _is_abandoned(view, slots[place])) for place in places
         )
 
     def _is_complete(self, view: ServiceView, slots: dict[Place, Slot]) -> bool:
@@ -143,7 +142,7 @@ class ReplicatedJob(Job):
     def places(self, snapshot: Snapshot, service: Service, used: Collection[Place]) -> list[Place]:
         return list(range(1, self.desired(snapshot, service) + 1))
 
-    def most_at_once(self, service: Service) -> int:
+    def max_concurrent(self, service: Service) -> int:
         return service.spec.mode.replicated_job.max_concurrent or MAX_ACTIVE
 
 
@@ -179,9 +178,9 @@ def _counts(service: Service, task: Task) -> bool:
     return last is not None and task.run == last.number and task.slot <= (replicas_of(service.spec) or 0)
 
 
-def _is_given_up(state: ServiceState, slot: Slot) -> bool:
+def _is_abandoned(state: ServiceState, slot: Slot) -> bool:
     """Whether the slot's task ended and the restart policy allows no restart."""
-    if not slot.current or not ended_by_itself(slot.newest):
+    if not slot.current or not exited_by_itself(slot.newest):
         return False
     return restart_at(slot.newest, slot.tasks, policy_of(state, slot.newest)) is None
 

@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.controllers.service_view import Place, ServiceState, ServiceView, Slot
+from orchestrator.controllers.service_view import NodeCondition, ServiceState, ServiceView, Slot
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.states import is_healthy, is_wanted
 
@@ -33,7 +33,7 @@ class Mode(ABC):
     name: ClassVar[str]  # the field of ServiceMode
     follows_nodes: ClassVar[bool] = False  # whether the slots depend on the nodes
     updates_slots: ClassVar[bool] = True  # whether a change of the task spec replaces the tasks in their slots
-    slots_rest: ClassVar[bool] = True  # whether `arrange` can do without the slots in `ServiceView.resting`
+    skips_idle_slots: ClassVar[bool] = True  # whether `arrange` can do without the slots in `ServiceView.idle`
     may_move: ClassVar[bool] = False  # whether rebalancing may move tasks to other nodes
 
     @abstractmethod
@@ -45,7 +45,7 @@ class Mode(ABC):
         """Adds or removes slots to reach the desired number. `slots` contains those that the round looks at."""
 
     def has_arrived(self, task: Task) -> bool:
-        """Whether a task has reached its goal. The service has converged when all tasks have."""
+        """Whether a task has reached its goal: healthy, or for a job, complete. The service has converged when all have."""
         return is_healthy(task)
 
     def completed(self, snapshot: Snapshot, service: Service) -> int:
@@ -58,10 +58,10 @@ class Mode(ABC):
         return sum(is_wanted(task) and task.status.state == TASK_STATE_COMPLETE for task in newest)
 
     def awaited(self, state: ServiceState, slots: Sequence[Slot]) -> Sequence[Slot] | None:
-        """The slots that must arrive before a change of the service has converged. Leaves out slots on lost nodes.
+        """The slots that must reach their goal before a change of the service has converged. Leaves out slots on lost nodes.
 
         None if the change affects only future runs of a scheduled job."""
-        return [slot for slot in slots if slot.current and state.place(slot.newest) is not Place.LOST]
+        return [slot for slot in slots if slot.current and state.node_condition(slot.newest) is not NodeCondition.LOST]
 
 
 class Unknown(Mode):

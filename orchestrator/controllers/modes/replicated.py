@@ -1,8 +1,8 @@
 """Replicated services have as many slots as their spec says.
 
-New slots get the lowest free numbers. A slot whose task still stops is not free. But a service with data waits for it, because
-another slot would not find that data. Scaling down first stops tasks that do not run, then tasks on the nodes with the most
-tasks of the service, then the highest slot numbers. A service with volumes always stops the highest slots, because the
+New slots get the lowest free numbers. A slot whose task is still stopping is not free. But a service with data waits for it,
+because another slot would not find that data. Scaling down first stops tasks that do not run, then tasks on the nodes with the
+most tasks of the service, then the highest slot numbers. A service with volumes always stops the highest slots, because the
 lowest have its oldest data.
 """
 
@@ -30,9 +30,9 @@ class Replicated(Mode):
 
     def arrange(self, view: ServiceView, slots: Sequence[Slot]) -> Arrangement:
         claimed = [slot for slot in slots if slot.current]
-        surplus = len(claimed) + len(view.resting) - self.desired(view.snapshot, view.service)
+        surplus = len(claimed) + len(view.idle) - self.desired(view.snapshot, view.service)
         if surplus > 0:
-            victims = victims_first([*claimed, *view.slots(view.resting)])
+            victims = victims_first([*claimed, *view.slots(view.idle)])
             if any(local_volumes(view.snapshot, view.revision.spec.task, with_fresh=False)):
                 victims.sort(key=lambda slot: -slot.current[0].slot)
             victims = victims[:surplus]
@@ -42,7 +42,7 @@ class Replicated(Mode):
         stopping, busy = {slot.key for slot in slots if slot.leaving}, {slot.key for slot in claimed}
         if not keeps_data(view.revision.spec.task):
             busy |= stopping
-        awake = filterfalse(view.resting.__contains__, count(view.first_awake))
+        awake = filterfalse(view.idle.__contains__, count(view.first_awake))
         free = (number for number in awake if number not in busy)
         ready = filterfalse(stopping.__contains__, islice(free, -surplus))
         numbers = islice(ready, view.room)  # the next round creates the rest

@@ -1,7 +1,8 @@
 """Chooses the nodes that hold the copies of a volume.
 
-A copy should survive what takes its volume's home down. So the nodes differ in their label `zone` if possible. They should
-also be able to run the tasks that use the volume. A node keeps its copy until enough others have complete ones.
+A copy should survive the failure that takes its volume's primary node down. So the nodes differ in their label `zone` if
+possible. They should also be able to run the tasks that use the volume. A node keeps its copy until enough others have complete
+ones.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
         and good[-1] in unfit
         and any(can_run(node, demands) for node in rank(snapshot, volume, {primary, *present}))
     ):
-        good.pop()  # the tasks could not go on with this copy
+        good.pop()  # the tasks could not run with this copy
     ranked = rank(snapshot, volume, {primary, *present}) if len(good) < wanted else []
     while len(good) < wanted and ranked:
         taken = {zone for node_id in (primary, *good) if (zone := _zone(snapshot.nodes.get(node_id)))}

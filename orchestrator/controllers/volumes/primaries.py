@@ -1,23 +1,23 @@
-"""Decides which node is the home of a volume.
+"""Decides which node is the primary node of a volume (`Volume.home`).
 
-The first home is the node with the current contents, or if there are none, the node of the first task. Later the
-home changes in one of these ways:
+The first primary is the node with the current contents, or if there are none, the node of the first task. Later the
+primary changes in one of these ways:
 
-* **A move.** `next_node_id` names the new home, which gets a copy while the tasks run. When it has a recent copy,
-  `leaving_since` stops the tasks. The old home sends what is left, and the new one reports a complete copy (`settled`). Then it
-  becomes the home. If anything fails before that, the old home stays, and the tasks start there again.
-* **A lost home.** The newest copy becomes the volume if somebody says so (`promoted_node_id`), if the node was removed from the
-  swarm, or after the volume's failover time. If the volume has a failover time, the old home may still run tasks with it, and
-  its lease must end first. So `leaving_since` is committed as soon as the node is down: from then on no manager renews the
-  lease. `TAKEN_AFTER` seconds later the lease has certainly ended.
-  A home that is up is lost too if it once reported the contents (`filled`) and no longer does. Then somebody has to decide.
+* **A move.** `next_node_id` names the new primary, which gets a copy while the tasks run. When it has a recent copy,
+  `leaving_since` stops the tasks. The old primary sends the rest, and the new one reports a complete copy (`settled`). Then
+  it becomes the primary. If anything fails before that, the old primary stays, and the tasks start there again.
+* **A lost primary.** The newest copy is promoted if the operator requests it (`promoted_node_id`), if the node was removed
+  from the swarm, or after the volume's failover time. If the volume has a failover time, the old primary may still run tasks
+  with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
+  manager renews the lease. `TAKEN_AFTER` seconds later the lease has certainly expired.
+  A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator decides.
 * **A conflict.** Newer or diverged contents are known (`scheduler.volumes.contents`). Nothing happens until the
-  operator promotes some.
+  operator promotes one set of contents.
 
-No decision that the managers take by themselves passes over newer or diverged contents, except those of the lost home.
+No automatic decision discards newer or diverged contents, except those of the lost primary.
 
-The leader measures that time with its monotonic clock, from the moment when it first sees `leaving_since` in the store. A new
-leader measures anew. Clocks of different hosts are never compared.
+The leader times the lease with its monotonic clock, from the moment when it first sees `leaving_since` in the store. A new
+leader starts counting again. Clocks of different hosts are never compared.
 """
 
 from __future__ import annotations
@@ -50,10 +50,10 @@ from orchestrator.scheduler.volumes.contents import (
 )
 from orchestrator.scheduler.volumes.placement import (
     Copy,
-    begin,
     copies_of,
     is_lost,
     report_of,
+    set_primary,
     users_of,
     uses,
     volumes_with_primary,
@@ -61,16 +61,16 @@ from orchestrator.scheduler.volumes.placement import (
 from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earliest, features, kinds
 from orchestrator.store.states import has_run, is_live
 
-RECENT = (
-    300.0  # seconds, or two periods of the volume's copies; with an older copy, the tasks do not stop for a move yet
+RECENT = 300.0  # seconds, or two copy periods; with an older copy, the tasks do not stop for a move yet
+FINAL_SYNC_TIMEOUT = (
+    600.0  # seconds for a stopped volume to reach its new primary; then the tasks restart on the old one
 )
-SETTLING = 600.0  # seconds in which a stopped volume must arrive at its new home; then the tasks go on at the old one
-SETTLING_BADLY = 30.0  # the same if the old home reports a problem
+FAILING_SYNC_TIMEOUT = 30.0  # the same if the old primary reports a problem
 
 
 @dataclass
 class VolumePrimaries:
-    """The leader's memory of the volumes that leave their home. A new leader starts with an empty one."""
+    """The leader's timers for volumes that are leaving their primary node. A new leader starts with an empty one."""
 
     _leaving: dict[str, tuple[bytes, float]] = field(default_factory=dict)  # volume → what was seen, and since when
 
@@ -91,7 +91,7 @@ class VolumePrimaries:
         return Decision(tuple(changes), earliest(wakes))
 
     def _waited(self, volume: Volume, steady: float) -> float:
-        """The seconds since this leader first saw that the volume leaves its home."""
+        """The seconds since this leader first saw that the volume is leaving its primary."""
         if not volume.home.HasField("leaving_since"):
             self._leaving.pop(volume.id, None)
             return 0.0
@@ -105,11 +105,11 @@ class VolumePrimaries:
 def decide_primary(snapshot: Snapshot, volume: Volume, now: float, waited: float) -> float | None:
     """Changes `volume.home` if that is due. Returns when to decide again, as wall-clock time.
 
-    `waited`: the seconds for which the volume has certainly been leaving its home."""
+    `waited`: the seconds for which the volume has certainly been leaving its primary."""
     primary = volume.home
     if not primary.node_id:
         if node_id := _first_primary(snapshot, volume):
-            begin(snapshot, volume, node_id, now, keeps_own=True)
+            set_primary(snapshot, volume, node_id, now, keeps_own=True)
         return None
     node = snapshot.nodes.get(primary.node_id)
     if node is None or has_lost(node, volume):
@@ -149,7 +149,7 @@ def _last_user(snapshot: Snapshot, volume: Volume) -> str:
     return newest.node_id if newest is not None else ""
 
 
-# ----------------------------------------------------------------------------------------------------------- lost homes
+# ------------------------------------------------------------------------------------------------------- lost primaries
 
 
 def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: float, waited: float) -> float | None:
@@ -161,7 +161,7 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
     found, promoted = candidates(snapshot, volume.spec.name), primary.promoted_node_id
     is_given_up = node is None and (primary.removed.given_up or not primary.HasField("removed"))
     if not promoted and node is None and (back := _joined_again(volume, found)):
-        begin(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
+        set_primary(snapshot, volume, back.node_id, now, keeps_own=True, given_up=[back])
         return None
     if not promoted and not copies_of(snapshot, volume):
         if is_given_up and all(each.is_empty or each.is_standalone for each in found):
@@ -175,7 +175,7 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
     due = now + TAKEN_AFTER - waited if is_leased else now
     if not promoted and not is_given_up:
         if not (fails_over and is_leased):
-            return None  # somebody has to decide
+            return None  # the operator has to decide
         since = primary.leaving_since if node is None else node.status.since
         due = max(due, seconds_of(since) + seconds_of(volume.spec.copies.failover))
     if due > now:
@@ -186,17 +186,17 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
         lost = [
             each for each in found if each.node_id in (primary.node_id, copy.node.id) and _is_replaced(each, volume)
         ]
-        begin(snapshot, volume, copy.node.id, now, copy.held.contents_at, given_up=lost)
+        set_primary(snapshot, volume, copy.node.id, now, copy.held.contents_at, given_up=lost)
     return None
 
 
 def _is_replaced(candidate: Candidate, volume: Volume) -> bool:
-    """Whether the candidate is the home's own volume, or a copy on another node."""
+    """Whether the candidate is the primary's own volume, or a copy on another node."""
     return candidate.is_own == (candidate.node_id == volume.home.node_id)
 
 
 def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
-    """The copy that takes over from a lost home if nobody chooses. None if it would pass over other contents."""
+    """The copy that takes over from a lost primary automatically. None if that would discard other contents."""
     primary, found = volume.home, candidates(snapshot, volume.spec.name)
     lost = on_node(found, primary.node_id, own=True)
     last, others = (
@@ -211,27 +211,27 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
         is_behind = versions.contains(last.version, reported.contents.version)
         return copy.is_reachable and is_current(reported, others) and (is_behind or not was_passed_over)
 
-    beside, demands = _places_of_siblings(snapshot, volume), demands_on(snapshot, volume)
+    beside, demands = _nodes_of_siblings(snapshot, volume), demands_on(snapshot, volume)
     fit = [] if primary.conflict else filter(may_take_over, copies_of(snapshot, volume))
     return min(fit, key=lambda copy: (not can_run(copy.node, demands), copy.node.id not in beside), default=None)
 
 
 def take_promoted(snapshot: Snapshot, volume: Volume, now: float) -> None:
-    """Carries out the operator's choice, which gives up all other known contents. It waits while their node is down."""
+    """Carries out the operator's choice, which supersedes all other known contents. It waits while their node is down."""
     primary, found = volume.home, candidates(snapshot, volume.spec.name)
     node_id, chosen = primary.promoted_node_id, on_node(found, primary.promoted_node_id, own=primary.promoted_own)
     is_unspecific = features.level_of(snapshot.cluster) < features.CONTENTS  # an older manager may have written it
     if primary.promoted_empty or (chosen is None and is_unspecific):
-        begin(snapshot, volume, node_id, now, Timestamp(), given_up=found)
+        set_primary(snapshot, volume, node_id, now, Timestamp(), given_up=found)
     elif chosen is None:
         primary.promoted_node_id = ""
     elif chosen.is_reachable:
         at = None if chosen.is_own else chosen.contents.contents_at
-        begin(snapshot, volume, node_id, now, at, keeps_own=chosen.is_own, given_up=found)
+        set_primary(snapshot, volume, node_id, now, at, keeps_own=chosen.is_own, given_up=found)
 
 
 def _joined_again(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
-    """The contents of a removed home whose host is a node again."""
+    """The contents of a removed primary whose host has joined again."""
     for each in found:
         is_that_host = each.node is not None and each.node.description.hostname == volume.home.removed.hostname
         is_its_volume = each.contents.version.term == volume.home.removed.contents.version.term
@@ -256,39 +256,41 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
     primary = volume.home
     target = snapshot.nodes.get(primary.next_node_id)
     if target is None or not can_receive(target) or primary.conflict:
-        # The target is lost, the contents are not the right ones, or the old home came back before a copy took over.
+        # The target is lost, the contents are not the right ones, or the old primary came back before a copy took over.
         primary.next_node_id, primary.rate = "", 0
         primary.ClearField("leaving_since")
         if node.spec.availability == AVAILABILITY_DRAIN and not primary.conflict:
-            primary.next_node_id = refuge(snapshot, volume)
+            primary.next_node_id = drain_target(snapshot, volume)
         return None
     is_empty = primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds() and not primary.filled
     if is_empty and any(other.home.node_id != node.id for other in siblings(snapshot, volume)):
-        begin(snapshot, volume, target.id, now, Timestamp())  # no task could start with it, so there is nothing to send
+        set_primary(
+            snapshot, volume, target.id, now, Timestamp()
+        )  # no task could start with it, so there is nothing to send
         return None
     if not primary.HasField("leaving_since"):
         together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]
         if all(_has_arrived(node, target, each, now) for each in (volume, *together)):
             primary.leaving_since.CopyFrom(timestamp(now))
-            return now + SETTLING
+            return now + FINAL_SYNC_TIMEOUT
         return None
     return _settle(snapshot, volume, node, target, now=now, waited=waited)
 
 
 def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:
-    """Ends a move whose tasks were told to stop: the target has everything, or the time is up."""
+    """Finishes a move whose tasks were told to stop, when the target has everything or the timeout expires."""
     primary, held, problem = volume.home, report_of(target, volume), report_of(node, volume).problem
     if held.HasField("settled") and held.settled == primary.leaving_since:
-        begin(snapshot, volume, target.id, now)
+        set_primary(snapshot, volume, target.id, now)
         return None
     stopping = (seconds_of(each.spec.task.container.stop_grace_period) for each in users_of(snapshot, volume))
-    patience = SETTLING_BADLY if problem else SETTLING
-    patience += 2 * max(stopping, default=0.0)  # once for the connections of a task, and once for its process
-    if waited >= patience:
+    timeout = FAILING_SYNC_TIMEOUT if problem else FINAL_SYNC_TIMEOUT
+    timeout += 2 * max(stopping, default=0.0)  # once for the connections of a task, and once for its process
+    if waited >= timeout:
         primary.next_node_id = ""
         primary.ClearField("leaving_since")
         return None
-    return now + patience - waited
+    return now + timeout - waited
 
 
 def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
@@ -299,23 +301,23 @@ def _has_arrived(node: Node, target: Node, volume: Volume, now: float) -> bool:
     return (is_recent or own.sent_ahead_to == target.id) and not own.problem
 
 
-def _places_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:
+def _nodes_of_siblings(snapshot: Snapshot, volume: Volume) -> set[str]:
     return {other.home.next_node_id or other.home.node_id for other in siblings(snapshot, volume)}
 
 
-def refuge(snapshot: Snapshot, volume: Volume) -> str:
+def drain_target(snapshot: Snapshot, volume: Volume) -> str:
     """Where a volume goes from a drained node: with the other volumes of its tasks, to its newest copy, or else to any
     node that can run its tasks. Empty if there is none."""
     demands = [demand for each in (volume, *siblings(snapshot, volume)) for demand in demands_on(snapshot, each)]
     nodes = [copy.node for copy in copies_of(snapshot, volume)] + rank(snapshot, volume, {volume.home.node_id})
-    beside = _places_of_siblings(snapshot, volume)
+    beside = _nodes_of_siblings(snapshot, volume)
     nodes.sort(key=lambda node: node.id not in beside)
     return next((node.id for node in nodes if can_receive(node) and can_run(node, demands)), "")
 
 
 def _renew_copies(snapshot: Snapshot, volume: Volume, now: float) -> float | None:
     if volume.home.node_id and (is_lost(snapshot, volume) or volume.home.conflict):
-        return None  # nobody can make a new copy, so all that there are stay
+        return None  # no node can make a new copy, so keep all existing ones
     chosen = choose_copies(snapshot, volume, now) if volume.home.node_id else None
     nodes = [copy.node_id for copy in volume.copies]
     if chosen is None or list(chosen.nodes) != nodes:

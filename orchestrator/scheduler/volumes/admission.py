@@ -14,8 +14,8 @@ from swarm.specs.volumes import has_primary
 from swarm.v1.types_pb2 import Contents, ContentsVersion, Node, Task, TaskSpec
 
 from orchestrator.scheduler.filters import demand_of
-from orchestrator.scheduler.volumes.contents import Candidate, candidates, conflict_on, on_node
-from orchestrator.scheduler.volumes.primaries import is_only_user, is_sent_away, is_taken, local_volumes
+from orchestrator.scheduler.volumes.contents import Candidate, candidates, conflict_on, may_conflict, on_node
+from orchestrator.scheduler.volumes.primaries import has_single_slot, is_excluded_by_name, is_taken, local_volumes
 from orchestrator.scheduler.volumes.remedies import stayed_behind, volume_named, waits_for_choice
 from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run
@@ -23,33 +23,35 @@ from orchestrator.store.task_table import slot_key
 
 
 @dataclass(frozen=True)
-class Verdict:
+class Admission:
     refusal: str = ""  # the status of a task that has to wait
     supersedes: Sequence[Contents] = ()  # see `Task.supersedes`
 
 
-def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Verdict:
+def admit(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> Admission:
     """Decides whether the task may use the volumes of the node."""
     given_up: list[Contents] = []
     ran_on = {other.node_id for other in snapshot.tasks.in_slot(task.service_id, slot_key(task)) if has_run(other)}
     ran_on.discard(node.id)
+    service = snapshot.services.get(task.service_id)
     for source in local_volumes(snapshot, spec, with_fresh=False):
         name = in_slot(source, task.service_name, task.slot)
-        if conflict := conflict_on(snapshot, name, node):
-            return Verdict(waits_for_choice(snapshot, name, conflict))
-        is_alone = is_only_user(snapshot, task, source)
-        if has_primary(volume_named(snapshot, name)) or not (is_alone or ran_on):
-            continue
+        is_alone = service is not None and has_single_slot(service, name)
+        follows_slot = not has_primary(volume_named(snapshot, name)) and (is_alone or ran_on)
+        if not (follows_slot or may_conflict(snapshot, name)):
+            continue  # thousands of nodes may have a volume of this name, so do not list them
         found = candidates(snapshot, name)
+        if conflict := conflict_on(snapshot, name, node, found):
+            return Admission(waits_for_choice(snapshot, name, conflict))
         own = on_node(found, node.id, own=True)
-        for other in _elsewhere(snapshot, task, source, node, found):
+        for other in _elsewhere(snapshot, task, source, node, found) if follows_slot else ():
             holder = snapshot.nodes[other.node_id]
-            if not is_sent_away(holder, demand_of(spec)):
+            if not is_excluded_by_name(holder, demand_of(spec)):
                 if (own is None or own.is_empty) and (is_alone or holder.id in ran_on):
-                    return Verdict(stayed_behind(snapshot, task, name, holder, node))
+                    return Admission(stayed_behind(snapshot, task, name, holder, node))
             elif is_alone and holder.id in ran_on and versions.has_version(other.contents):
                 given_up.append(Contents(name=name, version=ContentsVersion(term=other.contents.version.term)))
-    return Verdict(supersedes=given_up[: versions.MAX_SUPERSEDED])
+    return Admission(supersedes=given_up[: versions.MAX_SUPERSEDED])
 
 
 def _elsewhere(

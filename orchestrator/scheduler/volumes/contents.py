@@ -101,7 +101,7 @@ def on_node(found: Sequence[Candidate], node_id: str, *, own: bool) -> Candidate
 
 
 def rivals(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
-    """The candidates that forbid to use `ours`."""
+    """The candidates that conflict with `ours`: newer or diverged ones."""
     return [
         each
         for each in found
@@ -110,7 +110,7 @@ def rivals(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
 
 
 def is_current(candidate: Candidate, found: Sequence[Candidate]) -> bool:
-    """Whether nothing is known that has writes which the candidate should have."""
+    """Whether no known contents have writes that the candidate should have."""
     return not rivals(candidate.contents, found) and not versions.is_left_behind(candidate.contents)
 
 
@@ -127,7 +127,7 @@ def best_first(found: Sequence[Candidate]) -> list[Candidate]:
 
 
 def terms_of(found: Sequence[Candidate]) -> list[Term]:
-    """What a decision between these candidates gives up."""
+    """The terms that a choice among these candidates supersedes."""
     return [term for each in found for term in (each.contents.version.term, each.contents.successor.term)]
 
 
@@ -145,7 +145,7 @@ class Conflict:
 
     @property
     def stops_tasks(self) -> bool:
-        """False if all rivals may be copies of what running tasks write, and only their node's report is late."""
+        """False if all conflicting contents may be copies of what running tasks write, and only their node's report is late."""
 
         def may_be_ours(other: Candidate) -> bool:
             branches = {each.id for each in other.contents.version.branches}
@@ -173,11 +173,11 @@ def may_conflict(snapshot: Snapshot, name: str) -> bool:
     return bool(snapshot.nodes.with_history(name)) or (volume is not None and volume.backup.HasField("newest"))
 
 
-def conflict_on(snapshot: Snapshot, name: str, node: Node) -> Conflict | None:
-    """Why tasks must not use the volume on this node. None if they may."""
+def conflict_on(snapshot: Snapshot, name: str, node: Node, found: Sequence[Candidate] = ()) -> Conflict | None:
+    """Why tasks must not use the volume on this node. None if they may. `found`: its `candidates`, if the caller has them."""
     if not may_conflict(snapshot, name):
         return None
-    found, volume = candidates(snapshot, name), snapshot.table(kinds.VOLUME).by_name(name)
+    found, volume = found or candidates(snapshot, name), snapshot.table(kinds.VOLUME).by_name(name)
     is_primary = volume is not None and volume.home.node_id == node.id
     chosen = taken_up(volume, found) if volume is not None and is_primary else on_node(found, node.id, own=True)
     ours = Contents()
@@ -194,7 +194,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node) -> Conflict | None:
 
 
 def taken_up(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
-    """The contents that the volume's home uses, or is about to use. None: an empty volume."""
+    """The contents that the volume's primary node uses, or is about to use. None: an empty volume."""
     own, copy = (on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
     with suppress(FailedPrecondition):  # the agent says that its copy is gone
         source = versions.choose(volume, own.contents if own else None, copy.contents if copy else None)
@@ -210,7 +210,7 @@ def awaited_node(snapshot: Snapshot) -> Node | None:
 
 
 def has_unknown_backups(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the managers have yet to look at the repository of a new volume, or of any after a recovery or restore."""
+    """Whether the managers have not yet checked the repository of a new volume, or of any after a recovery or restore."""
     cluster = snapshot.cluster
     if cluster is None or not volume.spec.backups.target or volume.backup.checked_epoch == cluster.epoch:
         return False

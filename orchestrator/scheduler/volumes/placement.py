@@ -1,8 +1,8 @@
-"""Volumes with a home: where their tasks may run, and which nodes have copies.
+"""Volumes with a primary node: where their tasks may run, and which nodes have copies.
 
-A volume with copies or backups has one home (`Volume.home`), and its tasks run only there. So has a volume that was moved. The
-first home is the node with the contents. If there are none, the scheduler chooses it with the first task (`begin`). Later
-`orchestrator.controllers.volumes.primaries` changes it.
+A volume that has copies or backups, or was moved, has one primary node (`Volume.home`), and its tasks run only there. The
+first primary is the node with the contents. If there are none, the scheduler chooses it with the first task (`set_primary`).
+Later `orchestrator.controllers.volumes.primaries` changes it.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Copy:
 
 
 def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", slot: int = 0) -> Iterator[Volume]:
-    """The volumes of a task that have a home, or will have one as soon as a task uses them.
+    """The volumes of a task that have a primary node, or will have one as soon as a task uses them.
 
     With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`."""
     volumes = snapshot.table(kinds.VOLUME)
@@ -76,7 +76,7 @@ def has_slot_volumes(task: TaskSpec) -> bool:
 
 
 def volume_sets(snapshot: Snapshot, service: Service) -> Iterator[list[Volume]]:
-    """The volumes with a home that tasks of the service need together: one set, or one for each slot."""
+    """The volumes with a primary node that tasks of the service need together: one set, or one for each slot."""
     spec = service.spec
     return (list(volumes_with_primary(snapshot, spec.task, spec.name, slot)) for slot in _slots(snapshot, service))
 
@@ -98,12 +98,12 @@ def users_of(snapshot: Snapshot, volume: Volume) -> Iterator[Service]:
 
 
 def is_lost(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the home is down, was removed from the swarm, or no longer has the contents."""
+    """Whether the primary node is down, was removed from the swarm, or no longer has the contents."""
     return has_lost(snapshot.nodes.get(volume.home.node_id), volume)
 
 
 def is_gone(snapshot: Snapshot, volume: Volume) -> bool:
-    """Whether the home is up, but no longer has the contents."""
+    """Whether the primary node is up, but no longer has the contents."""
     node = snapshot.nodes.get(volume.home.node_id)
     return node is not None and node.status.state != NODE_STATE_DOWN and has_lost(node, volume)
 
@@ -117,13 +117,13 @@ def where_lost(snapshot: Snapshot, volume: Volume) -> str:
 
 
 def report_of(node: Node | None, volume: Volume) -> HeldVolume:
-    """What the node says about its contents of the volume. Empty if it says nothing."""
+    """The node's report about its contents of the volume. Empty if there is none."""
     reports = (held for held in (node or Node()).description.volumes if held.volume_id in ("", volume.id))
     return next((held for held in reports if held.name == volume.spec.name), HeldVolume())
 
 
 def copies_of(snapshot: Snapshot, volume: Volume) -> Sequence[Copy]:
-    """All complete copies of a volume outside its home, the newest first. Some of their nodes may be down.
+    """All complete copies of a volume outside its primary node, the newest first. Some of their nodes may be down.
 
     Only nodes that the managers chose count, so no other node can claim a volume."""
     chosen = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} - {volume.home.node_id}
@@ -140,9 +140,9 @@ def newest_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
 
 
 def default_copy(snapshot: Snapshot, volume: Volume, node_id: str = "") -> Copy | None:
-    """The copy that `volume promote` takes without asking which: the newest, or that of this node.
+    """The copy that `volume promote` takes by default: the newest, or that of this node.
 
-    None if the home is not lost, or if anything but the home and the other copies has writes that it lacks."""
+    None if the primary is not lost, or if anything but the primary and the other copies has writes that it lacks."""
     copies = copies_of(snapshot, volume)
     copy = (
         next((each for each in copies if each.node.id == node_id), None) if node_id else newest_copy(snapshot, volume)
@@ -168,7 +168,8 @@ def to_allow_users(snapshot: Snapshot, volume: Volume, node: Node) -> str:
 
 
 def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
-    """Another volume of its services that has no copies: it is on the same home, but not on `node`. Empty if there is none."""
+    """Another volume of its services that has no copies: it is on the same primary, but not on `node`. Empty if there is
+    none."""
     for service in users_of(snapshot, volume):
         for mount in service.spec.task.container.mounts:
             declared = snapshot.table(kinds.VOLUME).by_name(mount.source) or Volume()
@@ -179,7 +180,7 @@ def left_behind(snapshot: Snapshot, volume: Volume, node: Node) -> str:
     return ""
 
 
-def begin(
+def set_primary(
     snapshot: Snapshot,
     volume: Volume,
     node_id: str,
@@ -189,7 +190,7 @@ def begin(
     keeps_own: bool = False,
     given_up: Sequence[Candidate] = (),
 ) -> None:
-    """Makes a node the home, in a generation that no known contents have. `VolumeHome` explains the other arguments."""
+    """Makes a node the primary, in a generation that no known contents have. `VolumeHome` explains the other arguments."""
     known = (each.contents.generation for each in candidates(snapshot, volume.spec.name))
     primary = VolumeHome(
         node_id=node_id,

@@ -4,7 +4,7 @@ A slot that has run with a named volume is bound to that node, because the volum
 their label `swarm.fresh=true` says that an empty one elsewhere will do. Volumes with options, such as NFS, bind nothing, and
 neither do anonymous volumes and directories of the host: the task only prefers the node where its slot ran last.
 
-Nodes report their volumes. So a new slot finds a volume that a removed service left, or that somebody restored.
+Nodes report their volumes. So a new slot finds a volume that a removed service left, or that a user restored.
 They also report volumes whose files are gone, as after a change of the disk. Tasks that use those wait.
 """
 
@@ -26,8 +26,8 @@ from orchestrator.store.states import has_run
 from orchestrator.store.tables import node_name
 from orchestrator.store.task_table import SlotKey, slot_key
 
-OTHERWISE = "; to begin anew elsewhere: "  # between the reason and the command that helps
-ANEW = "; to begin anew: "  # the same if the task stays on its node
+START_ELSEWHERE = "; to start empty elsewhere: "  # between the reason and the command that helps
+START_EMPTY = "; to start empty: "  # the same if the task stays on its node
 _NAMES_ONE = ("node.hostname==", "node.id==")
 
 
@@ -107,17 +107,11 @@ def is_taken(snapshot: Snapshot, task: Task, source: str, node_id: str) -> bool:
     return False
 
 
-def has_one_place(service: Service, name: str) -> bool:
+def has_single_slot(service: Service, name: str) -> bool:
     """Whether the service uses the volume of this name in a single slot."""
     mounts = service.spec.task.container.mounts
     is_per_slot = any(".Task.Slot" in each.source for each in mounts) and all(each.source != name for each in mounts)
     return service.spec.mode.HasField("replicated") and (is_per_slot or service.spec.mode.replicated.replicas <= 1)
-
-
-def is_only_user(snapshot: Snapshot, task: Task, source: str) -> bool:
-    """Whether no other task of the service mounts a volume of the same name. `source`: its name in the spec."""
-    service = snapshot.services.get(task.service_id)
-    return service is not None and has_one_place(service, in_slot(source, task.service_name, task.slot))
 
 
 def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
@@ -133,7 +127,7 @@ def primaries_of(snapshot: Snapshot, service: Service, name: str) -> set[str]:
         ]
         if primary is not None and primary.volume and name in names:
             holders = {node.id for node in snapshot.nodes.with_volume(name)}
-            # The slot may have gone on with its other volumes, or wait for that.
+            # The slot may have continued with its other volumes, or wait for that.
             found |= holders if len(holders) == 1 and primary.volume != name else {primary.node_id}
     return found
 
@@ -165,8 +159,8 @@ def _earlier(snapshot: Snapshot, task: Task) -> Sequence[Task]:
     return [other for key in keys or [slot_key(task)] for other in snapshot.tasks.in_slot(task.service_id, key)]
 
 
-def is_sent_away(node: Node, demand: Demand) -> bool:
-    """Whether a constraint names the node, or another one. So somebody has decided where the task goes on."""
+def is_excluded_by_name(node: Node, demand: Demand) -> bool:
+    """Whether a constraint on the node's name or id excludes it. Then the operator has decided where the task runs."""
     return any(
         constraint.key in ("node.id", "node.hostname") and not constraint.allows(node)
         for constraint in demand.constraints
@@ -176,7 +170,7 @@ def is_sent_away(node: Node, demand: Demand) -> bool:
 def waits_for(node: Node, why: str, volume: str, service: ServiceSpec) -> str:
     """The status of a task that waits for its data. `why` completes a sentence that begins with the node."""
     reason = f"no suitable node: its volume {volume} is on {node_name(node)}, which {why}"
-    return f"{reason}{OTHERWISE}{command_to_move(service, node)}"
+    return f"{reason}{START_ELSEWHERE}{command_to_move(service, node)}"
 
 
 def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> str:
@@ -187,7 +181,7 @@ def why_missing(snapshot: Snapshot, task: Task, spec: TaskSpec, node: Node) -> s
     name = next((name for name in names if name in node.description.missing_volumes), "")
     there = node_name(node)
     return name and (
-        f"no suitable node: its volume {name} {MISSING} {there}{ANEW}swarmctl volume rm --node {there} {name}, "
+        f"no suitable node: its volume {name} {MISSING} {there}{START_EMPTY}swarmctl volume rm --node {there} {name}, "
         f"or with a backup: swarmctl volume restore --node {there} {name} < ARCHIVE"
     )
 

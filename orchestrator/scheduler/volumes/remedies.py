@@ -1,4 +1,4 @@
-"""Says why a task waits for a volume, and names one command for each way out, with what that command continues from."""
+"""Explains why a task waits for a volume, and gives a command for each remedy, with the contents that it continues from."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from orchestrator.scheduler.volumes.contents import (
     on_node,
 )
 from orchestrator.scheduler.volumes.placement import (
+    MISSING,
     default_copy,
     has_slot_volumes,
     is_gone,
@@ -25,33 +26,53 @@ from orchestrator.scheduler.volumes.placement import (
     to_allow_users,
     where_lost,
 )
+from orchestrator.scheduler.volumes.primaries import START_ELSEWHERE, START_EMPTY
 from orchestrator.store import Snapshot, kinds
 from orchestrator.store.tables import node_name
 
-OTHERWISE = "; to go on elsewhere: "  # between the reason and the command that helps
+CONTINUE_ELSEWHERE = "; to continue elsewhere: "  # between the reason and the command that helps
 CHOOSE = "; choose its contents: "  # the same if there is nothing to wait for
 TOGETHER = "; to bring them together: "
-MAX_WAYS = 6
+MAX_REMEDIES = 6
+_ALTERNATIVES = {
+    CONTINUE_ELSEWHERE: "continue elsewhere",
+    START_ELSEWHERE: "continue elsewhere, with an empty or a restored volume",
+    START_EMPTY: "start empty",
+}
 
 
-def way_out(snapshot: Snapshot, volume: Volume) -> str:
-    """The commands that let the services of a lost or conflicting volume go on, the best first."""
+def split_status(task: Task) -> tuple[str, str] | None:
+    """Splits the status of a task that waits for its data into the problem and the advice. None for any other status.
+
+    The store keeps the scheduler's reason only as this text."""
+    for separator in (CHOOSE, TOGETHER, *_ALTERNATIVES):
+        problem, found, commands = task.status.message.removeprefix("no suitable node: ").partition(separator)
+        if found and separator in _ALTERNATIVES:
+            lost = "files" if MISSING in problem else "node"
+            return problem, f"bring the {lost} back. Or {_ALTERNATIVES[separator]}: {commands}"
+        if found:
+            return problem, separator.removeprefix("; ") + commands
+    return None
+
+
+def remedy_commands(snapshot: Snapshot, volume: Volume) -> str:
+    """The commands that let the services of a lost or conflicting volume run again, the best first."""
     name, found = volume.spec.name, best_first(candidates(snapshot, volume.spec.name))
-    ways = [_command(snapshot, volume, each, found) for each in found if each.is_reachable and not each.is_empty]
+    commands = [_command(snapshot, volume, each, found) for each in found if each.is_reachable and not each.is_empty]
     absent = [each for each in found if not each.is_reachable and each.node_id != volume.home.node_id]
     better = "".join(f"; a node that is down has {each}" for each in absent[:1])
     if not any(each.is_reachable and not each.is_own for each in found) and (
-        not ways or (volume.home.node_id and is_lost(snapshot, volume))
+        not commands or (volume.home.node_id and is_lost(snapshot, volume))
     ):
-        ways.append(
+        commands.append(
             f"swarmctl volume restore --restart --node NODE {name} < ARCHIVE, or without a backup: "
             f"swarmctl volume promote --empty --node NODE {name} ({better.removeprefix('; ') or 'no node has a copy'})"
         )
     elif better:
-        ways[0] = f"{ways[0].removesuffix(')')}{better})"
+        commands[0] = f"{commands[0].removesuffix(')')}{better})"
     if found and not volume.home.node_id and all(each.node is None for each in found):
-        ways.append(f"swarmctl volume promote --empty --node NODE {name} (starts empty; the backups stay)")
-    return ", or: ".join(ways[:MAX_WAYS])
+        commands.append(f"swarmctl volume promote --empty --node NODE {name} (starts empty; the backups stay)")
+    return ", or: ".join(commands[:MAX_REMEDIES])
 
 
 def _command(snapshot: Snapshot, volume: Volume, chosen: Candidate, found: Sequence[Candidate]) -> str:
@@ -80,30 +101,34 @@ def volume_named(snapshot: Snapshot, name: str) -> Volume:
 
 def waits_for_choice(snapshot: Snapshot, name: str, conflict: Conflict) -> str:
     """The status of a task whose volume has newer or diverged contents."""
-    return f"no suitable node: its volume {name} {conflict}{CHOOSE}{way_out(snapshot, volume_named(snapshot, name))}"
+    return f"no suitable node: its volume {name} {conflict}{CHOOSE}{remedy_commands(snapshot, volume_named(snapshot, name))}"
 
 
 def why_undecided(snapshot: Snapshot, volumes: Sequence[Volume]) -> str:
-    """Why a task waits although no node is to blame: backups are unknown, or a volume has contents but no home."""
+    """Why a task waits although no node refuses it: backups are unknown, or a volume has contents but no primary."""
     for volume in volumes:
         if has_unknown_backups(snapshot, volume):
             return f"waits until the managers have looked at the backups of its volume {volume.spec.name}"
         if has_primary(volume) and not volume.home.node_id and (problem := undecided(snapshot, volume)):
-            return f"no suitable node: its volume {volume.spec.name} {problem}{CHOOSE}{way_out(snapshot, volume)}"
+            return (
+                f"no suitable node: its volume {volume.spec.name} {problem}{CHOOSE}{remedy_commands(snapshot, volume)}"
+            )
     return ""
 
 
 def undecided(snapshot: Snapshot, volume: Volume) -> str:
-    """Completes a sentence that begins with a volume that has contents but no home. Empty if it has no contents."""
+    """Completes a sentence that begins with a volume that has contents but no primary node. Empty if it has no contents."""
     found = [str(each) for each in candidates(snapshot, volume.spec.name) if not each.is_empty]
-    return f"has no contents that are certainly the newest; there is {' and '.join(found[:MAX_WAYS])}" if found else ""
+    return (
+        f"has no contents that are certainly the newest; there is {' and '.join(found[:MAX_REMEDIES])}" if found else ""
+    )
 
 
 def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]) -> str:
-    """Why the task cannot start at the home of its volumes, whatever the state of that node. Empty if it can."""
+    """Why the task cannot start on the primary node of its volumes, whatever the state of that node. Empty if it can."""
     if gone := next((volume for volume in volumes if is_gone(snapshot, volume)), None):
         reason = f"no suitable node: its volume {gone.spec.name} {where_lost(snapshot, gone)}"
-        return f"{reason}{OTHERWISE}{way_out(snapshot, gone)}"
+        return f"{reason}{CONTINUE_ELSEWHERE}{remedy_commands(snapshot, gone)}"
     primaries = {volume.home.node_id: volume.spec.name for volume in volumes}
     where = [f"{name} on {snapshot.nodes.name_of(node_id)}" for node_id, name in primaries.items()]
     if len(primaries) > 1:
@@ -117,7 +142,8 @@ def why_not_on_primary(snapshot: Snapshot, task: Task, volumes: Sequence[Volume]
 
 
 def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where: Sequence[str]) -> str:
-    """The status of a task whose volumes have different homes. Lost and conflicting ones cannot move, so they come first."""
+    """The status of a task whose volumes have different primaries. Lost and conflicting ones cannot move, so they come
+    first."""
     if lost := next((volume for volume in volumes if is_lost(snapshot, volume)), None):
         return waits_for_primary(snapshot, task, lost, "is not ready")
     for volume in volumes:
@@ -128,27 +154,28 @@ def _why_apart(snapshot: Snapshot, task: Task, volumes: Sequence[Volume], where:
 
 
 def waits_for_primary(snapshot: Snapshot, task: Task, volume: Volume, why: str) -> str:
-    """The status of a task that waits for the home of its volume. `why` completes a sentence that begins with the node."""
+    """The status of a task that waits for the primary node of its volume. `why` completes a sentence that begins with the
+    node."""
     name, primary = volume.spec.name, snapshot.nodes.get(volume.home.node_id)
     there = volume.home.removed.hostname or snapshot.nodes.name_of(volume.home.node_id)
     reason = f"no suitable node: its volume {name} is on {there}, which {why}"
     if primary is not None and primary.status.state == NODE_STATE_READY:
         allow = to_allow(snapshot.services.get(task.service_id) or Service(), primary)
         stay = allow and f" (or, to run there: {allow})"
-        return f"{reason}{OTHERWISE}swarmctl service move {to_move(snapshot, task)} NODE{stay}"
-    return f"{reason}{OTHERWISE}{way_out(snapshot, volume)}"
+        return f"{reason}{CONTINUE_ELSEWHERE}swarmctl service move {to_move(snapshot, task)} NODE{stay}"
+    return f"{reason}{CONTINUE_ELSEWHERE}{remedy_commands(snapshot, volume)}"
 
 
 def stayed_behind(snapshot: Snapshot, task: Task, name: str, holder: Node, here: Node) -> str:
     """The status of a task that would start on `here` with an empty volume, although `holder` has its contents."""
     there, node = reference(snapshot, holder), reference(snapshot, here)
     return (
-        f"no suitable node: its volume {name} is on {there}, but its other data is on {node}{OTHERWISE}"
-        + ", or: ".join(_ways_together(snapshot, task, name, holder, node))
+        f"no suitable node: its volume {name} is on {there}, but its other data is on {node}{CONTINUE_ELSEWHERE}"
+        + ", or: ".join(_reuniting_commands(snapshot, task, name, holder, node))
     )
 
 
-def _ways_together(snapshot: Snapshot, task: Task, name: str, holder: Node, node: str) -> Iterator[str]:
+def _reuniting_commands(snapshot: Snapshot, task: Task, name: str, holder: Node, node: str) -> Iterator[str]:
     if holder.status.state == NODE_STATE_READY:
         yield f"swarmctl service move {to_move(snapshot, task)} {node} (takes the volume along)"
     yield f"swarmctl volume restore --restart --node {node} {name} < ARCHIVE"

@@ -1,4 +1,4 @@
-"""Keeps a new task from writing to a volume while the task that it replaces still stops."""
+"""Keeps a new task from writing to a volume while the task that it replaces is still stopping."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ from orchestrator.scheduler.verdicts import verdicts
 from orchestrator.scheduler.volumes.placement import volumes_with_primary
 from orchestrator.scheduler.volumes.primaries import primary_of
 from orchestrator.store import Snapshot, StoreObject, kinds
-from orchestrator.store.states import finds_no_place, is_serving, is_wanted, needs_old_address
+from orchestrator.store.states import is_serving, is_unplaceable, is_wanted, needs_old_address
 from orchestrator.store.tables import bare_address
 from orchestrator.store.task_table import SlotKey, slot_key
 from tests.simulation.control_plane.deliveries import objects_of_task, volumes_on
@@ -240,7 +240,7 @@ class Rules:
                 assert {task.node_id for task in serving} <= usable, f"slot {slot} runs on a drained or lost node"
                 if paused:
                     continue
-                if finds_no_place(tasks[-1]):
+                if is_unplaceable(tasks[-1]):
                     found = verdicts(snapshot, service, snapshot.revisions[service.revision_id], world.now)
                     primary = primary_of(snapshot, tasks[-1], service.spec.task)
                     if primary is not None and primary.volume:  # only this node will do

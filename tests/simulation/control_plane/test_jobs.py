@@ -368,7 +368,7 @@ def test_a_leader_that_does_not_store_what_it_decided_is_found(monkeypatch: pyte
     [
         # Only the task that is wanted counts, not one that completed while it was being stopped.
         ("_is_done", lambda self, slot: bool(slot.current) and self.has_arrived(slot.newest)),
-        ("most_at_once", lambda self, service: 100),
+        ("max_concurrent", lambda self, service: 100),
     ],
 )
 def test_a_job_that_miscounts_is_found(monkeypatch: pytest.MonkeyPatch, name: str, wrong: Callable[..., Any]) -> None:

@@ -27,7 +27,7 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.controllers.stall_reason import obstacle
+from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.store import Create
 from tests.simulation.control_plane.test_scenarios import current_images, image, status
 from tests.simulation.control_plane.world import World, service_spec
@@ -201,7 +201,7 @@ def test_no_task_stops_for_a_successor_that_lacks_an_address_in_another_network(
     world.run(10)
     world.update_service(other, lambda spec: spec.task.networks.append(NetworkAttachmentConfig(network="small")))
     assert fewest(world, other, 20) == 2
-    assert obstacle(world.snapshot, world.snapshot.services[other], world.now).endswith("has no free address")
+    assert stall_reason(world.snapshot, world.snapshot.services[other], world.now).endswith("has no free address")
 
 
 def test_a_drain_in_a_full_network_keeps_a_task_serving() -> None:
@@ -243,7 +243,7 @@ def test_a_place_that_the_predecessor_leaves_later_is_found() -> None:
 
     world.update_service(web, grow)
     world.run(10)
-    assert obstacle(world.snapshot, world.snapshot.services[web], world.now).startswith("web.1: no suitable node: ")
+    assert stall_reason(world.snapshot, world.snapshot.services[web], world.now).startswith("web.1: no suitable node: ")
     old = world.serving(web)
     world.remove_service(guest)
     world.run(10)
@@ -272,7 +272,7 @@ def test_a_replica_without_a_place_does_not_hold_up_the_others(order: int) -> No
     world.run(60)
     assert current_images(world, web) == {"better": 3, "good": 1}
     assert status(world, web).state == UPDATE_STATE_UPDATING
-    assert "too little memory" in obstacle(world.snapshot, world.snapshot.services[web], world.now)
+    assert "too little memory" in stall_reason(world.snapshot, world.snapshot.services[web], world.now)
 
 
 def test_tasks_that_get_a_place_at_the_same_moment_take_over_in_turn() -> None:

@@ -38,7 +38,6 @@ from swarm.v1.types_pb2 import (
     UpdateStatus,
 )
 
-from orchestrator.allocator import ports
 from orchestrator.api.networks import remove_network
 from orchestrator.store import Create, Remove, Update, copy_of, kinds
 from tests.simulation.control_plane.world import World, service_spec
@@ -568,11 +567,11 @@ def test_round_robin_services_have_no_virtual_ip() -> None:
     assert [task.desired_state for task in world.tasks(web)] != [TASK_STATE_SHUTDOWN]
 
 
-def test_what_one_service_gives_up_reaches_another_that_waits_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_one_service_gives_up_reaches_another_that_waits_for_it() -> None:
     """Where the addresses of a small network, or the open ports, were used up, the next service waited for ever for its virtual
     IP ("no published port is free" for its port), also when others had long given theirs up: nobody looked at it again."""
-    monkeypatch.setattr(ports, "LAST_PORT", ports.FIRST_PORT)
     world = World(26)
+    world.core.rotation.port_range = (30_000, 30_000)
     world.commit("api", [Create(Network(id="small", spec=NetworkSpec(name="small", subnet="10.99.0.0/29")))])
     spec = service_spec(4)
     spec.task.networks.add(network="small")

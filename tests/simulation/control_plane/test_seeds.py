@@ -17,7 +17,6 @@ from swarm.v1.types_pb2 import (
     ServiceSpec,
 )
 
-from orchestrator.scheduler import node_cache
 from orchestrator.store import kinds
 from tests.simulation.control_plane.world import World, service_spec
 
@@ -38,9 +37,9 @@ def draw_needs(rng: random.Random, spec: ServiceSpec, port: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_random_day_keeps_the_rules_and_converges(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_cache, "SMALL", seed % 3 / 2)  # so that services share trees, also on four nodes
-    world = World(seed, nodes=4, crash_rate=0.1, reject_rate=0.02)
+def test_a_random_day_keeps_the_rules_and_converges(seed: int) -> None:
+    small = seed % 3 / 2  # so that services share trees, also on four nodes
+    world = World(seed, nodes=4, crash_rate=0.1, reject_rate=0.02, small=small)
     rng = world.rng
     services: list[str] = []
     cut: set[str] = set()

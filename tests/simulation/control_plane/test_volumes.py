@@ -148,7 +148,7 @@ def test_a_task_waits_for_its_volume_while_the_node_is_drained() -> None:
     world, db, primary = a_database()
     world.set_availability(primary, AVAILABILITY_DRAIN)
     world.run(3600)
-    assert f"its volume data is on {primary}, which is drained; to begin anew elsewhere" in waits(world, db)
+    assert f"its volume data is on {primary}, which is drained; to start empty elsewhere" in waits(world, db)
     world.rules.at_rest(world)
     world.set_availability(primary, AVAILABILITY_ACTIVE)
     world.run(60)
@@ -257,7 +257,7 @@ def restart_without(world: World, service_id: str, node_id: str, *names: str) ->
 def test_a_task_waits_while_its_node_misses_its_volume() -> None:
     world, db, primary = a_database()
     restart_without(world, db, primary, "data")
-    assert f"its volume data is missing on {primary}; to begin anew: swarmctl volume rm --node {primary}" in waits(
+    assert f"its volume data is missing on {primary}; to start empty: swarmctl volume rm --node {primary}" in waits(
         world, db
     )
     report_missing(world, primary)  # the files are back, or somebody gave them up

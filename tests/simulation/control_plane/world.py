@@ -60,6 +60,7 @@ from swarm.v1.types_pb2 import (
 from orchestrator.api import generic
 from orchestrator.api.services import changes as services
 from orchestrator.controllers import ControlCore
+from orchestrator.scheduler.node_cache import SMALL, NodeCache
 from orchestrator.store import (
     Change,
     Create,
@@ -101,7 +102,10 @@ class Agent:
 
 
 class World:
-    def __init__(self, seed: int, *, nodes: int = 4, crash_rate: float = 0.0, reject_rate: float = 0.0) -> None:
+    def __init__(
+        self, seed: int, *, nodes: int = 4, crash_rate: float = 0.0, reject_rate: float = 0.0, small: float = SMALL
+    ) -> None:
+        self.small = small
         self.rng = random.Random(seed)
         self.clock = ManualClock()
         self.store = Store()
@@ -120,7 +124,7 @@ class World:
         _, self.watch = self.store.watch(loop=cast("Any", NoLoop()))
         self.job_seconds = (0.1, 10.0)  # how long a task of a job takes
         self.completions: Counter[tuple[str, int, int | str]] = Counter()  # by service, run, and slot or node
-        self.core = ControlCore(self.new_id)
+        self.core = ControlCore(self.new_id, node_cache=NodeCache(self.small))
         self.core.touch_all(self.snapshot)
         self.wake_scheduled = float("inf")
         spec = ClusterSpec(name="default", task_history_limit=3)
@@ -224,7 +228,7 @@ class World:
         """The leader is gone with all that it remembered; the new one's clock is `behind` seconds behind."""
         self.clock.now -= behind
         self.queue = [(at - behind, sequence, action) for at, sequence, action in self.queue]
-        self.core = ControlCore(self.new_id)
+        self.core = ControlCore(self.new_id, node_cache=NodeCache(self.small))
         self.core.touch_all(self.snapshot)
         self.wake_scheduled = float("inf")
         self.after(0.0, self.deliver)

@@ -33,8 +33,8 @@ from swarm.v1.types_pb2 import (
     TaskStatus,
 )
 
-from orchestrator.allocator import Rotation, ports, step
-from orchestrator.allocator.ports import FIRST_PORT, LAST_PORT
+from orchestrator.allocator import Rotation, step
+from orchestrator.allocator.rotation import FIRST_PORT, LAST_PORT
 from orchestrator.store import Change, Create, SetDesiredState, SetTaskStatus, Snapshot, Update, copy_of, kinds
 from orchestrator.store.tables import NetworkTable
 
@@ -218,11 +218,9 @@ def test_a_new_leader_looks_at_many_chosen_ports_in_no_time() -> None:
     assert time.process_time() - began < 1
 
 
-def test_a_chosen_port_is_none_of_the_swarms_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_chosen_port_is_none_of_the_swarms_own() -> None:
     assert not any(FIRST_PORT <= number <= LAST_PORT for _, number in SWARM_PORTS)
-    monkeypatch.setattr(ports, "FIRST_PORT", 2377)
-    monkeypatch.setattr(ports, "LAST_PORT", 2379)
-    snap, _ = allocate(snapshot(*BASE, *service("web", PortConfig(target_port=80))))
+    snap, _ = allocate(snapshot(*BASE, *service("web", PortConfig(target_port=80))), Rotation(port_range=(2377, 2379)))
     assert [port.published_port for port in snap.services["web"].published_ports] == [2379]
 
 

@@ -27,14 +27,14 @@ def ask(snap: Snapshot, *requests: AttachmentRequest) -> Snapshot:
 
 
 def answers(snap: Snapshot) -> list[str]:
-    return [answer.error or answer.attachment.address for answer in snap.nodes["n1"].attachments]
+    return [result.error or result.attachment.address for result in snap.nodes["n1"].attachments]
 
 
 def test_a_container_keeps_its_address_as_long_as_its_node_asks_for_it() -> None:
     snap, _ = allocate(cluster(request("web")))
-    (answer,) = snap.nodes["n1"].attachments
-    assert (answer.attachment.network_id, answer.attachment.address) == ("open", "10.7.0.2/29")
-    assert answer.attachment.mac == "02:42:0a:07:00:02" and list(answer.attachment.aliases) == ["web", "alias"]
+    (result,) = snap.nodes["n1"].attachments
+    assert (result.attachment.network_id, result.attachment.address) == ("open", "10.7.0.2/29")
+    assert result.attachment.mac == "02:42:0a:07:00:02" and list(result.attachment.aliases) == ["web", "alias"]
     assert not allocate(snap)[1]
     snap = ask(snap, request("db"), request("web"))
     assert answers(snap) == ["10.7.0.3/29", "10.7.0.2/29"]

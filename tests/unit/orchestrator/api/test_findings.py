@@ -92,7 +92,7 @@ async def test_a_lost_manager_says_whether_the_quorum_is_at_risk(api: Api) -> No
     assert problem.startswith("is not reachable: 2 of 3 managers are left") and "if another manager fails" in problem
     (problem,) = lost(1, of=5)
     assert "if another manager fails" not in problem
-    assert all(problem.endswith("until another one is back, nobody can change the swarm") for problem in lost(2, of=3))
+    assert all(problem.endswith("until another one is back, the swarm cannot be changed") for problem in lost(2, of=3))
 
 
 async def test_services_say_why_tasks_are_missing(api: Api) -> None:

@@ -29,7 +29,6 @@ from swarm.v1.types_pb2 import (
 
 from orchestrator.consensus import Committed
 from orchestrator.controllers import ControlLoop
-from orchestrator.controllers import loop as loop_module
 from orchestrator.store import Create, SetTaskStatus, Snapshot, Store, Transactions, Update, copy_of
 from tests.support.consensus import LocalConsensus
 
@@ -46,6 +45,7 @@ class Bench:
             clock=SystemClock(),
             new_id=id_source(random.Random(1)),
             observer=lambda changes, _: self.rounds.append(changes),
+            retry_delay=0.0,
         )
 
     @asynccontextmanager
@@ -206,8 +206,7 @@ async def test_a_resync_looks_at_everything() -> None:
         await bench.until(assigned(3))
 
 
-async def test_a_busy_log_does_not_end_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop_module, "PAUSE", 0.0)
+async def test_a_busy_log_does_not_end_the_loop() -> None:
     bench = Bench()
     propose = bench.log.propose
     refused: list[SwarmError] = [Unavailable("too busy, nothing was written"), ResourceExhausted("the disk is full")]

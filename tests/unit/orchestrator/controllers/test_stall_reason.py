@@ -1,4 +1,4 @@
-"""Why a service makes no headway."""
+"""Why a service is stalled."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.controllers.stall_reason import obstacle, reason_of
+from orchestrator.controllers.stall_reason import reason_of, stall_reason
 from tests.unit.orchestrator.controllers.test_progress import (
     FAILED,
     NOW,
@@ -32,7 +32,7 @@ def saying(made: types.Task, message: str = "", error: str = "") -> types.Task:
 def found(*objects: Any, **fields: Any) -> str:
     subject = service()
     subject.MergeFrom(types.Service(**fields))
-    return obstacle(snapshot(subject, node("n1", name="n1"), *objects), subject, NOW)
+    return stall_reason(snapshot(subject, node("n1", name="n1"), *objects), subject, NOW)
 
 
 @pytest.mark.parametrize(

@@ -210,7 +210,7 @@ def test_an_update_that_finds_no_node_is_a_problem_although_the_old_task_runs() 
     new.status.message = "no suitable node: 3 nodes use the host port already"
     (found,) = of_service(updated, old, new)
     assert found.severity == "warning"
-    assert found.problem == f"cannot go on with its update (1 of 1 running): db.1: {new.status.message}"
+    assert found.problem == f"cannot continue its update (1 of 1 running): db.1: {new.status.message}"
 
 
 def test_tasks_that_run_for_a_while_and_fail_again_are_named_although_one_runs() -> None:
@@ -252,7 +252,7 @@ def test_the_node_is_not_asked_back_if_only_its_files_are_missing() -> None:
     waiting, db, primary = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows"), node("m2")
     primary.description.missing_volumes.append("rows")
     plain = why_missing(swarm(), waiting, db.spec.task, primary)
-    for waiting.status.message in (plain, "its volume rows is missing on m2; to go on elsewhere: swarmctl volume"):
+    for waiting.status.message in (plain, "its volume rows is missing on m2; to continue elsewhere: swarmctl volume"):
         (found,) = of_service(db, waiting)
         assert found.problem == "waits for its data (0 of 1 running): its volume rows is missing on m2"
         assert found.advice.startswith("bring the files back. Or ")
@@ -289,3 +289,13 @@ def test_a_database_that_left_its_data_on_another_node_is_named() -> None:
     assert not of_service(service(), before, now)  # it has no volume
     now.node_id = "m2"
     assert not of_service(service(volume="rows"), before, now)
+
+
+@pytest.mark.parametrize(("previous", "kinds"), [("", ["rolled-back"]), ("the revision that the user left", [])])
+def test_only_an_automatic_rollback_is_a_finding(previous: str, kinds: list[str]) -> None:
+    db = service()
+    db.previous_revision_id = previous
+    db.update_status.state = types.UPDATE_STATE_ROLLBACK_COMPLETED
+    db.update_status.message = "rolled back: 1 failed, first db.1: exit code 3"
+    db.update_status.completed_at.CopyFrom(timestamp(NOW - 60))
+    assert [found.kind for found in of_service(db, task("t1", types.TASK_STATE_RUNNING, ran=60))] == kinds

@@ -46,7 +46,7 @@ def test_a_lost_home_is_critical_and_the_way_out_is_named() -> None:
     (lost,) = found(node("w1", down=True), node("w2", copied=90), volume())
     assert (lost.severity, lost.kind, lost.problem) == ("critical", "home-lost", "is on w1, which is down")
     assert lost.advice == (
-        "bring the node back. Or go on elsewhere: swarmctl volume promote rows (continues from the copy of "
+        "bring the node back. Or continue elsewhere: swarmctl volume promote rows (continues from the copy of "
         "2023-11-14 22:11 UTC on w2)"
     )
     (lost,) = found(node("w1", down=True), node("w2"), volume(failover=True))
@@ -83,7 +83,7 @@ def test_it_is_said_for_a_day_that_a_copy_is_in_use() -> None:
     used = volume()
     used.home.contents_at.CopyFrom(timestamp(NOW - 3700))
     (copy,) = found(node("w1"), node("w2", copied=90), used)
-    assert copy.problem.startswith("went on with its contents of 2023-11-14 21:11 UTC on w1") and copy.note
+    assert copy.problem.startswith("continued with its contents of 2023-11-14 21:11 UTC on w1") and copy.note
 
 
 def test_the_advice_knows_whether_the_lost_node_is_back() -> None:

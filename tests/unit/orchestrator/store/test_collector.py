@@ -12,7 +12,7 @@ import pytest
 from swarm.v1.types_pb2 import Task
 
 from orchestrator.store import Create, Snapshot
-from orchestrator.store.collector import paused, relieve
+from orchestrator.store.collector import exempt_store, paused
 
 
 @pytest.fixture(autouse=True)
@@ -30,7 +30,7 @@ def with_tasks(count: int) -> Snapshot:
 
 
 def test_the_work_of_the_collector_does_not_grow_with_the_store() -> None:
-    relieve()
+    exempt_store()
     snapshot = with_tasks(20_000)
     gc.collect()
     gc.collect()
@@ -41,7 +41,7 @@ def test_a_cycle_that_lived_through_many_writes_is_freed_with_its_snapshot() -> 
     class Call:
         pass
 
-    relieve()
+    exempt_store()
     call = Call()
     call.itself, call.snapshot = call, with_tasks(5_000)
     gc.collect(0)
@@ -81,7 +81,7 @@ def test_a_collection_does_not_disturb_a_thread_that_fills_a_tuple() -> None:
                 sizes.append(size)
         return switch_threads if len(sizes) < 16 else None
 
-    relieve()
+    exempt_store()
     sizes, tracing = [10], sys.gettrace()
     with ThreadPoolExecutor() as threads:
         filling = threads.submit(lambda: tuple(items()))

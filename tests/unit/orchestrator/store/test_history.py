@@ -100,17 +100,14 @@ async def test_another_member_has_the_same_history_from_a_snapshot_and_the_later
     assert [event.index for event in bench.events()] == [1, 2, 3]
 
 
-async def test_frequent_events_do_not_displace_rare_ones(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history, "MAX_EVENTS", 3)
+async def test_frequent_events_do_not_displace_rare_ones(bench: Bench) -> None:
     await bench.commit([Create(network("rare"))])
-    for number in range(5):
-        await bench.commit(
-            [], events=[types.Event(type="task", action=f"exec_start: {number}", attributes={"name": "x"})]
-        )
-    assert bench.told() == ["network create rare", *(f"task exec_start: {number} x" for number in (2, 3, 4))]
+    actions = [f"exec_start: {number}" for number in range(history.MAX_EVENTS + 2)]
+    await bench.commit([], events=[types.Event(type="task", action=each, attributes={"name": "x"}) for each in actions])
+    assert bench.told() == ["network create rare", *(f"task {action} x" for action in actions[2:])]
 
 
 async def test_who_waits_for_news_is_woken_by_entries_without_changes(bench: Bench) -> None:
-    with bench.store.history.news() as news:
+    with bench.store.history.updates() as updates:
         await bench.commit([], events=[types.Event(type="node", action="update")])
-        await asyncio.wait_for(news.wait(), 20)
+        await asyncio.wait_for(updates.wait(), 20)

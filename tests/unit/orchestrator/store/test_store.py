@@ -36,14 +36,13 @@ from orchestrator.store import (
     merge_changes,
     split_changes,
 )
-from orchestrator.store import store as store_module
 from tests.support.consensus import LocalConsensus
 from tests.unit.orchestrator.store.build import network, node, service, task
 
 
 class Bench:
-    def __init__(self) -> None:
-        self.store = Store()
+    def __init__(self, **limits: int) -> None:
+        self.store = Store(**limits)
         self.log = LocalConsensus(self.store)
         self.clock = ManualClock()
         self.transactions = Transactions(self.log, self.store, proposer="m1", clock=self.clock)
@@ -127,16 +126,16 @@ async def test_a_failed_request_may_be_repeated(bench: Bench) -> None:
     assert not (await bench.commit([Create(service("b", "web"))], request_id="r1")).replayed
 
 
-async def test_requests_are_forgotten_by_index(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_module, "REQUEST_WINDOW", 3)
+async def test_requests_are_forgotten_by_index() -> None:
+    bench = Bench(request_window=3)
     await bench.commit([Create(service("a"))], request_id="r1")
     for _ in range(3):
         assert (await bench.commit([], request_id="r1")).replayed
     assert not (await bench.commit([], request_id="r1")).replayed
 
 
-async def test_requests_are_forgotten_by_count(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_module, "MAX_REQUESTS", 2)
+async def test_requests_are_forgotten_by_count() -> None:
+    bench = Bench(max_requests=2)
     for name in "abc":
         await bench.commit([Create(service(name))], request_id=name)
     assert not (await bench.commit([], request_id="a")).replayed

@@ -15,7 +15,7 @@ from orchestrator.controllers.volumes.primaries import decide_primary
 from orchestrator.findings.volumes import volume_findings
 from orchestrator.scheduler.volumes.admission import admit
 from orchestrator.scheduler.volumes.primaries import primary_of
-from orchestrator.scheduler.volumes.remedies import way_out, why_not_on_primary
+from orchestrator.scheduler.volumes.remedies import remedy_commands, why_not_on_primary
 from orchestrator.store import Change, Create, Snapshot, Update, features, kinds
 
 
@@ -245,7 +245,7 @@ def test_no_way_out_leads_to_a_node_that_constraints_forbid() -> None:
     pinned.spec.task.placement.constraints.append("node.id != n3")
     lost = node(1, down=True), node(3, copy_at=1060), pinned, volume()
     assert promote(world(*lost, node(2, copy_at=1000))) == "n2"
-    assert way_out(world(*lost), volume()).startswith(f"{allow} && swarmctl volume promote data")
+    assert remedy_commands(world(*lost), volume()).startswith(f"{allow} && swarmctl volume promote data")
     with pytest.raises(FailedPrecondition, match=allow):
         promote(world(*lost))
     with pytest.raises(FailedPrecondition, match=allow):

@@ -90,6 +90,6 @@ def test_a_command_stays_in_one_line(columns: int) -> None:
         "swarmctl volume restore --restart --node NODE data < ARCHIVE",
         "swarmctl volume promote --empty data",
     )
-    advice = f"bring the node back. Or go on elsewhere: {first}, or without a backup: {second} (no node has a copy)"
+    advice = f"bring the node back. Or continue elsewhere: {first}, or without a backup: {second} (no node has a copy)"
     text = "\n".join(status_lines(GetStatusResponse(findings=[Finding(advice=advice)]), columns))
     assert first in text and second in text

@@ -91,7 +91,7 @@ async def test_the_table_follows_the_swarm_and_leads_to_tasks_and_back(managers:
         await screen.sees(lambda: screen.names() == ["manager", "node"])
         await screen.pilot.press("down")
         detail = screen.pilot.app.query_one("#detail", Static)
-        await screen.sees(lambda: "look whether swarmd runs there" in str(detail.render()))
+        await screen.sees(lambda: "check that swarmd runs there" in str(detail.render()))
 
 
 async def test_lines_are_sorted_and_filtered(managers: ServedApi) -> None:
