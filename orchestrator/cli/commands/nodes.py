@@ -15,10 +15,11 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
-from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell, InspectOptions, SwarmListOptions
+from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.pretty import node_lines
+from orchestrator.cli.formatting.rows import manager_statuses, name_of, node_row
 from orchestrator.cli.invocation import (
     FilterFlag,
     Nodes,
@@ -27,10 +28,10 @@ from orchestrator.cli.invocation import (
     inspect_each,
     listed,
     reading,
-    retry_conflicts,
     session,
 )
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.objects import SELF, change_node, resolve_self, self_id
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
 
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 COLUMNS = ("ID", "HOSTNAME", "STATUS", "AVAILABILITY", "MANAGER STATUS", "ENGINE VERSION", "ADDRESS")
-SELF = "self"
 DEMOTION = 30.0  # seconds to wait until a demoted manager is a worker
 LOOK_PERIOD = 0.2
 _AVAILABILITIES = {
@@ -51,7 +51,6 @@ _AVAILABILITIES = {
     "drain": types.AVAILABILITY_DRAIN,
 }
 _ROLES = {"worker": types.NODE_ROLE_WORKER, "manager": types.NODE_ROLE_MANAGER}
-_STATUS_STYLES = {types.NODE_STATE_READY: "green", types.NODE_STATE_DOWN: "red"}
 
 
 @takes(SwarmListOptions)
@@ -94,51 +93,13 @@ def left_behind(nodes: Sequence[types.Node]) -> Iterable[str]:
         yield f"Node {name_of(node)} {node.id}: {why}; `swarmctl node rm {node.id}` takes it off the list."
 
 
-def manager_statuses(answer: control.ListNodesResponse) -> dict[str, str]:
-    """By node id: Leader, Reachable or Unreachable."""
-    found = {member.node_id: "Reachable" if member.reachable else "Unreachable" for member in answer.members}
-    found.update({member.node_id: "Leader" for member in answer.members if member.leader})
-    if answer.leader_id:
-        found[answer.leader_id] = "Leader"
-    return found
-
-
-def node_row(node: types.Node, manager_status: str, here: str) -> list[str | Cell]:
-    """A line of `node ls`; `here` is the id of the node that answered."""
-    state = words.enum_word(types.NodeState.DESCRIPTOR, node.status.state).capitalize() or "Unknown"
-    availability = words.enum_word(types.Availability.DESCRIPTOR, node.spec.availability).capitalize() or "Active"
-    mark = "*" if node.id == here else " "
-    return [
-        Cell(f"{node.id} {mark}", short=f"{words.short_id(node.id)} {mark}", value=node.id),
-        Cell(name_of(node), "bold"),
-        Cell(state, _STATUS_STYLES.get(node.status.state, "yellow")),
-        Cell(availability, "" if availability == "Active" else "yellow"),
-        Cell(manager_status, {"Leader": "bold green", "Unreachable": "red"}.get(manager_status, "")),
-        node.description.engine_version,
-        node.description.address,
-    ]
-
-
-def name_of(node: types.Node) -> str:
-    return node.spec.name or node.description.hostname
-
-
-def self_id(managers: Caller[ControlStub]) -> str:
-    """The node that answers us."""
-    return managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).node_id
-
-
-def _resolve_self(managers: Caller[ControlStub], reference: str) -> str:
-    return self_id(managers) if reference == SELF else reference
-
-
 @takes(InspectOptions)
 def inspect(context: typer.Context, nodes: Nodes, *, options: InspectOptions) -> None:
     """Show nodes in full; `self` is the node that answers."""
     managers = reading(context, options.stale)
 
     def get(reference: str) -> types.Node:
-        wanted = control.GetRequest(reference=_resolve_self(managers, reference))
+        wanted = control.GetRequest(reference=resolve_self(managers, reference))
         return managers.call(lambda stub: stub.GetNode, wanted).node
 
     # The status of a manager is not part of the node. The list of nodes has it for all managers.
@@ -174,7 +135,7 @@ def ps(
     managers = reading(context, options.stale)
     chosen = []
     for reference in nodes or [SELF]:
-        request = control.GetRequest(reference=_resolve_self(managers, reference))
+        request = control.GetRequest(reference=resolve_self(managers, reference))
         node = managers.call(lambda stub: stub.GetNode, request).node
         chosen.append(control.Filter(key="node", value=node.id))
     print_tasks(managers, [*chosen, *wanted], options)
@@ -233,19 +194,6 @@ def _word(text: str | None, known: Mapping[str, T], where: str) -> T | None:
     if text is not None and text not in known:
         raise InvalidArgument(f"{where} {text!r} is not known; write one of {', '.join(known)}")
     return None if text is None else known[text]
-
-
-def change_node(managers: Caller[ControlStub], reference: str, change: Callable[[types.NodeSpec], None]) -> types.Node:
-    """Reads a node, changes its spec and writes it with the version read."""
-    reference = _resolve_self(managers, reference)
-
-    def attempt() -> types.Node:
-        read = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
-        request = control.UpdateNodeRequest(reference=read.id, spec=read.spec, version=read.meta.version)
-        change(request.spec)
-        return managers.call(lambda stub: stub.UpdateNode, request).node
-
-    return retry_conflicts(attempt)
 
 
 def promote(context: typer.Context, nodes: Nodes) -> None:
@@ -328,7 +276,7 @@ def rm(
     managers = session(context).control()
 
     def remove(reference: str) -> None:
-        request = control.RemoveNodeRequest(reference=_resolve_self(managers, reference), force=force)
+        request = control.RemoveNodeRequest(reference=resolve_self(managers, reference), force=force)
         answer = managers.call(lambda stub: stub.RemoveNode, request)
         output.line(reference)
         show_warnings(answer.warnings)

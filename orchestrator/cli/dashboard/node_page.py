@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.nodes import name_of
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, tag
 from orchestrator.cli.dashboard.overview import cells, node_words
 from orchestrator.cli.dashboard.reading import NodeDetails
 from orchestrator.cli.dashboard.service_page import ONLY_VIEWING, form
 from orchestrator.cli.dashboard.usage import meters
 from orchestrator.cli.formatting import words
+from orchestrator.cli.formatting.rows import name_of
 
 
 def node_page(details: NodeDetails) -> Page:

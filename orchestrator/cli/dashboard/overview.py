@@ -12,7 +12,6 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
-from orchestrator.cli.commands.nodes import name_of
 from orchestrator.cli.dashboard.curve import Curves
 from orchestrator.cli.dashboard.health import BAD, DONE, GOOD, WAIT, Look, look
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag
@@ -20,6 +19,7 @@ from orchestrator.cli.dashboard.paths import node_path, service_path
 from orchestrator.cli.dashboard.reading import Cluster, NamedTask, by_node
 from orchestrator.cli.dashboard.usage import Use, meters
 from orchestrator.cli.formatting import words
+from orchestrator.cli.formatting.rows import name_of
 from orchestrator.cli.formatting.task_words import problem_of
 
 ROOMY = 16  # nodes with at most this many tasks show their names; the others only their signs

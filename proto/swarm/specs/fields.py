@@ -5,7 +5,6 @@ from __future__ import annotations
 import csv
 import io
 import re
-import shlex
 from collections.abc import Iterable, Mapping
 
 from swarm.errors import InvalidArgument
@@ -105,14 +104,6 @@ def environment_file(text: str, path: str) -> list[str]:
     kept = [line for line in lines if line and not line.startswith("#")]
     environment(kept, {}, f"--env-file {path}:")  # only checks the lines; an error names the file
     return kept
-
-
-def shell_words(text: str, where: str) -> list[str]:
-    """Splits a text into words like a shell."""
-    try:
-        return shlex.split(text)
-    except ValueError as error:
-        raise InvalidArgument(f"{where} {text!r} cannot be split into words: {str(error).lower()}") from error
 
 
 def mount(text: str, where: str = "--mount") -> types.Mount:

@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 
 from swarm.errors import InvalidArgument
 from swarm.specs.checks import check_count, refuse
+from swarm.specs.fields import assignments, labels
 from swarm.specs.values import Check, Text
 from swarm.v1.types_pb2 import ServiceSpec
 
@@ -246,8 +247,6 @@ class Pairs(Several):
         self._check, self._values_needed, self._lines = check, values_needed, lines
 
     def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
-        from swarm.specs.fields import assignments, labels
-
         parse = assignments if self._values_needed else labels
         for key in given.get(self.rm) or ():
             getattr(self.owner(spec), self._name).pop(key, None)

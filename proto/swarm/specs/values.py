@@ -5,6 +5,7 @@ A setting (`swarm.specs.setting`) combines one of these types with a field of th
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -45,9 +46,10 @@ class Words(Text):
     """A command, written like in a shell."""
 
     def parse(self, text: str, where: str) -> list[str]:
-        from swarm.specs.fields import shell_words
-
-        return shell_words(text, where)
+        try:
+            return shlex.split(text)
+        except ValueError as error:
+            raise InvalidArgument(f"{where} {text!r} cannot be split into words: {str(error).lower()}") from error
 
     def check(self, field: str, value: Any) -> None:
         check_count(field, len(value), MAX_WORDS)

@@ -5,18 +5,16 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated, Any, TextIO
+from typing import TYPE_CHECKING, Annotated, TextIO
 
 import typer
-from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import rfc3339_fixed, seconds_of, timestamp
-from swarm.errors import InvalidArgument, Unavailable
+from swarm.clock import rfc3339_fixed
+from swarm.errors import Unavailable
 from swarm.escaping import visible, visible_output
-from swarm.log_lines import Line, Source, lines_of
-from swarm.specs.quantities import count, duration
+from swarm.log_lines import Line, Source
+from swarm.specs.quantities import count
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2
 
@@ -26,9 +24,11 @@ from orchestrator.cli.container_host import OnNode, container_named
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.objects import resumed_logs
+from orchestrator.cli.times import moment
 
 if TYPE_CHECKING:
-    from orchestrator.client.caller import Caller
+    pass
 
 _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours; each task gets the next one
 
@@ -117,46 +117,6 @@ def _request(options: LogFlags) -> control.ServiceLogsRequest:
         since=moment(options.since, "--since", now),
         until=moment(options.until, "--until", now),
     )
-
-
-def resumed_logs(
-    caller: Caller[Any],
-    request: control.ServiceLogsRequest | node_pb2.TaskLogsRequest,
-    method: Callable[[Any], Any] = lambda stub: stub.ServiceLogs,
-) -> Iterator[Line]:
-    """The lines that the request asks for. After a lost connection, it continues behind the last line."""
-    request.in_runs = True
-    last = 0
-    records: Iterator[control.LogRecord] = caller.stream(method, lambda: request)
-    for record in records:
-        lines = lines_of(record)
-        last = max(last, lines[-1].at)
-        if last:
-            request.tail = -1
-            request.since.FromNanoseconds(last + 1)
-        yield from lines
-
-
-def moment(text: str | None, where: str, now: float) -> Timestamp | None:
-    """A time (RFC 3339, or seconds since the epoch), or how long ago. Raises InvalidArgument."""
-    if text is None:
-        return None
-    try:
-        return timestamp(float(text))
-    except ValueError:
-        pass
-    try:
-        found = datetime.fromisoformat(text)
-        return timestamp((found if found.tzinfo else found.astimezone()).astimezone(UTC).timestamp())
-    except (ValueError, OverflowError):
-        pass
-    try:
-        span = duration(text, where)
-    except InvalidArgument as error:
-        raise InvalidArgument(
-            f"{where} {text!r} is neither a time nor an age: write 2026-01-31T12:00:00Z or 10m"
-        ) from error
-    return timestamp(now - seconds_of(span))
 
 
 class Printer:

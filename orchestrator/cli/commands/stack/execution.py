@@ -13,8 +13,8 @@ from swarm.packing import packed, unpacked
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.service.changes import change_service
 from orchestrator.cli.formatting import output
+from orchestrator.cli.objects import change_service
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, show_warnings
 from orchestrator.stacks.plan import Create, Release, Remove, Step, Update, merged
 

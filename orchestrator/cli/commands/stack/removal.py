@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from swarm.errors import SwarmError
 
-from orchestrator.cli.commands.service.listing import wait_until_gone
 from orchestrator.cli.commands.stack.execution import remove
 from orchestrator.cli.commands.stack.present import of_stack, read_present, read_services
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import for_each, session
+from orchestrator.cli.objects import wait_until_gone
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import Remove, removals
 

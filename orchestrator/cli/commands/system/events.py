@@ -12,11 +12,12 @@ import typer
 from swarm.v1 import overview_pb2 as overview
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.service.logs import moment
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.messages import UserKeys
+from orchestrator.cli.formatting.rows import short_line
 from orchestrator.cli.invocation import filters, session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.times import moment
 
 
 @dataclass
@@ -79,29 +80,6 @@ def docker_line(event: types.Event) -> str:
     attributes = ", ".join(f"{key}={value}" for key, value in sorted(event.attributes.items()))
     return (
         f"{local:%Y-%m-%dT%H:%M:%S}.{event.at.nanos:09d}{offset} {event.type} {event.action} {event.id} ({attributes})"
-    )
-
-
-def short_line(event: types.Event) -> str:
-    """For people: `12-17 12:00:00  service web update (replicas 1 → 3)`."""
-    attributes = dict(event.attributes)
-    name = attributes.pop("name", event.id)
-    local = datetime.fromtimestamp(event.at.seconds)
-    if event.type == "task":
-        attributes.pop("service", None)
-        name = f"{name} on {attributes.pop('node')}" if attributes.get("node") else name
-    details = [attributes.pop(name) for name in ("error", "reason") if name in attributes]
-    if details:
-        attributes.pop("exitCode", None)  # the error mentions it
-    for key, value in sorted(attributes.items()):
-        what, _, age = key.rpartition(".")
-        if age == "new":
-            old = attributes.get(f"{what}.old")
-            details.append(f"{what} {old} → {value}" if old else f"{what} {value}")
-        elif age != "old" or f"{what}.new" not in attributes:
-            details.append(f"{key} {value}")
-    return f"{local:%m-%d %H:%M:%S}  {event.type} {name}: {event.action}" + (
-        f" ({', '.join(details)})" if details else ""
     )
 
 

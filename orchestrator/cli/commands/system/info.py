@@ -11,9 +11,9 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
-from orchestrator.cli.commands.nodes import name_of
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
+from orchestrator.cli.formatting.rows import name_of
 from orchestrator.cli.invocation import listed, session
 from orchestrator.client.session import Session
 

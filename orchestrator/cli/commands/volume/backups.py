@@ -20,7 +20,6 @@ from swarm.specs.volumes import binds, has_lost
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.service.logs import moment
 from orchestrator.cli.commands.volume.copies import confirm_off, promoted
 from orchestrator.cli.commands.volume.volumes import Name, Node, summary_of
 from orchestrator.cli.formatting import output, words
@@ -30,6 +29,7 @@ from orchestrator.cli.generic import PlainCommands
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress import wait
+from orchestrator.cli.times import moment
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

@@ -10,7 +10,7 @@ import pytest
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import main
-from orchestrator.cli.commands.system.events import short_line
+from orchestrator.cli.formatting.rows import short_line
 from orchestrator.store import Create, Update, copy_of
 from tests.unit.orchestrator.api.support import ServedApi, web
 

@@ -1,0 +1,114 @@
+"""Nodes, services and events as table rows and lines. Commands, `swarmctl watch` and the dashboard share them."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from swarm.specs import ports
+from swarm.specs.modes import is_job, mode_name
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.formatting import words
+from orchestrator.cli.formatting.output import Cell
+
+_STATUS_STYLES = {types.NODE_STATE_READY: "green", types.NODE_STATE_DOWN: "red"}
+_PAUSED = {types.UPDATE_STATE_PAUSED: "update", types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback"}
+
+
+def manager_statuses(answer: control.ListNodesResponse) -> dict[str, str]:
+    """By node id: Leader, Reachable or Unreachable."""
+    found = {member.node_id: "Reachable" if member.reachable else "Unreachable" for member in answer.members}
+    found.update({member.node_id: "Leader" for member in answer.members if member.leader})
+    if answer.leader_id:
+        found[answer.leader_id] = "Leader"
+    return found
+
+
+def node_row(node: types.Node, manager_status: str, here: str) -> list[str | Cell]:
+    """A line of `node ls`; `here` is the id of the node that answered."""
+    state = words.enum_word(types.NodeState.DESCRIPTOR, node.status.state).capitalize() or "Unknown"
+    availability = words.enum_word(types.Availability.DESCRIPTOR, node.spec.availability).capitalize() or "Active"
+    mark = "*" if node.id == here else " "
+    return [
+        Cell(f"{node.id} {mark}", short=f"{words.short_id(node.id)} {mark}", value=node.id),
+        Cell(name_of(node), "bold"),
+        Cell(state, _STATUS_STYLES.get(node.status.state, "yellow")),
+        Cell(availability, "" if availability == "Active" else "yellow"),
+        Cell(manager_status, {"Leader": "bold green", "Unreachable": "red"}.get(manager_status, "")),
+        node.description.engine_version,
+        node.description.address,
+    ]
+
+
+def name_of(node: types.Node) -> str:
+    return node.spec.name or node.description.hostname
+
+
+def service_row(summary: control.ServiceSummary, whole: bool) -> list[str | Cell]:
+    """A line of `service ls`."""
+    service = summary.service
+    all_run = summary.running + summary.completed >= summary.desired and summary.healthy >= summary.running
+    style = "green" if all_run else "yellow" if summary.running else "red"
+    return [
+        words.short_id(service.id, whole),
+        Cell(service.spec.name, "bold"),
+        mode_name(service.spec),
+        Cell(_replicas(summary), style if summary.desired else ""),
+        Cell(service.spec.task.container.image, short=words.short_image(service.spec.task.container.image)),
+        ports.describe(_ports(service)),
+    ]
+
+
+def _replicas(summary: control.ServiceSummary) -> str:
+    """`3/3`; `3/3 (2 healthy)` while a running task's health is not certain; `1/2 (3/5 completed)` for a job that runs two
+    tasks at a time."""
+    spec, desired = summary.service.spec, summary.desired
+    if is_job(spec):
+        at_once = min(spec.mode.replicated_job.max_concurrent or desired, desired - summary.completed)
+        text = f"{summary.running}/{at_once} ({summary.completed}/{desired} completed)"
+    else:
+        text = f"{summary.running}/{desired}" + (f" ({summary.completed} completed)" if summary.completed else "")
+    if summary.healthy < summary.running:
+        text += f" ({summary.healthy} healthy)"
+    most = summary.service.spec.task.placement.max_replicas_per_node
+    if most:
+        text += f" (max {most} per node)"
+    if summary.service.removing:
+        text += " (removing)"
+    elif summary.service.stopped:
+        text += " (stopped)"
+    elif summary.service.waiting:
+        text += " (waiting for other services)"
+    elif summary.service.update_status.state in _PAUSED:
+        text += f" ({_PAUSED[summary.service.update_status.state]} paused)"
+    return text
+
+
+def _ports(service: types.Service) -> list[types.PortConfig]:
+    """With the numbers that the swarm chose, once it has; ports in host mode are shown with the tasks."""
+    found = service.published_ports or service.spec.ports
+    return [port for port in found if port.mode != types.PUBLISH_MODE_HOST]
+
+
+def short_line(event: types.Event) -> str:
+    """For people: `12-17 12:00:00  service web update (replicas 1 → 3)`."""
+    attributes = dict(event.attributes)
+    name = attributes.pop("name", event.id)
+    local = datetime.fromtimestamp(event.at.seconds)
+    if event.type == "task":
+        attributes.pop("service", None)
+        name = f"{name} on {attributes.pop('node')}" if attributes.get("node") else name
+    details = [attributes.pop(name) for name in ("error", "reason") if name in attributes]
+    if details:
+        attributes.pop("exitCode", None)  # the error mentions it
+    for key, value in sorted(attributes.items()):
+        what, _, age = key.rpartition(".")
+        if age == "new":
+            old = attributes.get(f"{what}.old")
+            details.append(f"{what} {old} → {value}" if old else f"{what} {value}")
+        elif age != "old" or f"{what}.new" not in attributes:
+            details.append(f"{key} {value}")
+    return f"{local:%m-%d %H:%M:%S}  {event.type} {name}: {event.action}" + (
+        f" ({', '.join(details)})" if details else ""
+    )

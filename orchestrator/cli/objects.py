@@ -1,0 +1,126 @@
+"""Reads and changes nodes and services, and streams their logs. Several commands and the dashboard share these calls."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from swarm.errors import NotFound
+from swarm.log_lines import Line, lines_of
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.invocation import listed, retry_conflicts
+from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, show_warnings
+
+if TYPE_CHECKING:
+    from swarm.v1 import node_pb2
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.client.caller import Caller
+
+SELF = "self"
+
+
+def self_id(managers: Caller[ControlStub]) -> str:
+    """The node that answers us."""
+    return managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).node_id
+
+
+def resolve_self(managers: Caller[ControlStub], reference: str) -> str:
+    return self_id(managers) if reference == SELF else reference
+
+
+def change_node(managers: Caller[ControlStub], reference: str, change: Callable[[types.NodeSpec], None]) -> types.Node:
+    """Reads a node, changes its spec and writes it with the version read."""
+    reference = resolve_self(managers, reference)
+
+    def attempt() -> types.Node:
+        read = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
+        request = control.UpdateNodeRequest(reference=read.id, spec=read.spec, version=read.meta.version)
+        change(request.spec)
+        return managers.call(lambda stub: stub.UpdateNode, request).node
+
+    return retry_conflicts(attempt)
+
+
+class Changed(NamedTuple):
+    """A change of a service, or the result of a dry run."""
+
+    before: types.Service
+    answer: control.UpdateServiceResponse
+
+
+def change_service(
+    managers: Caller[ControlStub],
+    reference: str,
+    change: Callable[[types.ServiceSpec], types.ServiceSpec],
+    *,
+    no_resolve_image: bool = False,
+    dry_run: bool = False,
+    login: types.LoginSpec | None = None,
+) -> Changed:
+    """Reads a service, calls `change` on its spec, and writes it. Repeats this if another client wrote the service
+    meanwhile. `login`: the service's new login for the image's registry; without it, the service keeps its logins."""
+
+    def attempt() -> Changed:
+        read = _read(managers, reference)
+        request = control.UpdateServiceRequest(
+            reference=read.id,
+            spec=change(read.spec),
+            version=read.meta.version,
+            no_resolve_image=no_resolve_image,
+            dry_run=dry_run,
+            login=login,
+        )
+        return Changed(read, managers.call(lambda stub: stub.UpdateService, request, timeout=RESOLVE_TIMEOUT))
+
+    changed = retry_conflicts(attempt)
+    show_warnings(changed.answer.warnings)
+    return changed
+
+
+def roll_back(managers: Caller[ControlStub], reference: str, *, revision: int = 0, dry_run: bool = False) -> Changed:
+    """Returns a service to its previous revision, or to the given one."""
+    read = _read(managers, reference) if dry_run else types.Service()
+    request = control.UpdateServiceRequest(reference=reference, rollback=True, revision=revision, dry_run=dry_run)
+    answer = managers.call(lambda stub: stub.UpdateService, request)
+    show_warnings(answer.warnings)
+    return Changed(read, answer)
+
+
+def _read(managers: Caller[ControlStub], reference: str) -> types.Service:
+    return managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference)).summary.service
+
+
+def network_names(managers: Caller[ControlStub]) -> dict[str, str]:
+    """The networks' names by their ids."""
+    pages = listed(managers, lambda stub: stub.ListNetworks)
+    return {network.id: network.spec.name for page in pages for network in page.networks}
+
+
+def wait_until_gone(managers: Caller[ControlStub], service_id: str) -> None:
+    """Returns when a service that is being removed has no tasks any more."""
+    request = control.WatchServiceRequest(reference=service_id)
+    with suppress(NotFound):
+        for _ in managers.stream(lambda stub: stub.WatchService, lambda: request):
+            pass  # the stream ends when the service is gone
+
+
+def resumed_logs(
+    caller: Caller[Any],
+    request: control.ServiceLogsRequest | node_pb2.TaskLogsRequest,
+    method: Callable[[Any], Any] = lambda stub: stub.ServiceLogs,
+) -> Iterator[Line]:
+    """The lines that the request asks for. After a lost connection, it continues behind the last line."""
+    request.in_runs = True
+    last = 0
+    records: Iterator[control.LogRecord] = caller.stream(method, lambda: request)
+    for record in records:
+        lines = lines_of(record)
+        last = max(last, lines[-1].at)
+        if last:
+            request.tail = -1
+            request.since.FromNanoseconds(last + 1)
+        yield from lines
