@@ -140,7 +140,9 @@ def with_role(node: types_pb2.Node, role: types_pb2.NodeRole.ValueType) -> types
 
 def manager_addresses(snapshot: Snapshot) -> list[str]:
     """HOST:PORT of every manager's cluster port, in the order in which they joined."""
-    managers = sorted((node for node in snapshot.nodes if node.manager.address), key=lambda node: node.number)
+    managers = sorted(
+        (node for node in snapshot.nodes.managers() if node.manager.address), key=lambda node: node.number
+    )
     return [node.manager.address for node in managers]
 
 
