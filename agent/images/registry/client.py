@@ -5,9 +5,6 @@ own platform. `sources` says which servers to ask, so that mirrors are used as f
 
 A HEAD request gives the digest. Unlike a GET of the manifest, Docker Hub does not count it as a pull. The platforms of a
 digest never change, so they are read once.
-
-The requests run in threads, because the standard library's HTTP client blocks. The threads import urllib and ssl at the
-first use.
 """
 
 from __future__ import annotations
@@ -19,78 +16,44 @@ import hashlib
 import json
 import os
 import re
-import threading
+import ssl
 import urllib.parse
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Future
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
-from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
 from swarm.errors import FailedPrecondition, InternalError, NotFound, PermissionDenied, SwarmError, Unavailable
 from swarm.host.docker_logins import IDENTITY_TOKEN
+from swarm.host.tls import client_context
+from swarm.http import client as http
 from swarm.identity.peers import TlsFiles
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
 from agent.images.messages import untrusted
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.registry.challenges import Challenge, parse_challenges
-from agent.images.registry.manifests import MANIFESTS, platforms_of
-from agent.images.registry.proxies import goes_directly
+from agent.images.registry.manifests import MANIFESTS, config_digest, platforms_of
+from agent.images.registry.proxies import proxy_for
 from agent.images.registry.sources import Source, certificates_of
 
-if TYPE_CHECKING:
-    import ssl
-    from email.message import Message
-
-TIMEOUT = 10.0  # seconds for each read from the connection
-DEADLINE = 60.0  # seconds for the digest
-MIRROR_DEADLINE = 2.0  # seconds; then the next server is asked
-PLATFORMS_DEADLINE = 2.5  # seconds; then the image is used without
 MAX_BODY = 4 << 20  # bytes; registries have the same limit for manifests
 MAX_REDIRECTS = 5
-MAX_KNOWN = 1000  # images of which the platforms are remembered
+MAX_CONCURRENT = 8  # requests; each may hold a body and the host's CAs in memory
+MAX_CACHED = 1000  # images whose platforms are cached
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
-# OpenSSL's error codes, in different versions, for a server that does not speak TLS
-_PLAIN_TEXT = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
-_UNKNOWN_CA = (18, 19, 20, 21)  # OpenSSL's codes for a certificate that no known CA has signed
 
-T = TypeVar("T")
 FindLogin = Callable[[str], Awaitable[LoginSpec | None]]  # takes a registry as in image names
 
 
-class _Threads:
-    """Threads for registry requests only, because a very slow registry can block a thread for hours.
+@dataclass(frozen=True)
+class Timeouts:
+    """In seconds."""
 
-    They are daemon threads, so that the process does not wait for them when it exits. `ThreadPoolExecutor` would wait.
-    """
-
-    def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._started = 0
-        self._jobs: SimpleQueue[tuple[Future[Any], Callable[[], Any]]] = SimpleQueue()
-
-    async def run(self, job: Callable[[], T]) -> T:
-        future: Future[T] = Future()
-        self._jobs.put((future, job))
-        if self._started < self._limit:
-            threading.Thread(target=self._work, name=f"registry-{self._started}", daemon=True).start()
-            self._started += 1
-        return await asyncio.wrap_future(future)
-
-    def _work(self) -> None:
-        while True:
-            future, job = self._jobs.get()
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(job())
-                except BaseException as error:  # noqa: BLE001 – raised where it is waited for
-                    future.set_exception(error)
-
-
-_threads = _Threads(4)
+    idle: float = 10.0  # for each read from the connection
+    digest: float = 60.0
+    mirror: float = 2.0  # then the next server is asked
+    platforms: float = 2.5  # then the image is used without them
 
 
 @dataclass(frozen=True)
@@ -100,9 +63,11 @@ class Found:
 
 
 class Registries:
-    """Looks up images. Remembers platforms."""
+    """Looks up images. Caches their platforms."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeouts: Timeouts | None = None) -> None:
+        self._timeouts = timeouts or Timeouts()
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT)
         self._platforms: dict[str, Sequence[Platform]] = {}  # by digest
 
     async def look_up(self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None) -> Found:
@@ -114,44 +79,38 @@ class Registries:
         *mirrors, registry = sources
         for mirror in mirrors:
             with contextlib.suppress(SwarmError):
-                return await self._ask(mirror, find_login, tls, MIRROR_DEADLINE)
-        return await self._ask(registry, find_login, tls, DEADLINE)
+                return await self._ask(mirror, find_login, tls, self._timeouts.mirror)
+        return await self._ask(registry, find_login, tls, self._timeouts.digest)
 
     async def _ask(self, source: Source, find_login: FindLogin, tls: TlsFiles | None, deadline: float) -> Found:
-        client = _Client(source, await find_login(source.reference.registry), tls)
+        client = _Client(source, await find_login(source.reference.registry), tls, self._timeouts.idle)
         try:
-            async with asyncio.timeout(deadline):
-                digest = await _threads.run(client.digest)
+            async with asyncio.timeout(deadline), self._slots:
+                digest = await client.digest()
         except TimeoutError:
             raise Unavailable(f"image {source.reference}: the registry did not answer within {deadline:g} s") from None
         if digest not in self._platforms:
             with contextlib.suppress(SwarmError, TimeoutError):
-                async with asyncio.timeout(PLATFORMS_DEADLINE):
-                    known = await _threads.run(partial(client.platforms, digest))
-                while len(self._platforms) >= MAX_KNOWN:
+                async with asyncio.timeout(self._timeouts.platforms), self._slots:
+                    known = await client.platforms(digest)
+                while len(self._platforms) >= MAX_CACHED:
                     del self._platforms[next(iter(self._platforms))]
                 self._platforms[digest] = known
         return Found(digest, self._platforms.get(digest, ()))
 
 
-@dataclass(frozen=True)
-class Answer:
-    status: int
-    headers: Message
-    body: bytes
-
-
 class _Client:
-    """Asks one registry about one image. Only the registry itself and its token service get the login."""
+    """Asks one registry about one image. Only the registry itself and its token service get the credentials."""
 
-    def __init__(self, source: Source, login: LoginSpec | None, tls: TlsFiles | None) -> None:
+    def __init__(self, source: Source, login: LoginSpec | None, tls: TlsFiles | None, idle_timeout: float) -> None:
+        self._idle_timeout = idle_timeout
         self._reference = source.reference
         self._subject = f"image {source.reference}"
         self._login = login
         self._tls = tls
         host = PUBLIC_HOST if self._reference.registry == PUBLIC_REGISTRY else self._reference.registry
         self._path = f"{host}/v2/{self._reference.path}"
-        self._scheme = ""  # unknown before the first answer
+        self._scheme = ""  # unknown before the first response
         self._authorization = ""  # what the registry accepted
         self._contexts: dict[bool, ssl.SSLContext] = {}  # key: whether the server's certificate is accepted unchecked
         # Trust only the cluster's CA until the registry shows another certificate, unless the host has some for it.
@@ -159,82 +118,88 @@ class _Client:
         # A registry on this host may work without TLS.
         self._insecure = source.insecure or (tls is None and self._reference.is_loopback)
 
-    def digest(self) -> str:
+    async def digest(self) -> str:
         wanted = self._reference.digest or self._reference.tag
-        found = self._ask("HEAD", f"manifests/{wanted}").headers.get("Docker-Content-Digest", "")
+        found = (await self._request("HEAD", f"manifests/{wanted}")).get("Docker-Content-Digest")
         if not _DIGEST.fullmatch(found):
-            found = f"sha256:{hashlib.sha256(self._ask('GET', f'manifests/{wanted}').body).hexdigest()}"
+            manifest = await self._request("GET", f"manifests/{wanted}")
+            found = f"sha256:{hashlib.sha256(manifest.body).hexdigest()}"
         return found
 
-    def platforms(self, digest: str) -> Sequence[Platform]:
-        return platforms_of(self._json(f"manifests/{digest}"), lambda config: self._json(f"blobs/{config}"))
+    async def platforms(self, digest: str) -> Sequence[Platform]:
+        manifest = await self._json(f"manifests/{digest}")
+        config = config_digest(manifest)
+        return platforms_of(manifest, await self._json(f"blobs/{config}") if config else None)
 
-    def _json(self, path: str) -> Any:
+    async def _json(self, path: str) -> Any:
         try:
-            return json.loads(self._ask("GET", path).body)
+            return json.loads((await self._request("GET", path)).body)
         except (ValueError, RecursionError) as error:
-            raise Unavailable(f"{self._subject}: the registry's answer is no JSON: {error}") from error
+            raise Unavailable(f"{self._subject}: the registry's response is not JSON: {error}") from error
 
     # ------------------------------------------------------------------------------------------------------- requests
 
-    def _ask(self, method: str, path: str) -> Answer:
+    async def _request(self, method: str, path: str) -> http.Response:
         """Sends a request to the registry. Logs in if the registry requires it. Raises SwarmErrors."""
-        answer = self._send(method, path, self._authorization)
-        if answer.status == 401:
-            answer = self._log_in(method, path, parse_challenges(answer.headers.get_all("WWW-Authenticate", [])))
-        if answer.status == 200:
-            return answer
-        if answer.status == 404:
+        response = await self._send(method, path, self._authorization)
+        if response.status == 401:
+            response = await self._log_in(method, path, parse_challenges(response.all("WWW-Authenticate")))
+        if response.status == 200:
+            return response
+        if response.status == 404:
             raise NotFound(f"{self._subject} was not found; push it to that registry first, or check its name")
-        if answer.status in (401, 403):
+        if response.status in (401, 403):
             raise self._refused()
-        raise Unavailable(f"{self._subject}: the registry answered with status {answer.status}; try again later")
+        raise Unavailable(f"{self._subject}: the registry answered with status {response.status}; try again later")
 
-    def _log_in(self, method: str, path: str, challenges: Sequence[Challenge]) -> Answer:
-        """Repeats a request with each kind of login that the registry offers. If none works, raises the first error."""
+    async def _log_in(self, method: str, path: str, challenges: Sequence[Challenge]) -> http.Response:
+        """Repeats a request with each authentication scheme that the registry offers. If none works, raises the first error."""
         problem: SwarmError | None = None
         for challenge in challenges:
             try:
-                authorization = self._answer_to(challenge)
-                answer = self._send(method, path, authorization)
-                if answer.status != 401:
+                authorization = await self._authorization_for(challenge)
+                response = await self._send(method, path, authorization)
+                if response.status != 401:
                     self._authorization = authorization
-                    return answer
+                    return response
                 raise self._refused()
             except SwarmError as error:
                 problem = problem or error
         raise problem or self._refused()
 
-    def _send(self, method: str, path: str, authorization: str) -> Answer:
+    async def _send(self, method: str, path: str, authorization: str) -> http.Response:
         """Sends a request to the registry. The first one finds out whether an insecure registry speaks TLS."""
         if self._scheme != "http":
             try:
-                answer = self._follow(method, f"https://{self._path}/{path}", authorization)
-            except (_Unencrypted, Unavailable) as error:
+                response = await self._follow(method, f"https://{self._path}/{path}", authorization)
+            except (http.NotTls, Unavailable) as error:
                 if self._scheme or not self._insecure:
-                    if isinstance(error, _Unencrypted):
+                    if isinstance(error, http.NotTls):
                         raise Unavailable(f"{self._subject}: the registry does not speak TLS") from None
                     raise
             else:
                 self._scheme = "https"
-                return answer
-        answer = self._follow(method, f"http://{self._path}/{path}", authorization)
+                return response
+        response = await self._follow(method, f"http://{self._path}/{path}", authorization)
         self._scheme = "http"
-        return answer
+        return response
 
-    def _follow(self, method: str, url: str, authorization: str) -> Answer:
+    async def _follow(self, method: str, url: str, authorization: str) -> http.Response:
         """Sends a request and follows redirects. Another server gets no authorization, and cannot ask for any."""
         elsewhere = False
         for _ in range(MAX_REDIRECTS + 1):
             headers = {"Accept": MANIFESTS, **({"Authorization": authorization} if authorization else {})}
-            answer = self._fetch(method, url, headers)
-            if answer.status == 401 and elsewhere:
+            response = await self._fetch(method, url, headers)
+            if response.status == 401 and elsewhere:
                 raise PermissionDenied(
                     f"{self._subject}: {_server(url)[1]}, where the registry redirects to, refused access"
                 )
-            if answer.status not in (301, 302, 303, 307, 308):
-                return answer
-            target = urllib.parse.urljoin(url, answer.headers.get("Location", ""))
+            if response.status not in (301, 302, 303, 307, 308):
+                return response
+            try:
+                target = urllib.parse.urljoin(url, response.get("Location"))
+            except ValueError:
+                raise Unavailable(f"{self._subject}: the registry redirects to an invalid URL") from None
             if not target.startswith("https://") and not (self._insecure and target.startswith("http://")):
                 raise Unavailable(f"{self._subject}: the registry redirects to an address without TLS: {target}")
             if _server(target) != _server(url):
@@ -242,43 +207,29 @@ class _Client:
             url = target
         raise Unavailable(f"{self._subject}: the registry redirects more than {MAX_REDIRECTS} times")
 
-    def _fetch(self, method: str, url: str, headers: dict[str, str], body: bytes | None = None) -> Answer:
-        import http.client
-        import ssl
-        import urllib.error
-        import urllib.request
-
-        class NoRedirects(urllib.request.HTTPRedirectHandler):
-            def redirect_request(self, *_: Any) -> None:
-                """Leaves redirects to `_follow`."""
-
+    async def _fetch(self, method: str, url: str, headers: dict[str, str], body: bytes | None = None) -> http.Response:
+        """Raises `http.NotTls` and SwarmErrors."""
         try:
-            tls = urllib.request.HTTPSHandler(context=self._ssl_context(trusting=self._trusts(url)))
-            request = urllib.request.Request(url, body, headers, method=method)
-            directly = goes_directly(urllib.parse.urlsplit(url).hostname or "", os.environ)
-            proxies = urllib.request.ProxyHandler({} if directly else None)
-            with urllib.request.build_opener(tls, proxies, NoRedirects).open(request, timeout=TIMEOUT) as answer:
-                content = answer.read(MAX_BODY + 1)
-                if len(content) > MAX_BODY:
-                    raise Unavailable(f"{self._subject}: the registry's answer has more than {MAX_BODY >> 20} MiB")
-                return Answer(answer.status, answer.headers, content)
-        except urllib.error.HTTPError as error:
-            with error:
-                return Answer(error.code, error.headers, b"")
-        except (OSError, http.client.HTTPException, ValueError, OverflowError) as error:  # or a malformed URL
-            reason = error.reason if isinstance(error, urllib.error.URLError) else error
-            if isinstance(reason, ssl.SSLCertVerificationError) and self._only_cluster:
+            tls = await asyncio.to_thread(self._ssl_context, unverified=self._is_insecure(url))
+            proxy = proxy_for(url, os.environ)
+            return await http.fetch(
+                method, url, headers, body, max_body=MAX_BODY, idle_timeout=self._idle_timeout, tls=tls, proxy=proxy
+            )
+        except http.NotTls:
+            raise
+        except http.TooLarge:
+            raise Unavailable(f"{self._subject}: the registry's response has more than {MAX_BODY >> 20} MiB") from None
+        except (http.HttpError, OSError, ValueError) as error:  # ValueError: a malformed URL
+            if isinstance(error, http.BadCertificate) and self._only_cluster:
                 self._only_cluster, self._contexts = False, {}
-                return self._fetch(method, url, headers, body)
-            if isinstance(reason, ssl.SSLError) and reason.reason in _PLAIN_TEXT:
-                raise _Unencrypted from error
-            if isinstance(reason, ssl.SSLCertVerificationError) and reason.verify_code in _UNKNOWN_CA:
+                return await self._fetch(method, url, headers, body)
+            if isinstance(error, http.UnknownAuthority):
                 raise Unavailable(f"{self._subject}: {untrusted(self._reference.registry)}") from error
-            raise Unavailable(f"{self._subject}: the registry cannot be reached: {reason}") from error
+            raise Unavailable(f"{self._subject}: the registry cannot be reached: {error}") from error
 
     # ----------------------------------------------------------------------------------------------------------- TLS
 
-    def _trusts(self, url: str) -> bool:
+    def _is_insecure(self, url: str) -> bool:
         """Whether a URL is on the host of an insecure registry, so that TLS is optional.
 
         The registry may use a token service on another host. That service gets the password and must use TLS.
@@ -292,20 +243,16 @@ class _Client:
             same or (self._reference.is_loopback and Reference(host.netloc, "", "", "").is_loopback)
         )
 
-    def _ssl_context(self, *, trusting: bool) -> ssl.SSLContext:
-        """Returns the TLS settings. With `trusting`, any server certificate is accepted.
+    def _ssl_context(self, *, unverified: bool) -> ssl.SSLContext:
+        """Returns the TLS settings. With `unverified`, any server certificate is accepted.
 
         For the default registry, only the cluster's CA is loaded at first. Loading the host's CAs takes 5 MB and 20 ms
         per query.
         """
-        import ssl
-
-        from swarm.host.tls import client_context
-
-        context = self._contexts.get(trusting)
+        context = self._contexts.get(unverified)
         if context is None:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if trusting or self._only_cluster else client_context()
-            if trusting:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if unverified or self._only_cluster else client_context()
+            if unverified:
                 context.check_hostname = False
                 context.verify_mode = ssl.CERT_NONE
             if self._tls is not None:
@@ -316,15 +263,15 @@ class _Client:
                     raise InternalError(f"the node's certificate cannot be used for the registry: {error}") from error
             if not self._only_cluster and (directory := certificates_of(self._reference.registry)) is not None:
                 _load_certificates(context, directory)
-            self._contexts[trusting] = context
+            self._contexts[unverified] = context
         return context
 
-    # --------------------------------------------------------------------------------------------------------- logins
+    # ------------------------------------------------------------------------------------------------ authentication
 
-    def _answer_to(self, challenge: Challenge) -> str:
-        """Returns the Authorization header for a challenge. Raises PermissionDenied if there is no login for it."""
+    async def _authorization_for(self, challenge: Challenge) -> str:
+        """Returns the Authorization header for a challenge. Raises PermissionDenied if there are no credentials for it."""
         if challenge.scheme == "bearer" and "realm" in challenge.parameters:
-            return f"Bearer {self._token(challenge.parameters)}"
+            return f"Bearer {await self._token(challenge.parameters)}"
         if challenge.scheme == "basic" and self._basic():
             return self._basic()
         raise self._refused()
@@ -340,34 +287,31 @@ class _Client:
             return ""
         return "Basic " + base64.b64encode(f"{self._login.username}:{self._login.password}".encode()).decode()
 
-    def _token(self, parameters: dict[str, str]) -> str:
-        """Asks the registry's token service, which gets the login."""
+    async def _token(self, parameters: dict[str, str]) -> str:
+        """Asks the registry's token service, which gets the credentials."""
         realm = parameters["realm"]
-        if not realm.startswith("https://") and not (self._trusts(realm) and realm.startswith("http://")):
+        if not realm.startswith("https://") and not (self._is_insecure(realm) and realm.startswith("http://")):
             raise Unavailable(f"{self._subject}: the registry names a token service without TLS: {realm}")
         query = {"service": parameters.get("service", "")}
         query["scope"] = parameters.get("scope", f"repository:{self._reference.path}:pull")
         try:
             if self._login is not None and self._login.username == IDENTITY_TOKEN:
                 query |= {"grant_type": "refresh_token", "refresh_token": self._login.password, "client_id": "swarmctl"}
-                answer = self._fetch("POST", realm, {}, urllib.parse.urlencode(query).encode())
+                form = {"Content-Type": "application/x-www-form-urlencoded"}
+                response = await self._fetch("POST", realm, form, urllib.parse.urlencode(query).encode())
             else:
                 url = f"{realm}{'&' if '?' in realm else '?'}{urllib.parse.urlencode(query)}"
-                answer = self._fetch("GET", url, {"Authorization": self._basic()} if self._basic() else {})
-        except _Unencrypted:
+                response = await self._fetch("GET", url, {"Authorization": self._basic()} if self._basic() else {})
+        except http.NotTls:
             raise Unavailable(f"{self._subject}: the registry's token service does not speak TLS: {realm}") from None
-        if answer.status in (401, 403):
+        if response.status in (401, 403):
             raise self._refused()
         with contextlib.suppress(ValueError, AttributeError, RecursionError):  # the response is untrusted
-            fields = json.loads(answer.body)
+            fields = json.loads(response.body)
             token = fields.get("token") or fields.get("access_token")
             if isinstance(token, str) and token.isascii() and token.isprintable():
                 return token
-        raise Unavailable(f"{self._subject}: the registry's token service gave no token (status {answer.status})")
-
-
-class _Unencrypted(Exception):
-    """The server does not speak TLS."""
+        raise Unavailable(f"{self._subject}: the registry's token service gave no token (status {response.status})")
 
 
 def _server(url: str) -> tuple[str, str]:

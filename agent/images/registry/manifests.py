@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from swarm.v1.types_pb2 import Platform
@@ -20,20 +20,22 @@ MANIFESTS = ", ".join(
 _WORD = re.compile(r"[A-Za-z0-9_.\-]{0,32}")
 
 
-def platforms_of(manifest: Any, configuration: Callable[[str], Any]) -> Sequence[Platform]:
+def config_digest(manifest: Any) -> str:
+    """The digest of the image's configuration. Empty for an index, which lists its platforms itself."""
+    config = manifest.get("config") if isinstance(manifest, dict) else None
+    digest = config.get("digest") if isinstance(config, dict) else None
+    return digest if isinstance(digest, str) else ""
+
+
+def platforms_of(manifest: Any, config: Any) -> Sequence[Platform]:
     """Returns the platforms, or nothing if they are unknown, so that every node may try the image.
 
-    `manifest` is the parsed JSON. `configuration` gets a digest and returns an image's parsed configuration. It is only
-    called for an image with a single platform, because an index lists its platforms itself.
+    The arguments are parsed JSON. `config` is the blob that `config_digest` names, or None.
     """
-    if not isinstance(manifest, dict):
-        return ()
-    entries = manifest.get("manifests")
+    entries = manifest.get("manifests") if isinstance(manifest, dict) else None
     if isinstance(entries, list):
         return _known(entry.get("platform") if isinstance(entry, dict) else None for entry in entries)
-    config = manifest.get("config")
-    digest = config.get("digest") if isinstance(config, dict) else None
-    return _known([configuration(digest)]) if isinstance(digest, str) else ()
+    return _known([config])
 
 
 def _known(descriptions: Iterable[Any]) -> Sequence[Platform]:
@@ -43,7 +45,7 @@ def _known(descriptions: Iterable[Any]) -> Sequence[Platform]:
         words = [each.get(key) for key in ("architecture", "os")] if isinstance(each, dict) else []
         texts = [word for word in words if isinstance(word, str) and _WORD.fullmatch(word)]
         if texts == ["unknown", "unknown"]:
-            continue  # this is no image but says how one was built
+            continue  # a build attestation, not an image
         if len(texts) < 2:
             return ()  # nodes take a manifest without a platform if no other one fits
         found["/".join(texts)] = Platform(architecture=texts[0], os=texts[1])

@@ -1,7 +1,7 @@
-"""Decides which registries are asked without a proxy. Pure.
+"""Chooses the proxy for a registry request. Pure.
 
-Lookups must go the same way as buildah's pulls. Go reads more into NO_PROXY than urllib does: subnets and wildcards. It also
-never uses a proxy for loopback.
+Lookups must take the same route as buildah's pulls, so the rules follow Go's: NO_PROXY may hold domains, wildcards and
+subnets, and loopback never uses a proxy.
 """
 
 from __future__ import annotations
@@ -9,21 +9,28 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
+from urllib.parse import urlsplit
 
 
-def goes_directly(host: str, environment: Mapping[str, str]) -> bool:
-    """Whether `host`, a name or an address without a port, is one of the exceptions that urllib does not know."""
-    entries = [
-        entry.strip().lower() for entry in (environment.get("NO_PROXY") or environment.get("no_proxy", "")).split(",")
-    ]
-    if host == "localhost" or "*" in entries:
-        return True
-    try:
-        address = ip_address(host)
-    except ValueError:
-        return any(entry.startswith("*.") and host.endswith(entry[1:]) for entry in entries)
-    for entry in entries:
-        with suppress(ValueError):
-            if address in ip_network(entry, strict=False):
-                return True
-    return address.is_loopback
+def proxy_for(url: str, environment: Mapping[str, str]) -> str:
+    """The proxy's URL, or an empty string for a direct connection. Raises ValueError if `url` is invalid."""
+
+    def variable(name: str) -> str:
+        return environment.get(name.upper()) or environment.get(name, "")
+
+    parts = urlsplit(url)
+    proxy = variable(f"{parts.scheme}_proxy")
+    exceptions = ["localhost", "127.0.0.0/8", "::1", *variable("no_proxy").lower().split(",")]
+    port = parts.port or (443 if parts.scheme == "https" else 80)
+    if not proxy or any(_matches(entry.strip(), parts.hostname or "", port) for entry in exceptions):
+        return ""
+    return proxy if "://" in proxy else f"http://{proxy}"
+
+
+def _matches(entry: str, host: str, port: int) -> bool:
+    name = entry.removesuffix(f":{port}").strip("[]")
+    with suppress(ValueError):
+        return ip_address(host) in ip_network(name, strict=False)
+    if name.startswith("*"):
+        return host.endswith(name[1:])
+    return bool(name) and f".{host}".endswith(f".{name.lstrip('.')}")

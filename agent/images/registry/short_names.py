@@ -55,7 +55,7 @@ def drop_in(registry: str, host_texts: Iterable[str]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def prepare_primary(home: Path, registry: str, host_texts: Iterable[str], user: Path) -> None:
+def prepare_home(home: Path, registry: str, host_texts: Iterable[str], user: Path) -> None:
     """Prepares the home directory of builds: links to the configuration in the home directory `user`, plus our file."""
     drop_ins = home / USER_CONFIGURATION / DROP_INS
     drop_ins.mkdir(parents=True, exist_ok=True, mode=0o700)

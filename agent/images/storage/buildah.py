@@ -121,7 +121,7 @@ class Buildah:
         home = self._configuration / "home"
         with _as_swarm_error(home):
             texts = self.host_registries()
-            short_names.prepare_primary(home, self.default_registry or PUBLIC_REGISTRY, texts, short_names.user_home())
+            short_names.prepare_home(home, self.default_registry or PUBLIC_REGISTRY, texts, short_names.user_home())
         return {"HOME": str(home)}
 
     @staticmethod

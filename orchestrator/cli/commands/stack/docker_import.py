@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-import http.client
+import asyncio
 import json
 import os
-import socket
+from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import urlsplit
 
 import typer
 from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from swarm.host.tls import client_context
+from swarm.http import client as http
 
 from orchestrator.cli.commands.stack.files import as_compose_file
 from orchestrator.cli.formatting import output
@@ -23,7 +25,8 @@ from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Files
 
 API = "/v1.41"  # the first version with jobs; all later engines answer it too, up to those of 2026
-TIMEOUT = 30.0
+TIMEOUT = 30.0  # seconds for each read
+MAX_BODY = 1 << 30  # bytes of one list
 COMPOSE_FILE = "compose.yaml"
 
 
@@ -99,47 +102,33 @@ def read_swarm(host: str) -> DockerSwarm:
     return found
 
 
-class _LocalConnection(http.client.HTTPConnection):
-    def __init__(self, path: str) -> None:
-        super().__init__("localhost", timeout=TIMEOUT)
-        self._path = path
+def _get(host: str, path: str) -> Any:
+    try:
+        url, options = _endpoint(host)
+        request = http.fetch("GET", f"{url}{API}{path}", max_body=MAX_BODY, idle_timeout=TIMEOUT, **options)
+        response = asyncio.run(request)
+        body = json.loads(response.body)
+    except (http.HttpError, ValueError) as error:
+        raise Unavailable(f"no Docker answers on {host}: {str(error).lower()}") from error
+    if response.status != HTTPStatus.OK:
+        kind = FailedPrecondition if response.status == HTTPStatus.SERVICE_UNAVAILABLE else SwarmError
+        raise kind(f"Docker on {host} says: {body.get('message', f'status {response.status}')}")
+    return body
 
-    def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self.sock.settimeout(TIMEOUT)
-        self.sock.connect(self._path)
 
-
-def _connection(host: str) -> http.client.HTTPConnection:
+def _endpoint(host: str) -> tuple[str, dict[str, Any]]:
+    """The base URL for a DOCKER_HOST, and the options of `http.fetch`."""
     address = urlsplit(host)
     if address.scheme == "unix":
-        return _LocalConnection(address.path)
+        return "http://localhost", {"unix_socket": address.path}
     if address.scheme != "tcp" or not address.hostname:
         raise InvalidArgument(
             f"--host {host!r} is not an address; write unix:///PATH or tcp://HOST:PORT (ssh -L makes one)"
         )
+    name = f"[{address.hostname}]" if ":" in address.hostname else address.hostname
     certificates = os.environ.get("DOCKER_CERT_PATH")
     if not certificates:
-        return http.client.HTTPConnection(address.hostname, address.port or 2375, timeout=TIMEOUT)
-    from swarm.host.tls import client_context
-
-    trust = client_context(f"{certificates}/ca.pem")
-    trust.load_cert_chain(f"{certificates}/cert.pem", f"{certificates}/key.pem")
-    return http.client.HTTPSConnection(address.hostname, address.port or 2376, timeout=TIMEOUT, context=trust)
-
-
-def _get(host: str, path: str) -> Any:
-    connection = _connection(host)
-    try:
-        connection.request("GET", f"{API}{path}")
-        answer = connection.getresponse()
-        body = json.loads(answer.read())
-    except (OSError, ValueError, http.client.HTTPException) as error:
-        reason = getattr(error, "strerror", None) or str(error)
-        raise Unavailable(f"no Docker answers on {host}: {reason.lower()}") from error
-    finally:
-        connection.close()
-    if answer.status != http.HTTPStatus.OK:
-        kind = FailedPrecondition if answer.status == http.HTTPStatus.SERVICE_UNAVAILABLE else SwarmError
-        raise kind(f"Docker on {host} says: {body.get('message', answer.reason)}")
-    return body
+        return f"http://{name}:{address.port or 2375}", {}
+    tls = client_context(f"{certificates}/ca.pem")
+    tls.load_cert_chain(f"{certificates}/cert.pem", f"{certificates}/key.pem")
+    return f"https://{name}:{address.port or 2376}", {"tls": tls}

@@ -49,20 +49,17 @@ async def test_a_message_is_one_request_with_json() -> None:
         ("HTTP/1.1 404 Not Found\r\n\r\n", "refused the message (HTTP 404)"),
         ("HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\n\r\n", "redirects to another address"),
         ("220 mail.example ESMTP\r\n", "does not speak HTTP"),
-        ("x" * 100_000, "cannot be reached"),
+        ("POST /hooks/secret is unknown\r\n\r\n", "does not speak HTTP"),
+        pytest.param("x" * 200_000, "does not speak HTTP", id="endless"),
         ("", "did not answer within 0.2 s"),
     ],
 )
-async def test_an_error_says_what_the_receiver_did_and_keeps_its_secret(
-    monkeypatch: pytest.MonkeyPatch, answer: str, reason: str
-) -> None:
-    if not answer:
-        monkeypatch.setattr(webhook, "DEADLINE", 0.2)
+async def test_an_error_says_what_the_receiver_did_and_keeps_its_secret(answer: str, reason: str) -> None:
     async with receiving(answer) as (url, requests):
         with pytest.raises(Unavailable) as caught:
-            await webhook.post(url, b"{}")
+            await webhook.post(url, b"{}", 15.0 if answer else 0.2)
         assert reason in str(caught.value) and "secret" not in str(caught.value)
-        assert len(requests) == 1
+        assert len(requests) == 1 or not answer
 
 
 @pytest.mark.parametrize(

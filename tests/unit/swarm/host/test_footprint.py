@@ -32,7 +32,7 @@ asyncio.run(greet())
 
 
 # No daemon needs these until somebody uses a rare feature.
-HEAVY = "prometheus_client yaml typer pyroute2"
+HEAVY = "prometheus_client yaml typer pyroute2 httpcore"
 
 
 @pytest.mark.parametrize(

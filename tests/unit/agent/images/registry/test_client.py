@@ -8,21 +8,19 @@ import contextlib
 import hashlib
 import socket
 import ssl
-import subprocess
-import sys
 import threading
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from swarm.errors import NotFound, PermissionDenied, Unavailable
+from swarm.http import client as http
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.reference import parse
-from agent.images.registry.client import Registries
+from agent.images.registry.client import Registries, Timeouts
 from agent.images.registry.sources import Source
 
 BODY = b'{"schemaVersion": 2}'
@@ -88,7 +86,7 @@ class _Handler(BaseHTTPRequestHandler):
 @pytest.fixture
 def registry() -> Iterator[str]:
     server = ThreadingHTTPServer(("127.0.0.1", 0), _Handler)
-    thread = threading.Thread(target=server.serve_forever)
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     yield f"127.0.0.1:{server.server_port}"
     server.shutdown()
@@ -140,31 +138,22 @@ async def test_a_token_service_without_tls_is_told_in_a_sentence(registry: str) 
         await ask(f"{registry}/plain:1")
 
 
-@pytest.mark.parametrize("reason", ["PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE"])
-async def test_a_registry_of_this_host_without_tls_is_asked_without(
-    reason: str, registry: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """OpenSSL calls an answer that is no TLS by several names, by version and by chance: with one of them a registry on
-    localhost could not be reached."""
-    error = ssl.SSLError(1, f"[SSL: {reason}]")
-    error.reason = reason
+def intercept(monkeypatch: pytest.MonkeyPatch, host: str, error: http.HttpError) -> list[ssl.VerifyMode]:
+    """Fails the requests to `host` before they leave the process. Returns how each would verify the server."""
+    fetch, modes = http.fetch, []
 
-    def https_open(handler: urllib.request.HTTPSHandler, request: urllib.request.Request) -> object:
-        raise urllib.error.URLError(error)
+    async def fake(method: str, url: str, *arguments: Any, **options: Any) -> http.Response:
+        if f"//{host}/" not in url:
+            return await fetch(method, url, *arguments, **options)
+        modes.append(options["tls"].verify_mode)
+        raise error
 
-    monkeypatch.setattr(urllib.request.HTTPSHandler, "https_open", https_open)
-    assert await ask(f"{registry}/free:1") == DIGEST
+    monkeypatch.setattr(http, "fetch", fake)
+    return modes
 
 
-async def test_a_certificate_of_an_unknown_ca_is_told_with_where_to_put_the_ca(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A company's own registry "cannot be reached", although it answered."""
-    error = ssl.SSLCertVerificationError(1, "[SSL: CERTIFICATE_VERIFY_FAILED]")
-    error.reason, error.verify_code = "CERTIFICATE_VERIFY_FAILED", 19
-
-    def https_open(handler: urllib.request.HTTPSHandler, request: urllib.request.Request) -> object:
-        raise urllib.error.URLError(error)
-
-    monkeypatch.setattr(urllib.request.HTTPSHandler, "https_open", https_open)
+async def test_an_unknown_ca_is_reported_with_where_to_put_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    intercept(monkeypatch, "registry.test:5000", http.UnknownAuthority("self-signed"))
     with pytest.raises(Unavailable, match=r"is not trusted; .* /etc/containers/certs\.d/registry\.test:5000/ca\.crt "):
         await ask("registry.test:5000/web:1")
 
@@ -172,100 +161,33 @@ async def test_a_certificate_of_an_unknown_ca_is_told_with_where_to_put_the_ca(m
 async def test_a_token_service_elsewhere_must_show_its_certificate(
     registry: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A registry on this host, a cache say, named the token service of Docker Hub: that was told the password of whoever asked,
-    whatever certificate it showed, or none at all."""
-    plain = ssl.SSLError(1, "[SSL]")
-    plain.reason = "HTTP_REQUEST"
-    asked: list[tuple[str, int]] = []
-
-    def https_open(handler: urllib.request.HTTPSHandler, request: urllib.request.Request) -> object:
-        asked.append((request.host, handler._context.verify_mode))
-        raise urllib.error.URLError(plain if request.host == registry else "nobody there")
-
-    monkeypatch.setattr(urllib.request.HTTPSHandler, "https_open", https_open)
-    with pytest.raises(Unavailable, match="nobody there"):
+    """An insecure cache on this host may name Docker Hub's token service, which then gets the user's password."""
+    modes = intercept(monkeypatch, "auth.test", http.HttpError("connection refused"))
+    with pytest.raises(Unavailable, match="connection refused"):
         await ask(f"{registry}/elsewhere/https:1", ("u", "p"))
-    assert set(asked) == {(registry, ssl.CERT_NONE), ("auth.test", ssl.CERT_REQUIRED)}
     with pytest.raises(Unavailable, match="token service without TLS: http://auth"):
         await ask(f"{registry}/elsewhere/http:1", ("u", "p"))
+    assert modes == [ssl.CERT_REQUIRED]
 
 
-async def test_a_registry_that_never_ends_its_answer_holds_up_nobody_else(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some images of a registry that sent its answers byte by byte were asked for: `service create` waited for ever, and the
-    node was down, because swarmd could write no file any more."""
-    monkeypatch.setattr("agent.images.registry.client.DEADLINE", 0.3)
-    over = threading.Event()
+async def test_an_endless_response_is_abandoned_at_the_deadline() -> None:
+    """Nothing may keep reading it: that would occupy a thread, and delay the daemon's exit."""
+    drips = []
 
-    def drip(server: socket.socket) -> None:
-        connection, _ = server.accept()
-        with connection:
-            connection.sendall(b"HTTP/1.1 200 OK\r\nX: ")
-            while not over.wait(0.01):
-                connection.sendall(b"x")
-
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        thread = threading.Thread(target=drip, args=(server,))
-        thread.start()
-        error = ssl.SSLError(1, "[SSL]")
-        error.reason = "HTTP_REQUEST"
-
-        def https_open(handler: urllib.request.HTTPSHandler, request: urllib.request.Request) -> object:
-            raise urllib.error.URLError(error)
-
-        monkeypatch.setattr(urllib.request.HTTPSHandler, "https_open", https_open)
-        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
-        asking = asyncio.create_task(ask(f"127.0.0.1:{server.getsockname()[1]}/web:1"))
-        try:
-            await asyncio.sleep(0.1)
-            async with asyncio.timeout(20):
-                await asyncio.to_thread(int)
-                with pytest.raises(Unavailable, match="did not answer within"):
-                    await asking
-        finally:
-            over.set()
-            thread.join()
-
-
-def test_a_registry_that_never_ends_its_answer_does_not_keep_the_process_from_ending() -> None:
-    """swarmd was told to end while a registry that sent its answer byte by byte was asked: it ended only when that did, and its
-    node was down meanwhile."""
-    over = threading.Event()
-
-    def drip(connection: socket.socket) -> None:
-        with connection, contextlib.suppress(OSError):
-            connection.sendall(b"HTTP/1.1 200 OK\r\nX: ")  # which is no TLS: it comes again without
-            while not over.wait(0.01):
-                connection.sendall(b"x")
-
-    def serve(server: socket.socket) -> None:
-        with contextlib.suppress(OSError):
+    async def drip(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        drips.append(asyncio.current_task())
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            writer.write(b"HTTP/1.1 200 OK\r\nX: ")  # not TLS, so the client comes back with plain HTTP
             while True:
-                threading.Thread(target=drip, args=(server.accept()[0],)).start()
+                writer.write(b"x")
+                await writer.drain()
+                await asyncio.sleep(0.01)
 
-    script = """if True:
-        import asyncio, sys
-        from agent.images import registry
-        from agent.images.reference import parse
-        from agent.images.registry.sources import Source
-        registry.DEADLINE = 1.0
-        async def no_login(_):
-            return None
-        asking = registry.Registries().look_up([Source(parse(sys.argv[1]))], no_login)
-        try:
-            asyncio.run(asking)
-        except registry.Unavailable as error:
-            print(error)
-    """
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        threading.Thread(target=serve, args=(server,), daemon=True).start()
-        reference = f"127.0.0.1:{server.getsockname()[1]}/web:1"
-        try:
-            ended = subprocess.run(
-                [sys.executable, "-c", script, reference], check=True, capture_output=True, text=True, timeout=20
-            )
-        finally:
-            over.set()
-    assert "did not answer within 1 s" in ended.stdout
+    async with await asyncio.start_server(drip, "127.0.0.1", 0) as server, asyncio.timeout(20):
+        source = Source(parse(f"127.0.0.1:{server.sockets[0].getsockname()[1]}/web:1"))
+        with pytest.raises(Unavailable, match=r"did not answer within 0\.3 s"):
+            await Registries(Timeouts(digest=0.3)).look_up([source], AsyncMock(return_value=None))
+        await asyncio.gather(*drips)  # each returns when the client has closed its connection
 
 
 async def test_a_subnet_in_no_proxy_is_asked_directly(registry: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,12 +19,12 @@ from swarm.specs.platforms import show_platforms
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.images.reference import parse
-from agent.images.registry import client
-from agent.images.registry.client import Found, Registries
+from agent.images.registry.client import Found, Registries, Timeouts
 from agent.images.registry.sources import Source
 
 INDEX = {"manifests": [{"platform": {"os": "linux", "architecture": each}} for each in ("amd64", "arm64")]}
 SINGLE = {"config": {"digest": "sha256:config"}}
+GENEROUS = Timeouts(mirror=10.0, platforms=10.0)  # the machine may be busy
 CONFIGURATION = {"os": "linux", "architecture": "arm64"}
 
 
@@ -34,6 +34,7 @@ class Asked(NamedTuple):
     accept: str
     authorization: str
     body: str
+    content_type: str
 
 
 class Reply(NamedTuple):
@@ -56,7 +57,13 @@ class Site:
             def do_GET(self) -> None:
                 length = int(self.headers.get("Content-Length") or 0)
                 words = (self.headers.get("Accept", ""), self.headers.get("Authorization", ""))
-                asked = Asked(self.command, self.path, *words, self.rfile.read(length).decode())
+                asked = Asked(
+                    self.command,
+                    self.path,
+                    *words,
+                    self.rfile.read(length).decode(),
+                    self.headers.get("Content-Type", ""),
+                )
                 site.asked.append(asked)
                 reply = answers(asked)
                 body = reply.body if isinstance(reply.body, bytes) else json.dumps(reply.body).encode()
@@ -106,7 +113,9 @@ async def look_up(
         return LoginSpec(username=username, password=password) if username else None
 
     async with asyncio.timeout(60):
-        return await (registries or Registries()).look_up([Source(parse(image)) for image in images], find_login)
+        return await (registries or Registries(GENEROUS)).look_up(
+            [Source(parse(image)) for image in images], find_login
+        )
 
 
 async def test_an_index_names_its_platforms_and_is_read_once() -> None:
@@ -192,6 +201,7 @@ async def test_an_identity_token_is_exchanged_for_one_of_the_registry() -> None:
     def answer(asked: Asked) -> Reply:
         if asked.path == "/token":
             right = asked.method == "POST" and "grant_type=refresh_token&refresh_token=secret" in asked.body
+            right = right and asked.content_type == "application/x-www-form-urlencoded"
             return Reply(200 if right else 401, {"access_token": "t"})
         if asked.authorization == "Bearer t":
             return Reply(body=INDEX)
@@ -202,13 +212,12 @@ async def test_an_identity_token_is_exchanged_for_one_of_the_registry() -> None:
         assert found.digest == digest_of(INDEX)
 
 
-async def test_mirrors_come_first_and_get_their_own_logins_only(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_mirrors_come_first_and_get_their_own_logins_only() -> None:
     def mirror_answer(asked: Asked) -> Reply:
         if asked.authorization:
             return Reply(body=INDEX)
         return Reply(401, headers=(("WWW-Authenticate", "Basic"),))
 
-    monkeypatch.setattr(client, "MIRROR_DEADLINE", 10.0)  # the machine may be busy
     with site(mirror_answer) as mirror, site(lambda _: Reply(body=SINGLE)) as hub:
         images = f"{mirror.address}/hub/web:1", f"{hub.address}/web:1"
         found = await look_up(*images, logins={hub.address: ("u", "p")})
@@ -245,4 +254,12 @@ async def test_a_digest_without_platforms_is_still_a_digest(problem: Reply) -> N
 async def test_a_manifest_that_is_too_large_has_no_digest() -> None:
     """The digest of the first 4 MiB was taken for that of the whole."""
     with site(lambda _: Reply(body=b" " * (5 << 20))) as hub, pytest.raises(Unavailable, match="more than 4 MiB"):
+        await look_up(f"{hub.address}/web:1")
+
+
+async def test_a_redirect_to_an_invalid_url_is_reported() -> None:
+    with (
+        site(lambda _: Reply(307, headers=(("Location", "http://[odd/"),))) as hub,
+        pytest.raises(Unavailable, match="invalid URL"),
+    ):
         await look_up(f"{hub.address}/web:1")

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from swarm.specs.platforms import show_platforms
 
-from agent.images.registry.manifests import platforms_of
+from agent.images.registry.manifests import config_digest, platforms_of
 
 ATTESTATION = {
     "platform": {"architecture": "unknown", "os": "unknown"},
@@ -45,4 +45,4 @@ def linux(architecture: str, **more: str) -> dict[str, str]:
 )
 def test_platforms(manifest: Any, expected: str) -> None:
     configurations = {"sha256:one": {**linux("arm64"), "config": {}}, "sha256:chart": {"name": "a chart of Helm"}}
-    assert show_platforms(platforms_of(manifest, configurations.__getitem__)) == expected
+    assert show_platforms(platforms_of(manifest, configurations.get(config_digest(manifest)))) == expected

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.images.registry.short_names import drop_in, prepare_primary, user_home
+from agent.images.registry.short_names import drop_in, prepare_home, user_home
 
 OURS = ".config/containers/registries.conf.d/zzz-swarm.conf"
 
@@ -34,8 +34,8 @@ def test_the_home_of_builds_has_what_the_user_configured_and_our_file_last(tmp_p
     (configured / "registries.conf.d").mkdir(parents=True)
     (configured / "auth.json").write_text("login")
     (configured / "registries.conf.d/mirror.conf").write_text("mirror")
-    prepare_primary(home, "one", [], user)
-    prepare_primary(home, "two", [], user)
+    prepare_home(home, "one", [], user)
+    prepare_home(home, "two", [], user)
     assert (home / ".docker/config.json").read_text() == "{}"
     assert (home / ".config/containers/auth.json").read_text() == "login"
     assert sorted(path.name for path in (home / OURS).parent.iterdir()) == ["mirror.conf", "zzz-swarm.conf"]
@@ -43,7 +43,7 @@ def test_the_home_of_builds_has_what_the_user_configured_and_our_file_last(tmp_p
     assert [path.name for path in (configured / "registries.conf.d").iterdir()] == ["mirror.conf"]
 
     (configured / "registries.conf.d/mirror.conf").unlink()
-    prepare_primary(home, "two", [], user)
+    prepare_home(home, "two", [], user)
     assert [path.name for path in (home / OURS).parent.iterdir()] == ["zzz-swarm.conf"], "buildah fails at a dead link"
 
 
@@ -53,5 +53,5 @@ def test_a_user_without_a_home_has_nothing_there(tmp_path: Path, monkeypatch: py
 
     monkeypatch.setattr(Path, "home", classmethod(unknown))
     assert user_home() == Path("/")
-    prepare_primary(tmp_path / "home", "one", [], tmp_path / "none")
+    prepare_home(tmp_path / "home", "one", [], tmp_path / "none")
     assert (tmp_path / "home" / OURS).is_file()

@@ -1,0 +1,164 @@
+"""The one HTTP client: registries, webhooks and Docker's socket. A thin layer on httpcore, the transport of httpx.
+
+It sends exactly one request. It follows no redirect, reads no environment variable and decompresses nothing, so the caller
+decides where credentials go. Its errors never quote the URL's path, a header or the response, which may hold secrets.
+
+Import it late: httpcore takes about 5 MiB.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import ssl
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+import httpcore
+
+from swarm.host.tls import client_context
+
+# OpenSSL's error codes, in different versions, for a server that does not speak TLS
+_PLAIN_TEXT = ("WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
+_UNKNOWN_CA = (18, 19, 20, 21)  # OpenSSL's codes for a certificate that no known CA has signed
+
+# While DNS is down, lookups would occupy all of asyncio's default threads, which the daemons need for their files.
+_dns_threads = ThreadPoolExecutor(4, "dns")
+
+
+class HttpError(Exception):
+    """The request got no usable response. The text is a short reason."""
+
+
+class NotHttp(HttpError):
+    """The server sent something else than a complete HTTP response."""
+
+
+class NotTls(HttpError):
+    """The server does not speak TLS."""
+
+
+class BadCertificate(HttpError):
+    """The server's certificate failed verification."""
+
+
+class UnknownAuthority(BadCertificate):
+    """No trusted CA has signed the server's certificate."""
+
+
+class TooLarge(HttpError):
+    """The body exceeds the caller's limit."""
+
+
+@dataclass(frozen=True)
+class Response:
+    status: int
+    headers: list[tuple[str, str]]  # with names in lower case
+    body: bytes
+
+    def all(self, header: str) -> list[str]:
+        return [value for name, value in self.headers if name == header.lower()]
+
+    def get(self, header: str) -> str:
+        """The header's first value, or an empty string."""
+        return next(iter(self.all(header)), "")
+
+
+async def fetch(
+    method: str,
+    url: str,
+    headers: Mapping[str, str] | None = None,
+    body: bytes | None = None,
+    *,
+    max_body: int,
+    idle_timeout: float | None = None,
+    tls: ssl.SSLContext | None = None,
+    proxy: str = "",
+    unix_socket: str | None = None,
+) -> Response:
+    """Sends a request on a new connection. Raises HttpError.
+
+    With a `max_body` of 0, the response's body is not read. `idle_timeout` limits each connect, read and write; use
+    `asyncio.timeout` for a total deadline. Without `tls`, the host's CAs are trusted. The URL `proxy` may hold a password.
+    """
+    try:
+        target, host = _parse(url)
+        if tls is None and target.scheme == b"https":
+            tls = await asyncio.to_thread(client_context)
+        sent = {"Host": host, "User-Agent": "swarmctl", "Accept-Encoding": "identity", **(headers or {})}
+        timeouts = {"timeout": dict.fromkeys(("connect", "read", "write"), idle_timeout)}
+        via = await _proxy(proxy) if proxy else None
+        async with (
+            httpcore.AsyncConnectionPool(tls, via, uds=unix_socket, network_backend=_Network()) as pool,
+            pool.stream(method, target, headers=list(sent.items()), content=body, extensions=timeouts) as response,
+        ):
+            content = await _read(response, max_body) if max_body else b""
+    except (httpcore.NetworkError, httpcore.ProxyError, OSError) as error:
+        raise _network_error(error) from None
+    except httpcore.TimeoutException:
+        raise HttpError("timed out") from None
+    except httpcore.RemoteProtocolError:
+        raise NotHttp("it sent no valid HTTP response") from None
+    except (httpcore.LocalProtocolError, httpcore.UnsupportedProtocol, ValueError):
+        raise HttpError("the URL or a header is invalid") from None
+    received = [(name.decode().lower(), value.decode("latin-1")) for name, value in response.headers]
+    return Response(response.status, received, content)
+
+
+def _parse(url: str) -> tuple[httpcore.URL, str]:
+    """The URL without credentials, and its Host header. Raises ValueError."""
+    parts = urlsplit(url)
+    if not parts.hostname:
+        raise ValueError("no host")
+    name = parts.hostname.encode("idna").decode()
+    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    host = (f"[{name}]" if ":" in name else name) + (f":{parts.port}" if parts.port else "")
+    return httpcore.URL(scheme=parts.scheme, host=name, port=parts.port, target=target.encode("ascii")), host
+
+
+async def _proxy(url: str) -> httpcore.Proxy:
+    parts = urlsplit(url)
+    if parts.scheme not in ("http", "https"):
+        raise HttpError("the proxy's URL must start with http:// or https://")
+    auth = (unquote(parts.username).encode(), unquote(parts.password or "").encode()) if parts.username else None
+    tls = await asyncio.to_thread(client_context) if parts.scheme == "https" else None
+    return httpcore.Proxy(_parse(url)[0], auth, ssl_context=tls)
+
+
+async def _read(response: httpcore.Response, limit: int) -> bytes:
+    content = bytearray()
+    async for chunk in response.aiter_stream():
+        content += chunk
+        if len(content) > limit:
+            raise TooLarge(f"its response has more than {limit >> 20} MiB")
+    return bytes(content)
+
+
+def _network_error(error: BaseException) -> HttpError:
+    while cause := error.__cause__ or next((each for each in error.args if isinstance(each, BaseException)), None):
+        error = cause  # httpcore and anyio wrap the errors of sockets
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return (UnknownAuthority if error.verify_code in _UNKNOWN_CA else BadCertificate)(str(error))
+    if isinstance(error, ssl.SSLError):
+        return (NotTls if error.reason in _PLAIN_TEXT else HttpError)(str(error))
+    if isinstance(error, OSError) and error.errno:
+        return HttpError((os.strerror(error.errno) if error.errno > 0 else str(error.strerror)).lower())
+    return HttpError(str(error) or "the connection was closed")
+
+
+class _Network(httpcore.AnyIOBackend):
+    """Resolves names on `_dns_threads`, and tries each address in turn."""
+
+    async def connect_tcp(self, host: str, port: int, *arguments: Any, **options: Any) -> httpcore.AsyncNetworkStream:
+        resolve = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+        *others, last = (str(each[4][0]) for each in await asyncio.wrap_future(_dns_threads.submit(resolve)))
+        for address in others:
+            with suppress(httpcore.ConnectError, httpcore.ConnectTimeout):
+                return await super().connect_tcp(address, port, *arguments, **options)
+        return await super().connect_tcp(last, port, *arguments, **options)
