@@ -10,13 +10,13 @@ from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-from agent.engine import health
-from agent.engine.health import ProbeResult
+from agent.containers import health
+from agent.containers.health import ProbeResult
+from agent.containers.settings import HealthCheck
 from agent.engine.parts import Parts
-from agent.engine.settings import HealthCheck
 
 if TYPE_CHECKING:
-    from agent.engine.life import Life
+    from agent.standalone.controller import Life
 
 KEPT = 5  # probes that `inspect` shows
 MAX_OUTPUT = 4096  # characters of a probe's output that are kept

@@ -8,10 +8,10 @@ from contextlib import aclosing
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.containers_pb2 import LocalContainer
 
-from agent.engine.launch import file_view, image_config
 from agent.engine.parts import Parts
 from agent.exec import files
 from agent.runtime.users import identity
+from agent.standalone.launch import file_view, image_config
 
 
 async def read(

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 
 from swarm.clock import Clock
 
-from agent.engine.feed import Feed
-from agent.engine.records import Records
+from agent.containers.events import Feed
 from agent.host.layout import Directories
 from agent.images.interface import ImageStore
 from agent.network.bridge.networks import LocalNetworks
 from agent.runtime.interface import Runtime
+from agent.standalone.records import Records
 from agent.volumes.store import VolumeStore
 
 

@@ -31,10 +31,8 @@ from swarm.v1.dispatcher_pb2 import VolumeUsers
 from swarm.v1.inside_pb2_grpc import add_NodeInsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 
-from agent.engine.engine import Engine
-from agent.engine.feed import Feed
+from agent.containers.events import Feed
 from agent.engine.parts import Parts
-from agent.engine.records import Records
 from agent.exec.sessions import Sessions
 from agent.host import mounting
 from agent.host.layout import Directories, is_local
@@ -56,6 +54,8 @@ from agent.services.local_node import LocalNodeService
 from agent.services.logs import NodeAgentService
 from agent.services.system import SystemService
 from agent.services.volumes import NodeVolumesService
+from agent.standalone.containers import Engine
+from agent.standalone.records import Records
 from agent.tasks.sidecars import Partner
 from agent.tasks.worker import TaskWorker
 from agent.volumes.replication.freezing import Freezer

@@ -18,9 +18,10 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import ContainerRequest, LocalContainer, LocalNetwork
 from swarm.v1.containers_pb2_grpc import NodeContainersServicer
 
-from agent.engine import changes, copies
-from agent.engine.engine import Engine
+from agent.engine import copies
 from agent.exec import files
+from agent.standalone import changes
+from agent.standalone.containers import Engine
 from agent.tasks import by_hand
 from agent.tasks.worker import TaskWorker
 

@@ -17,13 +17,13 @@ from swarm.rpc.servers import first_request
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer
 
-from agent.engine.engine import Engine
-from agent.engine.launch import file_view
-from agent.engine.life import Life
 from agent.exec.sessions import Sessions, no_session
 from agent.host.layout import is_local
 from agent.node.host_usage import host_usage
 from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Runtime, Terminal, own_program
+from agent.standalone.containers import Engine
+from agent.standalone.controller import Life
+from agent.standalone.launch import file_view
 from agent.volumes.replication.freezing import Freezer
 
 CHUNK_BYTES = 256 << 10

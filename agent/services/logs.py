@@ -23,8 +23,8 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import NodeAgentServicer
 
-from agent.engine.life import Life
 from agent.logs.reading import read
+from agent.standalone.controller import Life
 from agent.tasks.worker import TaskWorker
 
 QUEUE_BATCHES = 16  # kept in memory for a slow client; further lines stay on disk

@@ -20,8 +20,8 @@ from swarm.specs.templates import expand_container, has_placeholders, values_of
 from swarm.specs.volumes import binds
 from swarm.v1 import types_pb2 as types
 
-from agent.engine import settings
-from agent.engine.places import check_source, reserve_etc, within, write_etc
+from agent.containers import settings
+from agent.containers.host_files import check_source, reserve_etc, within, write_etc
 from agent.host.disk import remove_tree
 from agent.images.interface import Image
 from agent.network.dns.host_files import on_host

@@ -22,7 +22,7 @@ from swarm.errors import ResourceExhausted, is_host_exhausted
 from swarm.identity.peers import write_atomically
 from swarm.v1 import types_pb2 as types
 
-from agent.engine.settings import HealthCheck
+from agent.containers.settings import HealthCheck
 from agent.tasks.events import Report
 from agent.tasks.machine import is_final
 

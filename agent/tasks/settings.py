@@ -5,8 +5,8 @@ from __future__ import annotations
 from swarm.specs.devices import environment
 from swarm.v1 import types_pb2 as types
 
-from agent.engine import settings
-from agent.engine.settings import Places
+from agent.containers import settings
+from agent.containers.settings import Places
 from agent.images.interface import ImageConfig
 from agent.runtime.devices import DeviceNode
 from agent.runtime.interface import ContainerSettings

@@ -24,7 +24,7 @@ from swarm.specs.log_drivers import file_limit
 from swarm.specs.networks import partner_of
 from swarm.v1 import types_pb2 as types
 
-from agent.engine import health, settings
+from agent.containers import health, settings
 from agent.host.disk import disk_error
 from agent.logs.shipping import ship_task
 from agent.runtime.interface import ContainerState

@@ -130,7 +130,7 @@ _SCENARIOS = "tests/simulation/control_plane/test_scenarios.py"
 _JOBS = "tests/simulation/control_plane/test_jobs.py"
 _RESTARTS, _HEALTH = (
     "tests/unit/orchestrator/controllers/test_restarts.py",
-    "tests/unit/agent/engine/test_settings_and_health.py",
+    "tests/unit/agent/containers/test_settings_and_health.py",
 )
 _SPECS, _SCHEDULER = (
     "tests/unit/orchestrator/cli/commands/service/test_specs.py",

@@ -16,10 +16,10 @@ import pytest
 from swarm.errors import SwarmError
 from swarm.v1.containers_pb2 import LocalContainer, RestartRule
 
-from agent.engine.engine import Engine
-from agent.engine.life import RESTARTING
-from agent.engine.records import Records
-from tests.unit.agent.engine.support import Host, request
+from agent.standalone.containers import Engine
+from agent.standalone.controller import RESTARTING
+from agent.standalone.records import Records
+from tests.unit.agent.standalone.support import Host, request
 
 SEEDS = range(100)
 ACTIONS = ("create", "start", "start", "stop", "exit", "exit", "remove", "remove", "kill -9")

@@ -13,11 +13,11 @@ from swarm.clock import SystemClock
 from swarm.errors import ResourceExhausted
 from swarm.rpc.servers import RpcServer
 
-from agent.engine.engine import Engine
 from agent.host import mounting
 from agent.node import children, daemon
 from agent.node.daemon import Daemon
 from agent.node.options import Options
+from agent.standalone.containers import Engine
 from tests.unit.agent.fakes import FakeHost, FakeRuntime
 
 

@@ -18,7 +18,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
-from agent.engine.settings import HealthCheck
+from agent.containers.settings import HealthCheck
 from agent.host import processes
 from agent.node import children, description, manager_process
 from agent.node.leaving import refusal

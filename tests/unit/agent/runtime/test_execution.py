@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from swarm.errors import DeadlineExceeded
 
-from agent.engine import health
-from agent.engine.settings import HealthCheck
+from agent.containers import health
+from agent.containers.settings import HealthCheck
 from agent.host import processes
 from agent.runtime.execution import execute, new_pid_file
 from agent.runtime.interface import Program

@@ -12,7 +12,7 @@ from swarm.errors import InUse, NotFound, ResourceExhausted
 from swarm.host.process import Completed, run
 from swarm.v1 import types_pb2 as types
 
-from agent.engine import places
+from agent.containers import host_files as places
 from agent.host.layout import Directories
 from agent.images.interface import Image
 from agent.runtime.interface import BindMount

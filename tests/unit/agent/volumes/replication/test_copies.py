@@ -21,7 +21,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
-from agent.engine import health
+from agent.containers import health
 from agent.host.disk import scratch
 from agent.runtime.interface import ContainerPhase, ContainerState, Paused
 from agent.services.copies import NodeCopiesService

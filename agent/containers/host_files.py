@@ -11,7 +11,7 @@ from pathlib import Path
 
 from swarm.errors import InvalidArgument
 
-from agent.engine.settings import ETC_FILES
+from agent.containers.settings import ETC_FILES
 from agent.network.interface import ContainerNetwork
 
 LOOK_TIMEOUT = 10.0  # seconds to check whether the source of a bind mount exists

@@ -12,16 +12,16 @@ from typing import Any
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.v1 import containers_pb2 as containers
 
-from agent.engine import launch, restarts
-from agent.engine.life import RUNNING, Life
+from agent.containers.host_files import write_own_addresses
+from agent.containers.settings import Places
 from agent.engine.parts import Parts
-from agent.engine.places import write_own_addresses
 from agent.engine.processors import check_processors
-from agent.engine.refusals import check_startable
-from agent.engine.settings import Places
 from agent.network.bridge.allocation import check_mac
 from agent.network.bridge.networks import wanted_endpoints
 from agent.network.bridge.store import NONE
+from agent.standalone import launch, restarts
+from agent.standalone.controller import RUNNING, Life
+from agent.standalone.validation import check_startable
 
 # The types in an image's configuration: a description, the type of the value, and that of its parts.
 _WORDS, _TEXT, _NUMBER = ("a list of strings", list, str), ("a string", str, None), ("a whole number", int, None)

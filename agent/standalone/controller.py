@@ -30,11 +30,12 @@ from swarm.signals import parse_signal
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1.containers_pb2 import LocalContainer
 
-from agent.engine import launch, restarts, settings
+from agent.containers import settings
 from agent.engine.checkup import Checkup
-from agent.engine.guests import Guests
 from agent.engine.parts import Parts
 from agent.runtime.interface import ContainerPhase, ContainerState
+from agent.standalone import launch, restarts
+from agent.standalone.attach import Guests
 
 log = logging.getLogger(__name__)
 

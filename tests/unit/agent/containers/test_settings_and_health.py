@@ -12,9 +12,9 @@ from swarm.errors import DeadlineExceeded, InvalidArgument
 from swarm.signals import parse_signal
 from swarm.v1 import types_pb2 as types
 
-from agent.engine import health, settings
-from agent.engine.health import HealthTracker, ProbeResult
-from agent.engine.settings import HealthCheck, Places
+from agent.containers import health, settings
+from agent.containers.health import HealthTracker, ProbeResult
+from agent.containers.settings import HealthCheck, Places
 from agent.images.interface import ImageConfig
 from agent.runtime.interface import BindMount, TmpfsMount
 from agent.tasks.settings import container_settings

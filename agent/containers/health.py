@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from swarm.clock import Clock
 from swarm.errors import DeadlineExceeded, SwarmError
 
-from agent.engine.settings import HealthCheck
+from agent.containers.settings import HealthCheck
 from agent.runtime.interface import Paused
 
 EARLY_PROBES = (0.1, 0.2, 0.4, 0.8, 1.6, 3.2)  # seconds between the first probes; then the start interval applies

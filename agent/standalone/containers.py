@@ -22,15 +22,16 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 
-from agent.engine import launch, links, names, restarts, settings
-from agent.engine.life import CREATED, Life
+from agent.containers import settings
 from agent.engine.mounted import mount_points
 from agent.engine.parts import Parts
 from agent.engine.processors import check_processors
-from agent.engine.refusals import check_size, check_startable
 from agent.host.layout import LOCAL_ID_LENGTH
 from agent.images.interface import HOST_NETWORK, ImageConfig
 from agent.network.bridge.networks import LocalNetworks
+from agent.standalone import launch, links, names, restarts
+from agent.standalone.controller import CREATED, Life
+from agent.standalone.validation import check_size, check_startable
 
 log = logging.getLogger(__name__)
 

@@ -12,15 +12,15 @@ from swarm.errors import NotFound
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-from agent.engine.engine import Engine
-from agent.engine.feed import Feed
+from agent.containers.events import Feed
 from agent.engine.parts import Parts
-from agent.engine.records import Records
 from agent.host.layout import Directories
 from agent.images.interface import ImageDetails
 from agent.network.bridge.networks import LocalAttachment
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings, ContainerState, Streams
+from agent.standalone.containers import Engine
+from agent.standalone.records import Records
 from agent.volumes.store import VolumeStore
 from tests.unit.agent.fakes import FakeImages, FakeRuntime
 

@@ -14,11 +14,11 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import RestartRule
 from swarm.v1.types_pb2 import VolumeSpec
 
-from agent.engine import changes, launch
-from agent.engine.engine import Engine
-from agent.engine.life import CREATED, EXITED, PAUSED, RUNNING
 from agent.services.containers import NodeContainersService
-from tests.unit.agent.engine.support import Host, request, volume
+from agent.standalone import changes, launch
+from agent.standalone.containers import Engine
+from agent.standalone.controller import CREATED, EXITED, PAUSED, RUNNING
+from tests.unit.agent.standalone.support import Host, request, volume
 
 
 @pytest.fixture

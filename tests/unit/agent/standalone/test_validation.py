@@ -13,10 +13,10 @@ from swarm.errors import InvalidArgument, NotFound
 from swarm.v1.containers_pb2 import CommitRequest, LocalEndpointSpec
 from swarm.v1.types_pb2 import VolumeSpec
 
-from agent.engine import changes
-from agent.engine.refusals import check_known_sysctls
-from tests.unit.agent.engine.support import Host, request, volume
-from tests.unit.agent.engine.test_engine import host
+from agent.standalone import changes
+from agent.standalone.validation import check_known_sysctls
+from tests.unit.agent.standalone.support import Host, request, volume
+from tests.unit.agent.standalone.test_containers import host
 
 __all__ = ["host"]
 

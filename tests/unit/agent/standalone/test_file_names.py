@@ -9,8 +9,8 @@ from swarm.v1.containers_pb2 import ContainerRequest
 
 from agent.images.changes import Change, ChangeKind
 from agent.services.containers import NodeContainersService
-from tests.unit.agent.engine.support import Host, Images, request
-from tests.unit.agent.engine.test_engine import host
+from tests.unit.agent.standalone.support import Host, Images, request
+from tests.unit.agent.standalone.test_containers import host
 
 __all__ = ["host"]
 LATIN_1 = b"/caf\xe9".decode(errors="surrogateescape")

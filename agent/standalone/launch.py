@@ -14,10 +14,10 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 
-from agent.engine import settings
+from agent.containers import settings
+from agent.containers.host_files import check_source, reserve_etc, within, write_etc
+from agent.containers.settings import Places
 from agent.engine.parts import Parts
-from agent.engine.places import check_source, reserve_etc, within, write_etc
-from agent.engine.settings import Places
 from agent.exec.files import FileView
 from agent.host.layout import Directories
 from agent.images.interface import Image, ImageConfig
