@@ -15,7 +15,7 @@ from agent.node.options import Options, parse
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Entry point. Ends with the exit code of the error that stopped it."""
+    """Entry point. Exits with the code of the error that stopped it."""
     footprint.bound_heaps()
     options = parse(arguments)
     # Children start through vfork and exec, so gRPC's fork handlers would only slow them down and log about it.
@@ -34,7 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         with lock:
             loop.run(_run(options))
     except SwarmError as error:
-        print(f"swarmd: {logs.one_line(str(error))}", file=sys.stderr)  # noqa: T201 – before it ends, also where the log is a file
+        print(f"swarmd: {logs.one_line(str(error))}", file=sys.stderr)  # noqa: T201 – also if the log is a file
         raise SystemExit(error.exit_code) from error
 
 
@@ -43,7 +43,7 @@ async def _run(options: Options) -> None:
     from swarm.host import stalls
     from swarm.identity.peers import TlsFiles
 
-    from agent.host.layout import LOCAL_CGROUP, Directories
+    from agent.host.layout import Directories
     from agent.images.storage.eviction import evict_when_full
     from agent.images.store import BuildahImages
     from agent.network.plane import LinuxDataPlane
@@ -53,8 +53,7 @@ async def _run(options: Options) -> None:
     from agent.tasks.files import open_store
 
     options.run.mkdir(parents=True, exist_ok=True, mode=0o755)
-    directories = Directories(options.state, options.run)
-    open_store(directories.files)
+    open_store(Directories(options.state, options.run).files)
     profile = await load_profile()
     tls = TlsFiles(options.certificates)
     images = BuildahImages(
@@ -65,12 +64,6 @@ async def _run(options: Options) -> None:
         OciRuntime(options.state, options.run, options.cgroup_parent, apparmor_profile=profile),
         images,
         LinuxDataPlane(options.state, options.run),
-        OciRuntime(
-            directories.engine,
-            directories.engine_run,
-            f"{options.cgroup_parent}/{LOCAL_CGROUP}",
-            apparmor_profile=profile,
-        ),
         clock=SystemClock(),
         rng=random.Random(),
         use_registry=images.use_registry,

@@ -1,13 +1,13 @@
 """The agent's metrics for Prometheus. docs/observing.md describes them.
 
-Most values are read from the agent's state and the containers' control groups on request.
+Most values are read from the agent's state and the containers' cgroups on request.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from swarm.errors import SwarmError
@@ -16,10 +16,8 @@ from swarm.http.messages import Document
 from swarm.monitoring.exposition import Page, load
 from swarm.names import task_name
 
-from agent.images.interface import Image, ImageStore
-from agent.images.registry.credentials import OwnLogins, no_logins
 from agent.runtime.interface import Runtime
-from agent.tasks.counters import TaskCounters
+from agent.tasks.host import TaskCounters
 
 if TYPE_CHECKING:
     from agent.node.member import Member
@@ -31,29 +29,7 @@ log = logging.getLogger(__name__)
 class AgentMetrics:
     def __init__(self) -> None:
         self.tasks = TaskCounters()
-        self._images = {"ok": 0, "failed": 0}
         self._called: set[str] = set()  # services that tasks of this node have called
-
-    def counting(self, images: ImageStore) -> ImageStore:
-        """Returns the same image store, but counts the calls of `ensure`."""
-        counted = images.ensure
-
-        async def ensure(
-            reference: str,
-            digest: str = "",
-            logins: OwnLogins = no_logins,
-            on_stall: Callable[[str], None] = lambda _: None,
-        ) -> Image:
-            try:
-                image = await counted(reference, digest, logins, on_stall)
-            except SwarmError:
-                self._images["failed"] += 1
-                raise
-            self._images["ok"] += 1
-            return image
-
-        images.ensure = ensure  # type: ignore[method-assign]
-        return images
 
     async def serve(self, membership: Membership, runtime: Runtime) -> HttpListener | None:
         """Opens the listener. Returns None if it is off, or if it fails, which is only logged."""
@@ -79,7 +55,7 @@ class AgentMetrics:
         from swarm.monitoring import table
 
         page = Page()
-        for result, count in self._images.items():
+        for result, count in self.tasks.images.items():
             page.add(table.IMAGES, count, result)
         page.put(table.TASK_START, self.tasks.starts)
         for service, count in self.tasks.failed_probes.items():
@@ -123,7 +99,7 @@ async def _add_containers(page: Page, member: Member, runtime: Runtime, known: s
         try:
             stats = await runtime.stats(worker.task_id)
             called = await member.data_plane.called(worker.task_id)
-        except SwarmError:  # it has just ended
+        except SwarmError:  # it has just exited
             continue
         for address, count in called.items():
             if address in services:

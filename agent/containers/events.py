@@ -1,26 +1,52 @@
-"""What happens to the containers, images, networks and volumes of this node, for everybody who watches."""
+"""The node's event feed, for containers, images, networks and volumes. Events have Docker's names."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 
 from swarm.clock import Clock, seconds_of, timestamp
 from swarm.errors import ResourceExhausted
-from swarm.v1.containers_pb2 import LocalEvent
+from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import LocalContainer, LocalEvent
 
-KEPT = 256  # events that late watchers still get, as in Docker
+# The states that clients see.
+CREATED = containers.LOCAL_CONTAINER_STATE_CREATED
+RUNNING = containers.LOCAL_CONTAINER_STATE_RUNNING
+PAUSED = containers.LOCAL_CONTAINER_STATE_PAUSED
+RESTARTING = containers.LOCAL_CONTAINER_STATE_RESTARTING
+REMOVING = containers.LOCAL_CONTAINER_STATE_REMOVING
+EXITED = containers.LOCAL_CONTAINER_STATE_EXITED
+UP = (RUNNING, PAUSED)
+
+KEPT = 256  # past events that a new watcher can ask for, as in Docker
 MAX_WAITING = 10_000  # events that one watcher may be behind
+_HEALTH = {types.HEALTH_STATE_HEALTHY: "healthy", types.HEALTH_STATE_UNHEALTHY: "unhealthy"}
 
 
-class Feed:
+def between(before: LocalContainer, after: LocalContainer) -> Iterator[tuple[str, dict[str, str]]]:
+    """The events that lead from one view of a container to the next: each action with its attributes. Pure."""
+    if not before.state and after.state in (CREATED, *UP):
+        yield "create", {}
+    if before.state not in UP and after.state in UP:
+        yield "start", {}
+    if {before.state, after.state} == {RUNNING, PAUSED}:
+        yield "pause" if after.state == PAUSED else "unpause", {}
+    if after.health.state != before.health.state and after.health.state in _HEALTH:
+        yield f"health_status: {_HEALTH[after.health.state]}", {}
+    if before.state in UP and after.state not in UP:
+        yield "die", {"exitCode": str(after.exit_code)}
+
+
+class EventFeed:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._past: deque[LocalEvent] = deque(maxlen=KEPT)
         self._watchers: set[asyncio.Queue[LocalEvent]] = set()
 
-    def tell(self, kind: str, action: str, object_id: str, attributes: Mapping[str, str]) -> None:
+    def emit(self, kind: str, action: str, object_id: str, attributes: Mapping[str, str]) -> None:
         event = LocalEvent(
             at=timestamp(self._clock.wall()), type=kind, action=action, id=object_id, attributes=attributes
         )
@@ -30,7 +56,7 @@ class Feed:
                 queue.put_nowait(event)
 
     async def watch(self, since: float | None, until: float | None) -> AsyncIterator[LocalEvent]:
-        """The events from `since` to `until` (seconds since the epoch). Without them: the new ones, for ever.
+        """The events from `since` to `until` (seconds since the epoch). Without them: the new ones, forever.
 
         The first event is empty and comes at once. Raises ResourceExhausted if the watcher is too slow."""
         queue: asyncio.Queue[LocalEvent] = asyncio.Queue()

@@ -1,4 +1,4 @@
-"""Health checks: the pure decision, and the loop that runs the check in the container.
+"""Health checks: the pure decision, and the monitor that runs the check in the container.
 
 A container is healthy after its first success, and unhealthy after `retries` failures in a row. Failures in the start
 period do not count.
@@ -11,23 +11,28 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 
-from swarm.clock import Clock
+from swarm.clock import Clock, timestamp
 from swarm.errors import DeadlineExceeded, SwarmError
+from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import HealthProbe
 
 from agent.containers.settings import HealthCheck
-from agent.runtime.interface import Paused
+from agent.runtime.interface import Paused, Runtime
 
 EARLY_PROBES = (0.1, 0.2, 0.4, 0.8, 1.6, 3.2)  # seconds between the first probes; then the start interval applies
-MAX_OUTPUT = 300  # characters of a failed check's output that users see
+MAX_SUMMARY = 300  # characters of a failed check's output in a task's status
+MAX_OUTPUT = 4096  # characters of a probe's output that `inspect` shows
+_STATES = {None: types.HEALTH_STATE_STARTING, True: types.HEALTH_STATE_HEALTHY, False: types.HEALTH_STATE_UNHEALTHY}
 
 
 @dataclass(frozen=True)
 class ProbeResult:
     healthy: bool
-    output: str = ""
-    skipped: bool = False  # the container was frozen, which says nothing about its health
+    summary: str = ""  # one line
+    probe: HealthProbe = field(default_factory=HealthProbe)
 
 
 @dataclass(frozen=True)
@@ -65,52 +70,60 @@ class HealthTracker:
         return min(early, usual, self.started_at + self._grace - now)
 
 
-async def watch(
-    check: HealthCheck,
-    probe: Callable[[], Awaitable[ProbeResult]],
-    clock: Clock,
-    tell: Callable[[bool, str], None],
-    failed: Callable[[], None] = lambda: None,
-    *,
-    known_healthy: bool = False,
-    to_the_end: bool = False,
-    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
-) -> None:
-    """Probes until it is cancelled or the container is unhealthy; with `to_the_end` also after that. Calls `tell` at each
-    change, and `failed` after each failure that counts."""
-    tracker = HealthTracker(check, clock.monotonic(), True if known_healthy else None)
-    while True:
-        await sleep(tracker.wait(clock.monotonic()))
-        began = clock.monotonic()
-        result = await probe()
-        if result.skipped:
-            continue
-        before, tracker = tracker.healthy, tracker.after(result, began)
-        if tracker.failures:
-            failed()
-        if tracker.healthy is not None and tracker.healthy != before:
-            tell(tracker.healthy, result.output)
-        if tracker.healthy is False and not to_the_end:
-            return
+class HealthMonitor:
+    """Probes one container. `known_healthy`: it was healthy before the agent restarted."""
 
+    def __init__(
+        self,
+        container_id: str,
+        check: HealthCheck,
+        runtime: Runtime,
+        clock: Clock,
+        sleep: Callable[[float], Awaitable[None]] = asyncio.sleep,
+        *,
+        known_healthy: bool = False,
+    ) -> None:
+        self._id, self._check, self._runtime, self._clock, self._sleep = container_id, check, runtime, clock, sleep
+        self._tracker = HealthTracker(check, clock.monotonic(), True if known_healthy else None)
 
-async def probe_container(
-    execute: Callable[[tuple[str, ...], float], Awaitable[tuple[int, bytes]]], check: HealthCheck
-) -> ProbeResult:
-    """Runs one probe. Exit code 0 means healthy. A check that takes too long or cannot run is a failure with that
-    reason."""
-    try:
-        async with asyncio.timeout(check.timeout + 1.0):
-            exit_code, output = await execute(check.arguments, check.timeout)
-    except (TimeoutError, DeadlineExceeded):
-        return ProbeResult(False, f"the check did not end within {check.timeout:g} s")
-    except Paused as error:
-        return ProbeResult(False, str(error), skipped=True)
-    except SwarmError as error:
-        return ProbeResult(False, str(error)[:MAX_OUTPUT])
-    except OSError as error:  # the host is short of memory, processes or descriptors
-        return ProbeResult(False, f"the check could not be run: {error}"[:MAX_OUTPUT])
-    return ProbeResult(exit_code == 0, _summary(output) or f"the check ended with exit code {exit_code}")
+    @property
+    def state(self) -> types.HealthState.ValueType:
+        return _STATES[self._tracker.healthy]
+
+    @property
+    def failures(self) -> int:
+        """Consecutive failures that count."""
+        return self._tracker.failures
+
+    async def next_probe(self) -> ProbeResult:
+        """Waits until a probe is due, runs it and updates `state`."""
+        while True:
+            await self._sleep(self._tracker.wait(self._clock.monotonic()))
+            began = self._clock.monotonic()
+            with suppress(Paused):  # a frozen container says nothing about its health
+                result = await self._probe()
+                self._tracker = self._tracker.after(result, began)
+                return result
+
+    async def _probe(self) -> ProbeResult:
+        """Exit code 0 means healthy. A check that takes too long or cannot run is a failure with that reason."""
+        check, probe = self._check, HealthProbe(started_at=timestamp(self._clock.wall()), exit_code=-1)
+        try:
+            async with asyncio.timeout(check.timeout + 1.0):
+                done = await self._runtime.exec(self._id, check.arguments, timeout=check.timeout)
+            probe.exit_code, probe.output = done.exit_code, done.output.decode(errors="replace")[-MAX_OUTPUT:]
+            summary = _summary(done.output) or f"the check exited with code {done.exit_code}"
+        except Paused:
+            raise
+        except (TimeoutError, DeadlineExceeded):
+            summary = f"the check did not finish within {check.timeout:g} s"
+        except SwarmError as error:
+            summary = str(error)[:MAX_SUMMARY]
+        except OSError as error:  # the host is short of memory, processes or descriptors
+            summary = f"the check could not be run: {error}"[:MAX_SUMMARY]
+        probe.output = probe.output or summary
+        probe.ended_at.CopyFrom(timestamp(self._clock.wall()))
+        return ProbeResult(probe.exit_code == 0, summary, probe)
 
 
 def _summary(output: bytes) -> str:
@@ -118,4 +131,4 @@ def _summary(output: bytes) -> str:
     with it."""
     lines = [" ".join(line.split()) for line in output.decode(errors="replace").splitlines() if line.strip()]
     separator = " … " if len(lines) > 2 else " "
-    return separator.join(line[: MAX_OUTPUT // 2] for line in (lines[:1] + lines[1:][-1:]))
+    return separator.join(line[: MAX_SUMMARY // 2] for line in (lines[:1] + lines[1:][-1:]))

@@ -14,8 +14,6 @@ from swarm.errors import InvalidArgument
 from agent.containers.settings import ETC_FILES
 from agent.network.interface import ContainerNetwork
 
-LOOK_TIMEOUT = 10.0  # seconds to check whether the source of a bind mount exists
-
 
 def reserve_etc(directory: Path) -> None:
     """Creates the empty files that are mounted into the container. `write_etc` fills them later."""
@@ -41,25 +39,35 @@ def write_own_addresses(hosts: Path, hostname: str, addresses: Iterable[str]) ->
         hosts.write_text("\n".join([*kept, *own]) + "\n")
 
 
-async def check_source(subject: str, source: Path, advice: str = "create it there") -> None:
+def create_source(source: Path) -> None:
+    """Creates the directory of a bind mount, unless something is there. Raises InvalidArgument."""
+    try:
+        source.mkdir(parents=True, exist_ok=True)
+    except FileExistsError:
+        pass  # a file
+    except OSError as error:
+        raise InvalidArgument(f"{source} cannot be created on this host: {error.strerror}") from error
+
+
+async def check_source(subject: str, source: Path, advice: str, timeout: float) -> None:
     """Raises InvalidArgument with the `advice` if the source of a mount does not exist. The check has its own thread that
-    can be abandoned: it hangs for ever if the path is on a file server that is gone."""
+    can be abandoned: it hangs forever if the path is on a file server that is gone."""
     found: Future[bool] = Future()
     found.set_running_or_notify_cancel()
 
-    def look() -> None:
+    def check() -> None:
         try:
             found.set_result(source.exists())
         except OSError as error:
             found.set_exception(error)
 
-    threading.Thread(target=look, daemon=True).start()
+    threading.Thread(target=check, daemon=True).start()
     try:
-        async with asyncio.timeout(LOOK_TIMEOUT):
+        async with asyncio.timeout(timeout):
             there = await asyncio.wrap_future(found)
     except TimeoutError as error:
         raise InvalidArgument(
-            f"{subject} could not be looked at within {LOOK_TIMEOUT:g} s on this node; is its file server gone?"
+            f"{subject} could not be checked within {timeout:g} s on this node; is its file server gone?"
         ) from error
     except OSError as error:
         raise InvalidArgument(f"{subject} cannot be used on this node: {error.strerror}") from error

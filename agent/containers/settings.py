@@ -6,7 +6,8 @@ reads no files; the caller passes the paths of volumes and `/etc` files.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import json
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 
@@ -17,8 +18,10 @@ from swarm.signals import parse_signal
 from swarm.specs.file_paths import files_of
 from swarm.specs.log_drivers import compresses, file_count, file_limit
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import LocalContainer, MountPoint
 
 from agent.images.interface import ImageConfig
+from agent.images.storage.layers import parse_configuration
 from agent.runtime.devices import DeviceNode
 from agent.runtime.interface import BindMount, ContainerSettings, TmpfsMount
 
@@ -26,6 +29,10 @@ DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 DEFAULT_GRACE_PERIOD = 10.0
 ETC_FILES = ("hostname", "hosts", "resolv.conf")  # each container has its own, mounted below /etc
 HOSTNAME_LENGTH = 12  # characters of the container's id, the same length as in Docker
+
+
+def image_config(view: LocalContainer) -> ImageConfig:
+    return parse_configuration({"config": json.loads(view.image_config or b"{}")})
 
 
 def hostname_of(container_id: str, container: types.ContainerSpec) -> str:
@@ -123,15 +130,15 @@ def _number(value: object) -> float:
 
 
 @dataclass(frozen=True)
-class Places:
+class HostPaths:
     """The paths of one container's files on this host."""
 
     volumes: Path  # directory of the named volumes
     etc: Path  # this container's hosts, hostname and resolv.conf
     log: Path
-    rootfs: Path
-    network_namespace: Path | None  # None: the host's network
     files: Path  # secrets and configs, numbered as in `files_of`
+    rootfs: Path = Path("/nonexistent")  # until it is mounted
+    network_namespace: Path | None = None  # None: the host's network
 
 
 def arguments_of(container: types.ContainerSpec, image: ImageConfig) -> tuple[str, ...]:
@@ -198,7 +205,7 @@ def anonymous_volume(container_id: str, position: int) -> str:
 
 
 def mounts_of(
-    container_id: str, container: types.ContainerSpec, image: ImageConfig, places: Places
+    container_id: str, container: types.ContainerSpec, image: ImageConfig, paths: HostPaths
 ) -> tuple[BindMount | TmpfsMount, ...]:
     """All mounts of the container. Outer targets come first, so that they do not hide inner ones."""
     mounts: list[BindMount | TmpfsMount] = []
@@ -214,15 +221,31 @@ def mounts_of(
                 )
             )  # fmt: skip
     for volume in volumes_of(container_id, container, image):
-        source = places.volumes / volume.name / volume.options.subpath
+        source = paths.volumes / volume.name / volume.options.subpath
         mounts.append(BindMount(source, volume.target, volume.read_only))
     for number, (target, _) in enumerate(files_of(container)):
-        mounts.append(BindMount(places.files / str(number), target, read_only=True))
+        mounts.append(BindMount(paths.files / str(number), target, read_only=True))
     covered = {mount.target.rstrip("/") for mount in mounts}
     for name in ETC_FILES:
         if f"/etc/{name}" not in covered:
-            mounts.append(BindMount(places.etc / name, f"/etc/{name}", container.read_only))
+            mounts.append(BindMount(paths.etc / name, f"/etc/{name}", container.read_only))
     return tuple(sorted(mounts, key=lambda mount: mount.target.rstrip("/").count("/")))
+
+
+def mount_points(container_id: str, container: types.ContainerSpec, volumes: Path) -> Iterator[MountPoint]:
+    """The spec's mounts as `inspect` shows them. `volumes` is the directory of the node's volumes."""
+    for position, mount in enumerate(container.mounts):
+        is_volume = mount.type == types.MOUNT_TYPE_VOLUME
+        name = (mount.source or anonymous_volume(container_id, position)) if is_volume else ""
+        yield MountPoint(
+            type=mount.type or types.MOUNT_TYPE_BIND,
+            name=name,
+            source=str(volumes / name / mount.volume.subpath) if is_volume else mount.source,
+            target=mount.target,
+            read_only=mount.read_only,
+            driver="local" if is_volume else "",
+            propagation=mount.propagation,
+        )
 
 
 def uses_host_network(spec: types.TaskSpec) -> bool:
@@ -233,31 +256,27 @@ def container_settings(
     container_id: str,
     spec: types.TaskSpec,
     image: ImageConfig,
-    places: Places,
+    paths: HostPaths,
     devices: tuple[DeviceNode, ...] = (),
-    *,
-    environment: Iterable[str] = (),
-    labels: Mapping[str, str] | None = None,
 ) -> ContainerSettings:
-    """The settings of a container. `environment`: further variables. Raises InvalidArgument if the spec and the image
-    are not valid together."""
+    """The settings of a container. Raises InvalidArgument if the spec and the image are not valid together."""
     container, limits = spec.container, spec.limits
     hostname = hostname_of(container_id, container)
     return ContainerSettings(
         id=container_id,
-        rootfs=places.rootfs,
+        rootfs=paths.rootfs,
         arguments=arguments_of(container, image),
-        environment=(*environment_of(container, image, hostname), *environment),
+        environment=environment_of(container, image, hostname),
         directory=container.directory or image.directory or "/",
         user=container.user or image.user,
         hostname=hostname,
-        network_namespace=places.network_namespace,
-        log_path=places.log,
+        network_namespace=paths.network_namespace,
+        log_path=paths.log,
         log_limit=file_limit(spec.log),
         log_files=file_count(spec.log),
         log_compress=compresses(spec.log),
         groups=tuple(container.groups),
-        mounts=mounts_of(container_id, container, image, places),
+        mounts=mounts_of(container_id, container, image, paths),
         nano_cpus=limits.nano_cpus,
         memory_bytes=limits.memory_bytes,
         swap_bytes=limits.swap_bytes if limits.HasField("swap_bytes") else None,
@@ -271,7 +290,7 @@ def container_settings(
         capabilities_drop=tuple(container.capabilities_drop),
         sysctls=dict(container.sysctls),
         ulimits=tuple((limit.name, limit.soft, limit.hard) for limit in container.ulimits),
-        labels={**container.labels, **(labels or {})},
+        labels=dict(container.labels),
         **{
             setting.name: getattr(container, setting.name)
             for setting in fields(ContainerSettings)

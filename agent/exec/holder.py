@@ -370,13 +370,15 @@ def tell_failure(listener: socket.socket, complaint: str) -> socket.socket:
 
     The exit codes are those of Docker and of shells.
     """
-    from swarm.errors import NotFound  # imported here because it is slow and rarely needed
+    from swarm.errors import CommandNotFound  # imported here because it is slow and rarely needed
 
     from agent.runtime.monitor import explain
 
     error = explain(complaint, "the command cannot be executed")
     conversation = Conversation()
-    conversation.say(talk.EXIT, bytes([NOT_FOUND if isinstance(error, NotFound) else CANNOT_RUN]) + str(error).encode())
+    conversation.say(
+        talk.EXIT, bytes([NOT_FOUND if isinstance(error, CommandNotFound) else CANNOT_RUN]) + str(error).encode()
+    )
     listener.settimeout(RECONNECT_TIMEOUT)
     connection, _ = listener.accept()
     connection.settimeout(RECONNECT_TIMEOUT)

@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
+from agent.host.layout import Owner
 from agent.images.changes import Change
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 
@@ -143,7 +144,9 @@ class ImageStore(Protocol):
         """A context during which no images are pruned. Callers hold it from `ensure` until `mount` has returned."""
         ...
 
-    async def mount(self, container_id: str, image: Image | None = None, *, brief: bool = False) -> Path:
+    async def mount(
+        self, container_id: str, image: Image | None = None, *, owner: Owner = Owner.TASK, brief: bool = False
+    ) -> Path:
         """Mounts a writable root filesystem for a container. Returns its path; repeated calls return the same one.
 
         What tasks wrote is lost when the host restarts. What other containers wrote stays until `discard`, and is mounted

@@ -32,6 +32,7 @@ from swarm.specs.references import parse_image_reference
 from swarm.v1 import system_pb2 as system
 from swarm.v1.types_pb2 import LoginSpec
 
+from agent.host.layout import Owner
 from agent.images import confined
 from agent.images.build.builder import Builds
 from agent.images.build.steps import Steps
@@ -119,7 +120,9 @@ class BuildahImages:
         """See `ImageStore`."""
         return self.storage.prune_lock.shared()
 
-    async def mount(self, container_id: str, image: Image | None = None, *, brief: bool = False) -> Path:
+    async def mount(
+        self, container_id: str, image: Image | None = None, *, owner: Owner = Owner.TASK, brief: bool = False
+    ) -> Path:
         """See `ImageStore`. Raises NotFound if the image was removed, and ResourceExhausted if the disk is full."""
         layers, filesystems = await self.storage.open()
         async with self._in_use_lock:
@@ -129,7 +132,9 @@ class BuildahImages:
                 name = image.reference if image is not None else image_id[:12]
                 raise NotFound(f"image {name} is not on this node any more; it will be pulled again")
             layers.record_use(record.id)
-            return await filesystems.mount(container_id, record, brief=brief)
+            if image is None:
+                return await filesystems.remount(container_id, record)
+            return await filesystems.mount(container_id, record, owner=owner, brief=brief)
 
     async def unmount(self, container_id: str) -> None:
         """See `ImageStore`."""

@@ -46,7 +46,7 @@ def record(line: LogLine, origin: Origin) -> dict[str, str]:
     """The same keys as Docker's driver, so that existing dashboards work. Labels and variables cannot replace them."""
     return {
         **origin.attributes,
-        "container_id": origin.task_id,
+        "container_id": origin.container_id,
         "container_name": f"/{origin.name}",
         "source": line.stream,
         "log": line.line.decode(errors="replace"),
@@ -77,7 +77,7 @@ class Fluentd:
             await self._stream.send(b"".join(map(pack, events)))
             return
         for line, event in zip(lines, events, strict=True):
-            chunk = f"{self._origin.task_id}.{line.at_ns}"
+            chunk = f"{self._origin.container_id}.{line.at_ns}"
             await self._stream.send(pack([*event, {"chunk": chunk}]))
             answer = b""
             while chunk.encode() not in answer:

@@ -30,8 +30,8 @@ def entry(line: LogLine, origin: Origin) -> bytes:
             name: text.encode()
             for name, text in {
                 "PRIORITY": ERROR if line.stream == "stderr" else INFORMATION,
-                "CONTAINER_ID": origin.task_id[:SHORT_ID],
-                "CONTAINER_ID_FULL": origin.task_id,
+                "CONTAINER_ID": origin.container_id[:SHORT_ID],
+                "CONTAINER_ID_FULL": origin.container_id,
                 "CONTAINER_NAME": origin.name,
                 "CONTAINER_TAG": origin.tag,
                 "IMAGE_NAME": origin.image,

@@ -366,8 +366,7 @@ class LogFile:
         if self._skip_before_ns and (lines := list(dropwhile(lambda line: line.at_ns < self._skip_before_ns, lines))):
             self._skip_before_ns = 0
         if self._joiner.idle:
-            stream = self._streams[0]
-            self.place = Place(os.fstat(stream.fileno()).st_ino, stream.tell() - len(self._rest))
+            self._advance()
         return lines
 
     def resume(self, place: Place, saved_ns: int) -> None:
@@ -404,7 +403,13 @@ class LogFile:
 
     def unfinished(self) -> list[LogLine]:
         """Returns the incomplete last lines. Call it only after the container has ended."""
+        if self._streams:
+            self._advance()
         return self._joiner.unfinished()
+
+    def _advance(self) -> None:
+        stream = self._streams[0]
+        self.place = Place(os.fstat(stream.fileno()).st_ino, stream.tell() - len(self._rest))
 
     async def tail(self, count: int, until_ns: int | None = None, ended: bool = False) -> tuple[list[LogLine], bool]:
         """Returns the last `count` whole lines up to `until_ns`, and whether the log has later ones."""

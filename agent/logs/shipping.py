@@ -18,11 +18,10 @@ from pathlib import Path
 from typing import Protocol
 
 from swarm.rpc.retry import Backoff
-from swarm.v1 import types_pb2 as types
 
 from agent.logs.fluentd import Fluentd
 from agent.logs.journald import Journald
-from agent.logs.origin import Origin, origin_of
+from agent.logs.origin import Origin
 from agent.logs.reading import LogFile, LogLine, Place
 from agent.logs.syslog import Syslog
 
@@ -51,24 +50,8 @@ DESTINATIONS: Mapping[str, Callable[[Mapping[str, str], Origin], Destination]] =
 }
 
 
-async def ship_task(
-    task: types.Task,
-    spec: types.ServiceSpec,
-    node: types.NodeDescription,
-    path: Path,
-    *,
-    ended: asyncio.Event,
-    rng: random.Random,
-) -> None:
-    """Sends the output of a task if its log driver has a server. Ends when `ended` is set and everything was sent."""
-    make = DESTINATIONS.get(spec.task.log.name)
-    if make is not None:
-        origin = origin_of(task, spec, node)
-        await ship(path, lambda: make(spec.task.log.options, origin), ended, rng)
-
-
 async def ship(path: Path, connect: Callable[[], Destination], ended: asyncio.Event, rng: random.Random) -> None:
-    """Sends the log at `path` to the destination that `connect` makes."""
+    """Sends the log at `path` to the destination that `connect` creates. Returns when `ended` is set and all is sent."""
     place = path.with_name("shipped")
     link = _Link(path, connect, rng)
     try:
@@ -83,6 +66,7 @@ async def ship(path: Path, connect: Callable[[], Destination], ended: asyncio.Ev
                 if over:
                     if lines := file.unfinished():
                         await link.send(lines)
+                        _write_place(place, file.place, max(line.at_ns for line in lines))
                     return
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(ended.wait(), LOOK_PERIOD)
@@ -136,5 +120,5 @@ def _write_place(path: Path, place: Place, at_ns: int) -> None:
         ) as file:  # not emptied first: after a crash at that moment, the whole log would be sent again
             file.write(json.dumps(place).ljust(_PLACE_WIDTH))
         os.utime(path, ns=(at_ns, at_ns))  # older versions accept no third number in the file
-    except OSError as error:  # the disk is full, or the task was removed
+    except OSError as error:  # the disk is full, or the container was removed
         log.debug("%s cannot be written: %s", path, error)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import hashlib
 
-from agent.host.layout import is_local
+from agent.host.layout import Owner
 
 ALIAS = "swarm:"
 LOCAL_ALIAS = "swarm-local:"
@@ -67,13 +67,13 @@ def local_network_alias(network_id: str) -> str:
     return f"{LOCAL_ALIAS}network {network_id}"
 
 
-def subject(container_id: str) -> str:
+def subject(container_id: str, owner: Owner) -> str:
     """What messages call the container."""
-    return f"container {container_id[:12]}" if is_local(container_id) else f"task {container_id}"
+    return f"task {container_id}" if owner is Owner.TASK else f"container {container_id[:12]}"
 
 
-def port_alias(container_id: str) -> str:
-    return f"{LOCAL_ALIAS}container {container_id}" if is_local(container_id) else f"{ALIAS}task {container_id}"
+def port_alias(container_id: str, owner: Owner) -> str:
+    return f"{ALIAS}task {container_id}" if owner is Owner.TASK else f"{LOCAL_ALIAS}container {container_id}"
 
 
 def is_port(alias: str) -> bool:

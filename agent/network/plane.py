@@ -27,7 +27,7 @@ from swarm.specs.ports import PortKey
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
-from agent.host.layout import is_local
+from agent.host.layout import Owner
 from agent.network.attachments import SwarmAttachments
 from agent.network.bridge import devices as local_kernel
 from agent.network.bridge.plane import LocalPlane
@@ -266,9 +266,9 @@ class LinuxDataPlane:
 
     # ------------------------------------------------------------------------------------------------------ containers
 
-    async def reserve(self, task_id: str) -> Path:
+    async def reserve(self, task_id: str, owner: Owner = Owner.TASK) -> Path:
         """See `DataPlane`."""
-        return await self._containers.reserve(task_id)
+        return await self._containers.reserve(task_id, owner)
 
     async def attach(
         self,
@@ -282,12 +282,13 @@ class LinuxDataPlane:
         sysctls: dict[str, str] | None = None,
         ports: tuple[OpenPort, ...] = (),
         endpoints: Iterable[LocalEndpoint] = (),
+        owner: Owner = Owner.TASK,
     ) -> ContainerNetwork:
         """See `DataPlane`. Returns the existing network if the container is already attached."""
         host_resolv_conf = self._host_resolv_conf()
         if task_id not in self._containers.attached:
             if task_id in self._containers.building:
-                raise FailedPrecondition(f"{subject(task_id)} is being attached already")
+                raise FailedPrecondition(f"{subject(task_id, owner)} is being attached already")
             nameservers = tuple(dns.nameservers) if dns is not None else ()
             await self.local.provide({attachment.network_id for attachment in attachments})
             async with self._shaping:
@@ -300,6 +301,7 @@ class LinuxDataPlane:
                     nameservers=nameservers,
                     search=searched_by_resolver(dns, host_resolv_conf),
                     ports=ports,
+                    owner=owner,
                 ).completed(endpoints)
                 self._containers.building[task_id] = wiring
             try:
@@ -323,9 +325,9 @@ class LinuxDataPlane:
         await self._containers.build(wiring, sysctls, self._rules_of)
         try:
             await self._resolver.set_container(task_id, self._containers.described(self._containers.attached[task_id]))
-            with as_swarm_error(f"{subject(task_id)}: its virtual IPs cannot be set up"):
+            with as_swarm_error(f"{subject(task_id, wiring.owner)}: its virtual IPs cannot be set up"):
                 await self._program_task(task_id)  # a newer view may have arrived during the build
-            await self._refresh_host(task_id)
+            await self._refresh_host(wiring)
         except BaseException:
             await self.detach(task_id)
             raise
@@ -337,8 +339,8 @@ class LinuxDataPlane:
             with contextlib.suppress(SwarmError):  # the next update repeats the removal
                 await self._resolver.set_container(task_id, None)
 
-        if await self._containers.detach(task_id, forget):
-            await self._refresh_host(task_id)
+        if wiring := await self._containers.detach(task_id, forget):
+            await self._refresh_host(wiring)
 
     # ------------------------------------------------------------------------------------------------------ of people
 
@@ -385,7 +387,7 @@ class LinuxDataPlane:
         networks: Networks = {**self._swarm.overlays, **self.local.networks}
 
         def extended(wiring: Wiring) -> Wiring:
-            added = connect(container_id, wiring.free_number, attachment, networks)
+            added = connect(container_id, wiring.owner, wiring.free_number, attachment, networks)
             return replace(wiring, interfaces=(*wiring.interfaces, added)).completed([endpoint])
 
         await self._rewire(container_id, extended)
@@ -403,16 +405,16 @@ class LinuxDataPlane:
             await self._program_task(container_id)
             await self.local.refresh()
 
-    async def _refresh_host(self, container_id: str) -> None:
+    async def _refresh_host(self, wiring: Wiring) -> None:
         """Updates what the host does for the container after it came or went."""
-        if is_local(container_id):
+        if wiring.owner is Owner.STANDALONE:
             await self.local.refresh()
         else:
-            await self._refresh_host_ports(container_id)
+            await self._refresh_host_ports(wiring.task_id)
 
     async def attached(self) -> set[str]:
         """See `DataPlane`."""
-        return {task_id for task_id in self._containers.attached if not is_local(task_id)}
+        return self._containers.attached.keys() - self._containers.local_wirings().keys()
 
     async def connections(self, task_id: str) -> int:
         """See `DataPlane`. Returns 0 if the task is not attached."""

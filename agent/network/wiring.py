@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import itertools
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 
@@ -17,12 +18,13 @@ from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
-from agent.host.layout import is_local
+from agent.host.layout import Owner
 from agent.network.bridge_plan import LocalBridge
 from agent.network.layout import port_name
 from agent.network.overlay_plan import Overlay
 
 Networks = Mapping[str, Overlay | LocalBridge]  # by id
+_FULL_ID = re.compile("[0-9a-f]{64}")  # too long for a DNS label, so the resolver knows only its short form
 _LISTS = ("names", "links", "link_local")  # optional fields of an interface
 
 
@@ -73,6 +75,7 @@ class Wiring:
     stack: str = ""
     ports: tuple[OpenPort, ...] = ()
     search: tuple[str, ...] = ()  # the domains in which the resolver looks for short names
+    owner: Owner = Owner.TASK  # not in the JSON; each owner has its own directory
 
     @property
     def ingress(self) -> Interface | None:
@@ -141,7 +144,7 @@ class Wiring:
         """The DNS names that each alias of a link stands for."""
         found: dict[str, list[str]] = {}
         for target, alias in (split_link(link.lower()) for one in self.interfaces for link in one.links):
-            found.setdefault(alias, []).append(target[:12] if is_local(target) else target)
+            found.setdefault(alias, []).append(target[:12] if _FULL_ID.fullmatch(target) else target)
         return found
 
     def without(self, removed: Callable[[Interface], bool]) -> Wiring:
@@ -150,6 +153,7 @@ class Wiring:
     def to_json(self) -> str:
         """Leaves out what only containers of people have: earlier releases read the wirings of tasks."""
         fields = asdict(self)
+        del fields["owner"]
         for optional in (fields, *fields["interfaces"]):
             for name in ("ports", "search", "cidr6", "gateway6", *_LISTS):
                 if not optional.get(name, True):
@@ -157,7 +161,7 @@ class Wiring:
         return json.dumps(fields)
 
     @staticmethod
-    def from_json(text: str) -> Wiring:
+    def from_json(text: str, owner: Owner = Owner.TASK) -> Wiring:
         """Raises ValueError, KeyError or TypeError if the text is not a wiring."""
         fields = json.loads(text)
         interfaces = tuple(
@@ -172,6 +176,7 @@ class Wiring:
             fields.get("stack", ""),
             tuple(OpenPort(**port) for port in fields.get("ports", ())),
             tuple(fields.get("search", ())),
+            owner,
         )
 
 
@@ -191,17 +196,20 @@ def wire(
     search: Iterable[str] = (),
     stack: str = "",
     ports: Iterable[OpenPort] = (),
+    owner: Owner = Owner.TASK,
 ) -> Wiring:
     """Builds the wiring of a container from its attachments.
 
     Raises FailedPrecondition if a network is not set up on this node, InvalidArgument if an address is not IPv4.
     """
     ordered = sorted(attachments, key=lambda one: _is_ingress(one, networks))
-    interfaces = tuple(connect(task_id, number, attachment, networks) for number, attachment in enumerate(ordered))
-    return Wiring(task_id, hostname, interfaces, tuple(nameservers), stack, tuple(ports), tuple(search))
+    interfaces = tuple(connect(task_id, owner, number, one, networks) for number, one in enumerate(ordered))
+    return Wiring(task_id, hostname, interfaces, tuple(nameservers), stack, tuple(ports), tuple(search), owner)
 
 
-def connect(task_id: str, number: int, attachment: types.NetworkAttachment, networks: Networks) -> Interface:
+def connect(
+    task_id: str, owner: Owner, number: int, attachment: types.NetworkAttachment, networks: Networks
+) -> Interface:
     """The interface eth`number` of a container. Raises as `wire` does."""
     network = networks.get(attachment.network_id)
     if network is None:
@@ -223,7 +231,7 @@ def connect(task_id: str, number: int, attachment: types.NetworkAttachment, netw
         mtu=network.mtu,
         gateway=network.gateway.partition("/")[0],
         ingress=network.ingress,
-        names=tuple(attachment.aliases) if is_local(task_id) else (),
+        names=tuple(attachment.aliases) if owner is Owner.STANDALONE else (),
     )
 
 

@@ -16,7 +16,6 @@ import shutil
 import signal
 import time
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 from pathlib import Path
 
 from swarm.clock import Clock
@@ -31,11 +30,12 @@ from swarm.v1.dispatcher_pb2 import VolumeUsers
 from swarm.v1.inside_pb2_grpc import add_NodeInsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 
-from agent.containers.events import Feed
-from agent.engine.parts import Parts
+from agent.containers.backends import Backends, Networks
+from agent.containers.engine import Engine
+from agent.containers.events import EventFeed
 from agent.exec.sessions import Sessions
 from agent.host import mounting
-from agent.host.layout import Directories, is_local
+from agent.host.layout import Directories, Owner
 from agent.images.interface import ImageStore, StoredImage
 from agent.metrics import AgentMetrics
 from agent.network.bridge.networks import LocalNetworks
@@ -54,10 +54,8 @@ from agent.services.local_node import LocalNodeService
 from agent.services.logs import NodeAgentService
 from agent.services.system import SystemService
 from agent.services.volumes import NodeVolumesService
-from agent.standalone.containers import Engine
+from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
-from agent.tasks.sidecars import Partner
-from agent.tasks.worker import TaskWorker
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import SCRATCH, VolumeStore
 
@@ -77,7 +75,6 @@ class Daemon:
         runtime: Runtime,
         images: ImageStore,
         data_plane: LinuxDataPlane,
-        local_runtime: Runtime,
         *,
         clock: Clock,
         rng: random.Random,
@@ -90,13 +87,16 @@ class Daemon:
         self._metrics = AgentMetrics()
         directories = Directories(options.state, options.run)
         volumes = VolumeStore(directories)
-        freezer = Freezer(lambda id_: local_runtime if is_local(id_) else runtime, options.run / "frozen")
-        feed = Feed(clock)
+        freezer = Freezer(runtime, options.run / "frozen")
+        events = EventFeed(clock)
+        networks = LocalNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
+        by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
+        self._engine = Engine(Backends(runtime, images, volumes, by_owner, directories, events, clock, rng))
         self._may_serve = asyncio.Event()
         parts = NodeParts(
             options=options,
-            runtime=runtime,
-            images=self._metrics.counting(images),
+            engine=self._engine,
+            images=images,
             data_plane=data_plane,
             volumes=volumes,
             clock=clock,
@@ -104,38 +104,23 @@ class Daemon:
             use_registry=use_registry,
             counters=self._metrics.tasks,
             freezer=freezer,
-            announce=partial(feed.tell, "container"),
-            partner=lambda name, _: self._partner(name),
             until_serving=self._may_serve.wait,
             manager_program=manager_program,
         )
         self.membership = Membership(parts, self._add_services)
-        self._engine = Engine(
-            Parts(
-                runtime=local_runtime,
-                images=parts.images,
-                networks=LocalNetworks(directories.local_networks, data_plane, clock, parts.new_rng()),
-                volumes=volumes,
-                records=Records(directories),
-                directories=directories,
-                feed=feed,
-                clock=clock,
-                rng=parts.new_rng(),
-            )
-        )
+        self._standalone = StandaloneContainers(self._engine, networks, Records(directories), parts.new_rng())
         self._images = ImagesService(
-            parts.images,
+            images,
             options.state,
             self._containers_of,
-            lambda action, subject, name: feed.tell("image", action, subject, {"name": name}),
-            self._engine.build_network,
+            lambda action, subject, name: events.emit("image", action, subject, {"name": name}),
+            self._standalone.build_network,
         )
-        self._containers = NodeContainersService(self._engine, self._worker)
-        self._logs = NodeAgentService(self._worker, directories.log, clock, self._engine.lives.get)
+        self._containers = NodeContainersService(self._engine, self._standalone)
+        self._logs = NodeAgentService(self._engine)
         self._volumes = NodeVolumesService(volumes, freezer, clock, self._volume_users)
-        sessions = Sessions(options.run, runtime.place_apart)
-        self._inside = InsideService(runtime, sessions, options.state, self._engine, freezer)
-        self._system = SystemService(parts.images, directories, self._member)
+        self._inside = InsideService(self._engine, Sessions(options.run, runtime.place_apart), freezer)
+        self._system = SystemService(self._engine, self._member)
         self._local = LocalNodeService(self.membership, parts.images)
         self._stopped = asyncio.Event()
 
@@ -167,7 +152,7 @@ class Daemon:
             reaping.cancel()
             docker.cancel()
             await cancelled(taking_up)
-            await self._engine.close()
+            await self._standalone.close()
             if endpoint is not None:
                 await endpoint.stop()
             await server.stop()
@@ -187,18 +172,7 @@ class Daemon:
         """Tasks, and containers that people run by hand."""
         member = self.membership.member
         tasks = member.tasks.using_image(image.digest) if member is not None and image.digest else 0
-        return tasks + sum(life.record.image_id == image.id for life in self._engine.lives.values())
-
-    def _partner(self, name: str) -> Partner | None:
-        """A short beginning of an id does not count, because `db` may also be a service."""
-        for life in self._engine.lives.values():
-            if life.is_running and name in (life.record.name, life.id, life.id[:12]):
-                return Partner(life.id, life.record.pid)
-        return None
-
-    def _worker(self, task_id: str) -> TaskWorker | None:
-        member = self.membership.member
-        return member.tasks.worker(task_id) if member is not None else None
+        return tasks + sum(one.view.image_id == image.id for one in self._engine.all(Owner.STANDALONE))
 
     async def _volume_users(self, names: Sequence[str]) -> VolumeUsers:
         member = self.membership.member
@@ -218,7 +192,7 @@ class Daemon:
             self._may_serve.set()
 
         try:
-            await keep_trying(self._engine.start, failed, rng=random.Random())
+            await keep_trying(self._standalone.start, failed, rng=random.Random())
         finally:
             self._may_serve.set()
 

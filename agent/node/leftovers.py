@@ -10,7 +10,7 @@ import shutil
 from swarm.errors import SwarmError
 
 from agent.exec import sessions
-from agent.host.layout import Directories
+from agent.host.layout import Directories, Owner
 from agent.node.parts import NodeParts
 from agent.volumes import guard
 
@@ -23,9 +23,9 @@ _FILES = ("node.json", "manager", "certificates", "tasks", "containers", "assign
 async def end_containers(parts: NodeParts) -> None:
     """Kills all containers without draining. If one fails, the others are still removed."""
     with contextlib.suppress(SwarmError):
-        for state in await parts.runtime.containers():
+        for task_id in await parts.engine.found(Owner.TASK):
             try:
-                await parts.runtime.delete(state.id)
+                await parts.engine.backends.runtime.delete(task_id)
             except SwarmError as error:
                 log.warning("a container of the swarm stays: %s", error)
 
@@ -37,7 +37,7 @@ async def wipe(parts: NodeParts) -> None:
         for task_id in await parts.images.mounted():
             await parts.images.discard(task_id)
 
-    for remove in (parts.data_plane.clear, root_filesystems, parts.runtime.clear):
+    for remove in (parts.data_plane.clear, root_filesystems, parts.engine.backends.runtime.clear):
         try:
             await remove()
         except SwarmError as error:

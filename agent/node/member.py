@@ -26,7 +26,6 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
-from agent.host.layout import LOCAL_CGROUP, Directories, is_local
 from agent.logs.reading import last_line
 from agent.node.callers import is_stranger
 from agent.node.description import describe
@@ -93,28 +92,21 @@ class Member:
             apply_tasks=self._apply_tasks,
             acknowledge=self.session.networks_applied,
         )
-        directories = Directories(self._options.state, self._options.run)
         self.volumes = parts.volumes
         cores = len(os.sched_getaffinity(0))
         self.tasks = TaskSupervisor(
             TaskHost(
-                runtime=parts.runtime,
-                images=parts.images,
+                engine=parts.engine,
                 data_plane=self.data_plane,
                 networks=self.assigned.networks,
                 objects=self.assigned.objects,
                 records=TaskRecords(self._options.state / "tasks"),
                 sink=self,
-                clock=self.clock,
-                directories=directories,
-                volumes=self.volumes,
                 watermark=self.assigned.watermark,
                 starts=asyncio.Semaphore(max(1, cores // CORES_PER_START)),
                 node=self.description,
                 last_line=last_line,
                 counters=parts.counters,
-                partner=parts.partner,
-                announce=parts.announce,
             ),
             parts.new_rng(),
         )
@@ -334,8 +326,8 @@ class Member:
         await self._leases.answered(answer)
 
     def _cgroup_parent(self, container_id: str) -> str:
-        parent = self._options.cgroup_parent
-        return f"{parent}/{LOCAL_CGROUP}" if is_local(container_id) else parent
+        owner = self._parts.engine.backends.directories.owner_of(container_id)
+        return owner.cgroup_parent(self._options.cgroup_parent)
 
     def session_over(self) -> None:
         self.role.session_over()

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from swarm.clock import Clock
-from swarm.v1.types_pb2 import Task
 
+from agent.containers.engine import Engine
 from agent.images.interface import ImageStore
 from agent.network.interface import DataPlane
 from agent.node.options import Options
-from agent.runtime.interface import Runtime
 from agent.session.client import SessionClient
-from agent.tasks.counters import TaskCounters
-from agent.tasks.sidecars import Partner
+from agent.tasks.host import TaskCounters
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.store import VolumeStore
 
@@ -26,7 +24,7 @@ class NodeParts:
     """The parts of a node that do I/O, and their dependencies."""
 
     options: Options
-    runtime: Runtime
+    engine: Engine
     images: ImageStore
     data_plane: DataPlane
     volumes: VolumeStore
@@ -35,10 +33,6 @@ class NodeParts:
     rng: random.Random
     use_registry: Callable[[str], None]  # tells the image store the cluster's default registry
     counters: TaskCounters = field(default_factory=TaskCounters)
-    partner: Callable[[str, Task], Partner | None] = lambda name, sidecar: None  # among the containers that people run
-    announce: Callable[[str, str, Mapping[str, str]], None] = lambda action, container, attributes: (
-        None
-    )  # for `docker events`
     until_serving: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)  # waits until the services may answer
     manager_program: tuple[str, ...] = ()  # tests replace the manager program with this
     new_session: type[SessionClient] = SessionClient

@@ -254,5 +254,5 @@ class Runtime(Protocol):
     async def containers(self) -> list[ContainerState]: ...
 
     async def clear(self) -> None:
-        """Removes what all containers share. The agent calls this when the node leaves and has no containers."""
+        """Removes what the containers of tasks share. The agent calls this when the node leaves and has no tasks."""
         ...

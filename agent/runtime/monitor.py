@@ -22,7 +22,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.errors import DeadlineExceeded, FailedPrecondition, InternalError, NotFound, ResourceExhausted, SwarmError
+from swarm.errors import (
+    CommandNotExecutable,
+    CommandNotFound,
+    DeadlineExceeded,
+    FailedPrecondition,
+    InternalError,
+    ResourceExhausted,
+    SwarmError,
+)
 from swarm.host.process import missing_program
 
 from agent.host import processes
@@ -282,9 +290,9 @@ def explain(message: str, otherwise: str = "the container cannot be created") ->
     if "no space left on device" in lower:
         return ResourceExhausted(f"the disk is full: {text}")
     if "executable file not found" in lower or ("exec:" in lower and "no such file or directory" in lower):
-        return NotFound(f"the command is not in the image: {text}")
-    if "permission denied" in lower and "exec" in lower:
-        return FailedPrecondition(f"the command cannot be executed: {text}")
+        return CommandNotFound(f"the command is not in the image: {text}")
+    if "exec" in lower and any(reason in lower for reason in ("permission denied", "is a directory", "format error")):
+        return CommandNotExecutable(f"the command cannot be executed: {text}")
     if "error mounting" in lower or "mount" in lower:
         return FailedPrecondition(f"a mount failed: {text}")
     return InternalError(f"{otherwise}: {text}")

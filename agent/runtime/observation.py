@@ -6,6 +6,8 @@ This process keeps no state about containers in memory. A restarted agent finds 
 * RUN/containers/ID: pid files
 * RUN/runc: the OCI runtime's own state
 * the container's control groups
+
+Standalone containers have the same layout below STATE/engine and RUN/e.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import signal
+from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.errors import (
@@ -22,6 +25,7 @@ from swarm.errors import (
 )
 
 from agent.host import processes
+from agent.host.layout import Directories, Owner
 from agent.runtime import cgroups, usage
 from agent.runtime.interface import (
     ContainerPhase,
@@ -36,23 +40,39 @@ KILLED = 128 + signal.SIGKILL
 MONITOR_LOST = "the container's monitor ended without recording an exit code (killed, or the host restarted)"
 
 
+@dataclass(frozen=True)
+class Roots:
+    """Where the containers of one owner are."""
+
+    state: Path
+    run: Path
+    runtime: Path  # the OCI runtime's own state
+    cgroup: str
+
+
 class Observation:
     """The half of `OciRuntime` that changes nothing."""
 
     def __init__(self, state_dir: Path, run_dir: Path, cgroup_parent: str) -> None:
-        self._state = state_dir / "containers"
-        self._run = run_dir / "containers"
-        self._runtime_root = run_dir / "runc"
-        self._cgroup_parent = "/" + cgroup_parent.strip("/")
+        self._directories = Directories(state_dir, run_dir)
+        self._roots = {
+            owner: Roots(
+                self._directories.containers(owner),
+                self._directories.run_of(owner) / "containers",
+                self._directories.run_of(owner) / "runc",
+                "/" + owner.cgroup_parent(cgroup_parent).strip("/"),
+            )
+            for owner in Owner
+        }
+        self._roots_of = functools.lru_cache(maxsize=32)(lambda id_: self._roots[self._directories.owner_of(id_)])
         self._files = functools.lru_cache(maxsize=32)(self._files_of)  # paths are slow to build
 
     async def state(self, container_id: str) -> ContainerState | None:
         return self._state_of(container_id)
 
     async def containers(self) -> list[ContainerState]:
-        if not self._state.is_dir():
-            return []
-        names = sorted(path.parent.parent.name for path in self._state.glob("*/bundle/config.json"))
+        bundles = (path for roots in self._roots.values() for path in roots.state.glob("*/bundle/config.json"))
+        names = sorted(path.parent.parent.name for path in bundles)
         return [state for name in names if (state := self._state_of(name)) is not None]
 
     def _state_of(self, container_id: str) -> ContainerState | None:
@@ -66,7 +86,7 @@ class Observation:
             if found is not None:
                 waiting = self._fifo(container_id).exists()
                 phase = ContainerPhase.CREATED if waiting else ContainerPhase.RUNNING
-                paused = cgroups.is_frozen(cgroups.hierarchies(), self._cgroup_parent, container_id)
+                paused = cgroups.is_frozen(cgroups.hierarchies(), self._parent(container_id), container_id)
                 return ContainerState(container_id, phase, found.pid, paused=paused)
         with self._monitor(container_id) or contextlib.nullcontext() as watched:
             if watched is not None:
@@ -84,7 +104,7 @@ class Observation:
             path = files.exit_code_in_memory if files.exit_code_in_memory.exists() else files.exit_code(container_id)
             ended_at, text = path.stat().st_mtime, path.read_text().strip()
             memory = (files.bundle / "oom").exists() or cgroups.killed_for_memory(
-                cgroups.hierarchies(), self._cgroup_parent, container_id
+                cgroups.hierarchies(), self._parent(container_id), container_id
             )
         except FileNotFoundError:
             return None
@@ -109,13 +129,13 @@ class Observation:
 
     async def stats(self, container_id: str) -> ContainerStats:
         pid = processes.read_pid(self._files(container_id).container_pid)
-        used = usage.stats(cgroups.hierarchies(), self._cgroup_parent, container_id, pid)
+        used = usage.stats(cgroups.hierarchies(), self._parent(container_id), container_id, pid)
         if used is None:
             raise NotFound(f"there is no container {container_id} on this node")
         return used
 
     async def running_processes(self, container_id: str) -> list[ContainerProcess]:
-        return usage.processes(cgroups.processes(cgroups.hierarchies(), self._cgroup_parent, container_id))
+        return usage.processes(cgroups.processes(cgroups.hierarchies(), self._parent(container_id), container_id))
 
     def _check_running(self, container_id: str) -> None:
         state = self._state_of(container_id)
@@ -131,14 +151,21 @@ class Observation:
     def _files_of(self, container_id: str) -> MonitorFiles:
         if not container_id or "/" in container_id or container_id.startswith("."):
             raise InternalError(f"{container_id!r} is not a container id")
-        return MonitorFiles(self._state / container_id / "bundle", self._run / container_id)
+        roots = self._roots_of(container_id)
+        return MonitorFiles(roots.state / container_id / "bundle", roots.run / container_id)
 
     def _group(self, container_id: str) -> str:
         """The container's control group."""
-        return f"{self._cgroup_parent}/{container_id}"
+        return f"{self._parent(container_id)}/{container_id}"
 
     def _fifo(self, container_id: str) -> Path:
-        return self._runtime_root / container_id / "exec.fifo"
+        return self._runtime_state(container_id) / "exec.fifo"
+
+    def _runtime_state(self, container_id: str) -> Path:
+        return self._roots_of(container_id).runtime / container_id
+
+    def _parent(self, container_id: str) -> str:
+        return self._roots_of(container_id).cgroup
 
     def _container(self, container_id: str) -> processes.Handle | None:
         """Returns the container's first process, or None if it has ended."""

@@ -13,6 +13,7 @@ import shutil
 import signal
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ from swarm.v1.containers_pb2 import HostAccess
 from agent.host import mounting, processes
 from agent.host.disk import disk_error
 from agent.host.inotify import SharedWatch
+from agent.host.layout import Owner
 from agent.logs.rotation import Rotation
 from agent.runtime import cgroups, host, monitor
 from agent.runtime.access import Neighbour, grant_all, neighbours_of, updated_limits, with_access
@@ -92,20 +94,21 @@ class OciRuntime(Observation):
     async def create(self, settings: ContainerSettings) -> tuple[str, ...]:
         """See `Runtime`.
 
-        Raises AlreadyExists, InvalidArgument (user, mounts, limits), NotFound (the command is not in the image),
+        Raises AlreadyExists, InvalidArgument (user, mounts, limits), CommandNotFound, CommandNotExecutable,
         FailedPrecondition (a program is missing, a mount failed) or ResourceExhausted (disk full).
         """
         files = self._files(settings.id)
         words, spec = self._prepare(settings, files)
         try:
-            await monitor.start(words, files, self.place_apart, self._group(settings.id))
+            place = partial(_place_monitor, self._parent(settings.id))
+            await monitor.start(words, files, place, self._group(settings.id))
         except BaseException as error:
             # BaseException includes cancellation, which must not leave a half-created container behind either.
             await asyncio.shield(self.delete(settings.id))
             if isinstance(error, OSError):
                 raise _disk_error(error, files.bundle) from error
             raise
-        self._filters.learn(spec.document, self._runtime_root / settings.id)
+        self._filters.learn(spec.document, self._runtime_state(settings.id))
         return spec.warnings
 
     def _prepare(self, settings: ContainerSettings, files: MonitorFiles) -> tuple[list[str], Specification]:
@@ -144,7 +147,7 @@ class OciRuntime(Observation):
             rotation.monitor_limit if rotation.limit else 0,
             conmon=conmon,
             runtime=runtime,
-            runtime_arguments=("--root", str(self._runtime_root)),
+            runtime_arguments=("--root", str(self._roots_of(settings.id).runtime)),
         )
         return words, spec
 
@@ -173,24 +176,21 @@ class OciRuntime(Observation):
         """
         if self._conmon is None or self._runtime is None or self._facts is None:
             self._conmon = host.program("conmon")
-            self._runtime = host.choose_runtime(self._wanted_runtime, self._state.parent)
+            self._runtime = host.choose_runtime(self._wanted_runtime, self._directories.state)
             self._facts = host.facts(self._apparmor_profile)
         return self._conmon, self._runtime, self._facts
 
     def _runtime_of(self, container_id: str) -> tuple[str, ...]:
         """Returns the command of the OCI runtime that made the container. This host may prefer another one by now."""
         _, runtime, _ = self._programs()
-        name = "crun" if made_by_crun(self._runtime_root / container_id) else "runc"
+        name = "crun" if made_by_crun(self._runtime_state(container_id)) else "runc"
         if runtime.name != name:
-            runtime = host.choose_runtime(name, self._state.parent)
-        return str(runtime), "--root", str(self._runtime_root)
+            runtime = host.choose_runtime(name, self._directories.state)
+        return str(runtime), "--root", str(self._roots_of(container_id).runtime)
 
     def place_apart(self, pid: int) -> None:
         """See `Runtime`."""
-        try:
-            cgroups.move_monitor(cgroups.hierarchies(), self._cgroup_parent, pid)
-        except OSError as error:
-            log.warning("the monitor stays in the agent's control group and ends with it: %s", error)
+        _place_monitor(self._roots[Owner.TASK].cgroup, pid)
 
     async def start(self, container_id: str) -> ContainerState:
         """Executes the container's command. Does nothing if it already runs."""
@@ -203,7 +203,7 @@ class OciRuntime(Observation):
             try:
                 with self._container(container_id) or contextlib.nullcontext() as process:
                     async with asyncio.timeout(START_TIMEOUT):
-                        released = await release(self._runtime_root / container_id, process)
+                        released = await release(self._runtime_state(container_id), process)
             except TimeoutError:
                 raise DeadlineExceeded(f"container {container_id} did not start within {START_TIMEOUT:g} s") from None
             except OSError as error:
@@ -226,13 +226,13 @@ class OciRuntime(Observation):
         state = self._ended(container_id)
         if state is not None:
             if self._files(container_id).without_namespace.exists():
-                cgroups.kill(cgroups.hierarchies(), self._cgroup_parent, container_id)
+                cgroups.kill(cgroups.hierarchies(), self._parent(container_id), container_id)
             return state
         if not self._files(container_id).configuration.exists():
             raise NotFound(f"container {container_id} was deleted while it was waited for")
         log.warning("container %s: %s; killing what is left of it", container_id, MONITOR_LOST)
         await self._kill(container_id)
-        cgroups.kill(cgroups.hierarchies(), self._cgroup_parent, container_id)
+        cgroups.kill(cgroups.hierarchies(), self._parent(container_id), container_id)
         self._record_exit(container_id, KILLED)
         return self._ended(container_id) or ContainerState(
             container_id, ContainerPhase.EXITED, exit_code=KILLED, reason=MONITOR_LOST
@@ -285,13 +285,13 @@ class OciRuntime(Observation):
     async def pause(self, container_id: str) -> None:
         """See `Runtime`. Raises NotFound, FailedPrecondition (not running or paused already)."""
         self._check_running(container_id)
-        if not await cgroups.freeze(cgroups.hierarchies(), self._cgroup_parent, container_id, frozen=True):
+        if not await cgroups.freeze(cgroups.hierarchies(), self._parent(container_id), container_id, frozen=True):
             await self.resume(container_id)
             raise DeadlineExceeded(f"container {container_id} cannot be paused; a process hangs in the kernel")
 
     async def resume(self, container_id: str) -> None:
         """See `Runtime`. Does nothing if the container is not paused."""
-        await cgroups.freeze(cgroups.hierarchies(), self._cgroup_parent, container_id, frozen=False)
+        await cgroups.freeze(cgroups.hierarchies(), self._parent(container_id), container_id, frozen=False)
 
     async def update(self, settings: ContainerSettings) -> tuple[str, ...]:
         """See `Runtime`. Raises NotFound, InvalidArgument, FailedPrecondition (not running, or the kernel refuses)."""
@@ -351,7 +351,7 @@ class OciRuntime(Observation):
         """See `Runtime`. Raises NotFound, FailedPrecondition (not running)."""
         self._check_running(container_id)
         files = self._files(container_id)
-        log_path = self._state / container_id / "log"
+        log_path = self._roots_of(container_id).state / container_id / "log"
         pid = processes.read_pid(files.container_pid)
         return own_program("agent.exec.attachment", str(pid), str(log_path), str(files.exit_code(container_id)))
 
@@ -367,9 +367,9 @@ class OciRuntime(Observation):
         await self._kill(container_id)
         await self._remove_groups(container_id)
         mounting.unmount(files.shared_memory)
-        for left in (self._runtime_root / container_id).glob("runc.*"):  # runc mounts its own program here for a moment
+        for left in self._runtime_state(container_id).glob("runc.*"):  # runc mounts its own program here for a moment
             mounting.unmount(left)
-        for directory in (self._runtime_root / container_id, files.run):
+        for directory in (self._runtime_state(container_id), files.run):
             _remove_tree(directory)
         _remove_tree(files.bundle)
         with contextlib.suppress(OSError):  # the directory stays if it holds a log
@@ -405,30 +405,38 @@ class OciRuntime(Observation):
         """
         for attempt in range(_CGROUP_ATTEMPTS):
             try:
-                if cgroups.remove(cgroups.hierarchies(), self._cgroup_parent, container_id):
+                if cgroups.remove(cgroups.hierarchies(), self._parent(container_id), container_id):
                     return
             except OSError as error:
                 raise InternalError(
                     f"the control group of container {container_id} cannot be removed: {error}"
                 ) from error
-            cgroups.kill(cgroups.hierarchies(), self._cgroup_parent, container_id)
+            cgroups.kill(cgroups.hierarchies(), self._parent(container_id), container_id)
             await asyncio.sleep(_CGROUP_WAIT * min(attempt + 1, 10))
         raise InternalError(f"the control group of container {container_id} stays busy; its processes do not end")
 
     async def clear(self) -> None:
         """See `Runtime`. Retries, because a group stays busy for a moment after its last monitor ended."""
+        roots = self._roots[Owner.TASK]
         for _ in range(_CGROUP_ATTEMPTS):
             try:
-                if cgroups.remove_parent(cgroups.hierarchies(), self._cgroup_parent):
+                if cgroups.remove_parent(cgroups.hierarchies(), roots.cgroup):
                     break
             except OSError as error:
-                raise InternalError(f"the control group {self._cgroup_parent} cannot be removed: {error}") from error
+                raise InternalError(f"the control group {roots.cgroup} cannot be removed: {error}") from error
             await asyncio.sleep(_CGROUP_WAIT)
         else:
-            log.warning("the control group %s stays: something that is not ours is in it", self._cgroup_parent)
-        for directory in (self._run, self._runtime_root):
+            log.warning("the control group %s stays: something that is not ours is in it", roots.cgroup)
+        for directory in (roots.run, roots.runtime):
             with contextlib.suppress(OSError):  # missing or not empty
                 directory.rmdir()
+
+
+def _place_monitor(cgroup_parent: str, pid: int) -> None:
+    try:
+        cgroups.move_monitor(cgroups.hierarchies(), cgroup_parent, pid)
+    except OSError as error:
+        log.warning("the monitor stays in the agent's cgroup and exits with it: %s", error)
 
 
 def _prepare_access(access: HostAccess, files: MonitorFiles) -> None:

@@ -1,4 +1,4 @@
-"""The gRPC service `NodeInside`: runs commands in this node's tasks, attaches to them, copies files, forwards ports."""
+"""The gRPC service `NodeInside`: runs commands in this node's containers, attaches to them, copies files, forwards ports."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import asdict
-from pathlib import Path
 from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -17,41 +16,28 @@ from swarm.rpc.servers import first_request
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer
 
+from agent.containers.engine import Engine
 from agent.exec.sessions import Sessions, no_session
-from agent.host.layout import is_local
 from agent.node.host_usage import host_usage
-from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Runtime, Terminal, own_program
-from agent.standalone.containers import Engine
-from agent.standalone.controller import Life
-from agent.standalone.launch import file_view
+from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Terminal, own_program
+from agent.standalone.controller import StandaloneController
 from agent.volumes.replication.freezing import Freezer
 
 CHUNK_BYTES = 256 << 10
 
 
 class InsideService(NodeInsideServicer):
-    """`state` is the agent's directory. `runtime` has the containers of tasks, `engine` those that people run by hand."""
-
-    def __init__(
-        self,
-        runtime: Runtime,
-        sessions: Sessions,
-        state: Path,
-        engine: Engine | None = None,
-        freezer: Freezer | None = None,
-    ) -> None:
-        self._freezer = freezer
-        self._state = state
-        self._runtime = runtime
-        self._sessions = sessions
+    def __init__(self, engine: Engine, sessions: Sessions, freezer: Freezer | None = None) -> None:
         self._engine = engine
+        self._runtime = engine.backends.runtime
+        self._sessions = sessions
+        self._freezer = freezer
 
-    def _life(self, container_id: str) -> Life | None:
-        """The container that somebody runs by hand. None for a task. Raises NotFound."""
-        return self._engine.find(container_id) if self._engine is not None and is_local(container_id) else None
-
-    def _runtime_of(self, container_id: str) -> Runtime:
-        return self._engine.parts.runtime if self._engine is not None and is_local(container_id) else self._runtime
+    def _standalone(self, container_id: str) -> StandaloneController | None:
+        """Only a standalone container takes input, starts on request, and has files while it does not run."""
+        container = self._engine.get(container_id)
+        controller = self._engine.controller(container) if container is not None else None
+        return controller if isinstance(controller, StandaloneController) else None
 
     async def Connect(
         self, requests: AsyncIterator[inside.ConnectRequest], context: Any
@@ -74,45 +60,46 @@ class InsideService(NodeInsideServicer):
             return connection
         if opening.resume:
             raise no_session(opening.session_id)
+        if opening.HasField("exec") and (controller := self._standalone(opening.reference)):
+            controller.check_running()
         if self._freezer is not None:
             await self._freezer.admit()
         size = opening.terminal
         terminal = Terminal(size.rows or 24, size.columns or 80) if opening.HasField("terminal") else None
-        life = self._life(opening.reference)
-        if life is not None and opening.HasField("attach"):
-            return await self._attach(life, opening, terminal)
+        if opening.HasField("attach") and (controller := self._standalone(opening.reference)):
+            return await self._attach(controller, opening, terminal)
         program = await self._program(opening, has_terminal=terminal is not None)
         return await self._sessions.begin(opening.session_id, program, stdin=opening.stdin, terminal=terminal)
 
     async def _attach(
-        self, life: Life, opening: inside.Opening, terminal: Terminal | None
+        self, controller: StandaloneController, opening: inside.Opening, terminal: Terminal | None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connects to the container's own command, and starts it if that is wanted. Raises SwarmError."""
         from swarm.host import attaching
 
         if not opening.attach.start:
-            life.check_running()
-        async with life.guests.coming(is_running=life.is_running) as guest:
+            controller.check_running()
+        with controller.clients.attach() as client:
             starting: asyncio.Future[Any] = asyncio.ensure_future(
-                life.start() if opening.attach.start else guest.streams
+                controller.start() if opening.attach.start else client.streams
             )
             try:
-                await asyncio.wait((starting, guest.streams), return_when=asyncio.FIRST_COMPLETED)
-                if not guest.streams.done():
+                await asyncio.wait((starting, client.streams), return_when=asyncio.FIRST_COMPLETED)
+                if not client.streams.done():
                     await starting
-                    raise FailedPrecondition(f"somebody else started container {life.record.name}; attach to it")
-                streams = guest.streams.result()
-                state = await self._runtime_of(life.id).state(life.id)
+                    raise FailedPrecondition(f"another client started container {controller.record.name}; attach to it")
+                streams = client.streams.result()
+                state = await self._runtime.state(controller.id)
                 with await attaching.open_socket(streams.socket) as monitor:
                     session = await self._sessions.attend(
                         opening.session_id,
                         monitor,
                         streams.control,
                         first_process=state.pid if state is not None else 0,
-                        stdin=opening.stdin and life.record.spec.stdin,
+                        stdin=opening.stdin and controller.record.spec.stdin,
                         terminal=terminal,
                     )
-                guest.connected.set()
+                client.connected.set()
                 await starting
             finally:
                 await cancelled(starting)
@@ -134,43 +121,45 @@ class InsideService(NodeInsideServicer):
                     has_terminal,
                     command.privileged,
                 )
-                return self._runtime_of(task_id).program(task_id, settings)
+                return self._runtime.program(task_id, settings)
             case "copy":
                 if opening.copy.into_task:
                     action = "extract" if opening.copy.keep_owner else "unpack"
                 else:
                     action = "follow" if opening.copy.follow_link else "pack"
-                life = self._life(task_id)
-                if life is not None and self._engine is not None and not life.is_running:
-                    places = json.dumps((await file_view(life.record, self._engine.parts)).places())
+                controller = self._standalone(task_id)
+                if controller is not None and not controller.container.is_running:
+                    places = json.dumps((await controller.files()).places())
                     return own_program("agent.exec.archiver", action, places, "", opening.copy.path)
                 pid = await self._pid(task_id)
                 return own_program("agent.exec.archiver", action, str(pid), task_id, opening.copy.path)
             case "attach":
-                return self._runtime_of(task_id).attachment(task_id)
+                return self._runtime.attachment(task_id)
             case "forward":
                 namespace = f"/proc/{await self._pid(task_id)}/ns/net"
                 return own_program("agent.exec.port", namespace, str(opening.forward.port))
             case "debug":
-                pid, apart = await self._pid(task_id), self._runtime_of(task_id).may_trace(task_id)
+                pid, apart = await self._pid(task_id), self._runtime.may_trace(task_id)
                 return debugger(pid, tuple(opening.debug.arguments), apart=apart)
-        raise InvalidArgument("this node does not know what shall be opened; its swarmd is older than the caller")
+        raise InvalidArgument("this node does not know this kind of session; its swarmd is older than the caller")
 
     async def _pid(self, task_id: str) -> int:
-        state = await self._runtime_of(task_id).state(task_id)
+        state = await self._runtime.state(task_id)
         if state is None or state.phase is not ContainerPhase.RUNNING or not state.pid:
             raise FailedPrecondition(f"task {task_id} does not run on this node")
         return state.pid
 
     async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
-        answer = inside.LookResponse(hosts=[host_usage(self._state)] if request.hosts else ())
+        answer = inside.LookResponse(
+            hosts=[host_usage(self._engine.backends.directories.state)] if request.hosts else ()
+        )
         for task_id in request.references:
-            with suppress(NotFound):  # the task has just ended
+            with suppress(NotFound):  # it has just exited
                 answer.tasks.append(await self._usage(task_id, with_processes=request.processes))
         return answer
 
     async def _usage(self, task_id: str, *, with_processes: bool) -> inside.TaskUsage:
-        runtime = self._runtime_of(task_id)
+        runtime = self._runtime
         stats = await runtime.stats(task_id)
         found = await runtime.running_processes(task_id) if with_processes else []
         return inside.TaskUsage(

@@ -8,14 +8,11 @@ from typing import Any
 
 from swarm.errors import NotFound
 from swarm.v1 import node_pb2 as node
-from swarm.v1 import types_pb2 as types
 from swarm.v1.node_pb2_grpc import LocalNodeServicer
 
 from agent.images.interface import ImageStore
 from agent.node.joining import Joining
 from agent.node.membership import Membership
-
-_ENDED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_SHUTDOWN)
 
 # If `swarmctl` disconnects during a call, the operation still completes or is rolled back.
 
@@ -30,18 +27,19 @@ class LocalNodeService(LocalNodeServicer):
         return self._membership.local_state()
 
     async def ListTasks(self, request: node.ListLocalTasksRequest, context: Any) -> node.ListLocalTasksResponse:
+        """For Docker's API of earlier releases. Ours calls `NodeContainers.List`."""
         found, member = node.ListLocalTasksResponse(), self._membership.member
         if member is None:
             return found
         mirror = member.assigned.mirror
         for worker in member.tasks.workers():
-            if worker.spec is not None and (worker.status.container.pid or worker.status.state in _ENDED):
+            if worker.container.is_listed:
                 made = found.tasks.add(task=worker.task, spec=worker.spec)
                 made.task.status.CopyFrom(worker.status)  # newer than what the managers know
         used = {attached.network_id for each in found.tasks for attached in each.task.attachments}
         found.networks.extend(network for network in mirror.networks.values() if network.id in used)
         for each in found.tasks:
-            with suppress(NotFound):  # it has ended
+            with suppress(NotFound):  # it has exited
                 image = await self._images.image_of(each.task.id)
                 each.image_id, each.image_config = image.image.id, json.dumps(image.config).encode()
         return found

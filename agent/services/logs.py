@@ -1,4 +1,4 @@
-"""The gRPC service `NodeAgent`: returns the logs of this node's tasks, merged by time, and follows them.
+"""The gRPC service `NodeAgent`: returns the logs of this node's containers, merged by time, and follows them.
 
 Existing lines are sorted strictly by time. New lines are sent as soon as they are written, so only lines that arrive
 together are sorted.
@@ -7,7 +7,7 @@ together are sorted.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 from operator import itemgetter
@@ -15,17 +15,16 @@ from pathlib import Path
 from typing import Any
 
 from google.protobuf.timestamp_pb2 import Timestamp
-from swarm.clock import Clock
 from swarm.errors import InvalidArgument, first_error
 from swarm.log_lines import Line, Source, in_order, records
-from swarm.names import MAX_LOG_TASKS, task_name
+from swarm.names import MAX_LOG_TASKS
+from swarm.specs.log_drivers import file_limit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import NodeAgentServicer
 
+from agent.containers.engine import Engine
 from agent.logs.reading import read
-from agent.standalone.controller import Life
-from agent.tasks.worker import TaskWorker
 
 QUEUE_BATCHES = 16  # kept in memory for a slow client; further lines stay on disk
 
@@ -34,7 +33,7 @@ _STREAMS = {"stdout": control.LOG_STREAM_STDOUT, "stderr": control.LOG_STREAM_ST
 
 @dataclass(frozen=True)
 class TaskLog:
-    """One task's log file, and the labels of its lines."""
+    """One container's log file, and the labels of its lines."""
 
     task_id: str
     name: str
@@ -55,41 +54,25 @@ class TaskLog:
 
 
 class NodeAgentService(NodeAgentServicer):
-    """`worker` returns the worker of a task on this node, or None. `log_path` returns the path of a container's log.
-    `local` returns a container that somebody runs by hand, or None."""
-
-    def __init__(
-        self,
-        worker: Callable[[str], TaskWorker | None],
-        log_path: Callable[[str], Path],
-        clock: Clock,
-        local: Callable[[str], Life | None] = lambda _: None,
-    ) -> None:
-        self._worker = worker
-        self._log_path = log_path
-        self._clock = clock
-        self._local = local
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
 
     async def TaskLogs(self, request: node.TaskLogsRequest, context: Any) -> AsyncIterator[control.LogRecord]:
         if len(request.task_ids) > MAX_LOG_TASKS:
             raise InvalidArgument(f"the logs of at most {MAX_LOG_TASKS} tasks can be asked for at once")
         logs: list[TaskLog] = []
         for task_id in dict.fromkeys(request.task_ids):
-            life = self._local(task_id)
-            if life is not None:
-                logs.append(TaskLog(task_id, life.record.name, "", self._log_path(task_id), life.ended))
-                continue
-            worker = self._worker(task_id)
-            if worker is None:
+            container = self._engine.get(task_id)
+            if container is None:
                 yield control.LogRecord(task_id=task_id, notice="this node holds no log of the task any more")
-                continue
-            if not worker.keeps_output:
+            elif not file_limit(container.view.spec.task.log):
                 yield control.LogRecord(task_id=task_id, notice="its output is not kept: the log driver is none")
-                continue
-            task = worker.task
-            name = task_name(task.service_name, task.slot, task.node_id)
-            logs.append(TaskLog(task_id, name, task.node_id, self._log_path(task_id), worker.ended))
-        now = int(self._clock.wall() * 1e9)
+            else:
+                node_id = container.view.spec.task.container.labels.get("com.docker.swarm.node.id", "")
+                logs.append(
+                    TaskLog(task_id, container.short_name, node_id, container.log_path, container.output_complete)
+                )
+        now = int(self._engine.backends.clock.wall() * 1e9)
         since = _nanoseconds(request.since) if request.HasField("since") else None
         until = _nanoseconds(request.until) if request.HasField("until") else None
         tail = request.tail if request.tail >= 0 else None
@@ -127,7 +110,7 @@ async def merged(
 
 
 async def following(logs: Sequence[TaskLog], since: int, until: int | None) -> AsyncGenerator[list[Line], None]:
-    """Yields lines written since `since`, until all tasks have ended.
+    """Yields lines written since `since`, until all containers have exited.
 
     The first batch is empty. From then on the logs are open, so rotation takes no lines while the caller does other work."""
     queue: asyncio.Queue[list[Line] | None] = asyncio.Queue(QUEUE_BATCHES)

@@ -1,4 +1,4 @@
-"""The gRPC service `NodeSystem`: the disk space, ports and defects of this host."""
+"""The gRPC service `NodeSystem`: the disk space, ports and problems of this host."""
 
 from __future__ import annotations
 
@@ -16,23 +16,24 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2_grpc import NodeSystemServicer
 
+from agent.containers.container import Container
+from agent.containers.engine import Engine
+from agent.containers.states import State
 from agent.host.disk import tree_sizes
-from agent.host.layout import Directories
-from agent.images.interface import ImageStore
+from agent.host.layout import Owner
 from agent.images.storage.usage import short_name
 from agent.logs import files as log_files
 from agent.network.host.devices import underlay
 from agent.network.layout import DEFAULT_MTU
 from agent.node.member import Member
-from agent.tasks.worker import TaskWorker
 
 
 class SystemService(NodeSystemServicer):
     """`member` returns this node's membership. It raises FailedPrecondition if the host is not in a swarm."""
 
-    def __init__(self, images: ImageStore, directories: Directories, member: Callable[[], Member]) -> None:
-        self._images = images
-        self._directories = directories
+    def __init__(self, engine: Engine, member: Callable[[], Member]) -> None:
+        self._engine = engine
+        self._images = engine.backends.images
         self._member = member
 
     async def FindPortConflicts(
@@ -85,11 +86,11 @@ class SystemService(NodeSystemServicer):
             _usage("Containers", await self._containers()),
             _usage("Local Volumes", await self._local_volumes()),
             build_cache,
-            _usage("Logs", [log for worker in self._member().tasks.workers() if (log := self._log(worker)).size_bytes]),
+            _usage("Logs", [log for log in map(_log, self._engine.all()) if log.size_bytes]),
         ]
         if copies := await self._copies():
             usage.append(_usage("Volume Copies", copies))
-        names = {worker.task_id: worker.name for worker in self._member().tasks.workers()}
+        names = {container.id: container.short_name for container in self._engine.all()}
         for one in usage:
             for item in one.items:
                 item.tasks[:] = sorted(names.get(id_, id_) for id_ in item.tasks)
@@ -98,10 +99,19 @@ class SystemService(NodeSystemServicer):
         return system.DiskUsageResponse(usage=usage)
 
     async def _containers(self) -> list[system.DiskItem]:
-        """What containers have written to their root filesystems."""
-        ids = sorted(await self._images.mounted())
-        sizes = await tree_sizes([self._directories.rootfs(id_) for id_ in ids])
-        return [system.DiskItem(name=id_, size_bytes=size, tasks=[id_]) for id_, size in zip(ids, sizes, strict=True)]
+        """What containers have written to their root filesystems. A task has one only until it exits."""
+        mounted = await self._images.mounted()
+        found = [one for one in self._engine.all() if one.owner is Owner.STANDALONE or one.id in mounted]
+        sizes = await tree_sizes([self._engine.backends.directories.rootfs(one.id, one.owner) for one in found])
+        return [
+            system.DiskItem(
+                name=one.id if one.owner is Owner.TASK else one.view.name,
+                size_bytes=size,
+                tasks=[one.id] if one.state is not State.IDLE else [],
+                created_at=one.view.created_at,
+            )
+            for one, size in zip(found, sizes, strict=True)
+        ]
 
     async def _local_volumes(self) -> list[system.DiskItem]:
         return [
@@ -119,13 +129,8 @@ class SystemService(NodeSystemServicer):
         users = {one.spec.name: [f"volume {one.spec.name}"] for one in volumes if member.record.node_id in keepers(one)}
         return [system.DiskItem(name=one.name, size_bytes=one.size_bytes, tasks=users.get(one.name)) for one in stored]
 
-    def _log(self, worker: TaskWorker) -> system.DiskItem:
-        size, changed_at = log_files.size_and_time(self._directories.log(worker.task_id))
-        users = [worker.task_id] if worker.needs_log else []
-        return system.DiskItem(name=worker.name, size_bytes=size, tasks=users, created_at=timestamp(changed_at))
-
     async def Prune(self, request: system.PruneRequest, context: Any) -> system.PruneResponse:
-        """Removes images, and the logs of tasks that have ended."""
+        """Removes images, and the logs of tasks that have exited."""
         until = seconds_of(request.until) if request.HasField("until") else math.inf
 
         def allowed(made_at: float, labels: Mapping[str, str]) -> bool:
@@ -133,16 +138,26 @@ class SystemService(NodeSystemServicer):
 
         images = await self._images.prune(every=request.all, allowed=allowed)
         logs = system.Pruned(type="Logs")
-        for worker in self._member().tasks.workers():
-            path = self._directories.log(worker.task_id)
-            size, changed_at = log_files.size_and_time(path)
-            if size and not worker.needs_log and allowed(changed_at, worker.labels):
-                log_files.remove(path)
-                logs.names.append(worker.name)
+        for container in self._engine.all():
+            size, changed_at = log_files.size_and_time(container.log_path)
+            if size and _is_prunable(container) and allowed(changed_at, container.view.spec.task.container.labels):
+                log_files.remove(container.log_path)
+                logs.names.append(container.short_name)
                 logs.reclaimed_bytes += size
         names = [short_name(image.id, image.names) for image in images.images]
         removed = [system.Pruned(type="Images", names=names, reclaimed_bytes=images.reclaimed_bytes), logs]
         return system.PruneResponse(pruned=[one for one in removed if one.names])
+
+
+def _is_prunable(container: Container) -> bool:
+    """A standalone container keeps its log until it is removed."""
+    return container.owner is Owner.TASK and not container.needs_log
+
+
+def _log(container: Container) -> system.DiskItem:
+    size, changed_at = log_files.size_and_time(container.log_path)
+    users = [] if _is_prunable(container) else [container.id]
+    return system.DiskItem(name=container.short_name, size_bytes=size, tasks=users, created_at=timestamp(changed_at))
 
 
 def _usage(type_: str, items: list[system.DiskItem]) -> system.DiskUsage:

@@ -1,0 +1,9 @@
+"""Standalone containers: those that users run on this node, and that managers do not know.
+
+* `containers`: creates and finds them, and adopts those of an earlier agent process.
+* `controller`: one of them, with its record (`records`) and its restart policy (`restarts`).
+* `launch`: what they add to the engine's start sequence. `changes`: update, commit, connect and disconnect.
+* `names`, `links`, `validation`, `attach`: what only standalone containers have.
+
+It reaches the runtime only through `agent.containers`, and does not import `agent.tasks`.
+"""

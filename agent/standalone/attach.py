@@ -1,58 +1,58 @@
-"""Clients that are attached to a container, or wait for its next start."""
+"""Clients that attach to a container, or wait for its next start."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from agent.runtime.interface import Runtime, Streams
+from agent.containers.container import Container
+from agent.runtime.interface import Streams
 
 log = logging.getLogger(__name__)
 
 TIMEOUT = 5.0  # seconds that a start waits for clients that want to see the first output
 
 
-class Guest:
-    """`streams` has a result when the client can connect. It then sets `connected`."""
+class AttachClient:
+    """`streams` has a result when the client can connect. The client then sets `connected`."""
 
     def __init__(self) -> None:
         self.streams: asyncio.Future[Streams] = asyncio.get_running_loop().create_future()
         self.connected = asyncio.Event()
 
 
-class Guests:
+class AttachClients:
     """The clients of one container."""
 
-    def __init__(self, container_id: str, runtime: Runtime) -> None:
-        self._id = container_id
-        self._runtime = runtime
-        self._waiting: set[Guest] = set()
+    def __init__(self, container: Container) -> None:
+        self._container = container
+        self._waiting: set[AttachClient] = set()
 
-    @asynccontextmanager
-    async def coming(self, *, is_running: bool) -> AsyncIterator[Guest]:
-        """A client that attaches itself: at once if the container runs, else at its next start."""
-        guest = Guest()
-        if is_running:
-            guest.streams.set_result(self._runtime.streams(self._id))
+    @contextmanager
+    def attach(self) -> Iterator[AttachClient]:
+        """A new client. It can connect at once if the container runs, else at its next start."""
+        client = AttachClient()
+        if self._container.is_running:
+            client.streams.set_result(self._container.streams())
         else:
-            self._waiting.add(guest)
+            self._waiting.add(client)
         try:
-            yield guest
+            yield client
         finally:
-            guest.connected.set()
-            self._waiting.discard(guest)
+            client.connected.set()
+            self._waiting.discard(client)
 
-    async def welcome(self) -> None:
-        """Lets all who wait connect before the container's command begins, so that they miss none of its output."""
-        guests, self._waiting = self._waiting, set()
-        if not guests:
+    async def connect_waiting(self) -> None:
+        """Lets the waiting clients connect before the container's command starts, so that they miss none of its output."""
+        clients, self._waiting = self._waiting, set()
+        if not clients:
             return
-        for guest in guests:
-            guest.streams.set_result(self._runtime.streams(self._id))
+        for client in clients:
+            client.streams.set_result(self._container.streams())
         try:
             async with asyncio.timeout(TIMEOUT):
-                await asyncio.gather(*(guest.connected.wait() for guest in guests))
+                await asyncio.gather(*(client.connected.wait() for client in clients))
         except TimeoutError:
-            log.warning("container %s starts although a client has not connected to its output", self._id[:12])
+            log.warning("%s starts although a client has not connected to its output", self._container)

@@ -1,4 +1,4 @@
-"""Changes of a container that exists: its limits, its restart policy, its name and its networks."""
+"""Updates the limits, restart policy and networks of a standalone container, and commits it to an image."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from pathlib import Path
 from typing import Any
 
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, SwarmError
+from swarm.specs.restart_rules import check_restart_rule
 from swarm.v1 import containers_pb2 as containers
 
+from agent.containers import settings
+from agent.containers.events import RUNNING
 from agent.containers.host_files import write_own_addresses
-from agent.containers.settings import Places
-from agent.engine.parts import Parts
-from agent.engine.processors import check_processors
 from agent.network.bridge.allocation import check_mac
 from agent.network.bridge.networks import wanted_endpoints
 from agent.network.bridge.store import NONE
-from agent.standalone import launch, restarts
-from agent.standalone.controller import RUNNING, Life
-from agent.standalone.validation import check_startable
+from agent.standalone.controller import StandaloneController
+from agent.standalone.launch import SHARED
+from agent.standalone.validation import check_cpus, check_startable
 
 # The types in an image's configuration: a description, the type of the value, and that of its parts.
 _WORDS, _TEXT, _NUMBER = ("a list of strings", list, str), ("a string", str, None), ("a whole number", int, None)
@@ -38,57 +38,55 @@ _HEALTH_TYPES: dict[str, tuple[str, type, type | None]] = {
 }
 
 
-async def update(life: Life, spec: containers.LocalContainerSpec, parts: Parts) -> tuple[str, ...]:
+async def update(controller: StandaloneController, spec: containers.LocalContainerSpec) -> tuple[str, ...]:
     """Gives the container the limits and the restart policy of `spec`. Returns what the host cannot give."""
-    restarts.check_rule(spec.restart)
-    check_processors(spec.host)
-    changed = containers.LocalContainerSpec()
-    changed.CopyFrom(life.record.spec)
+    check_cpus(spec.host)
+    candidate = containers.LocalContainer()
+    candidate.CopyFrom(controller.record)
+    changed = candidate.spec
     for part in ("limits", "reservations"):
         getattr(changed.task, part).CopyFrom(getattr(spec.task, part))
     changed.restart.CopyFrom(spec.restart)
     changed.host.CopyFrom(spec.host)
     changed.document = spec.document or changed.document
-    candidate = containers.LocalContainer()
-    candidate.CopyFrom(life.record)
-    candidate.spec.CopyFrom(changed)
-    places = Places(Path("/"), Path("/"), Path("/"), Path("/"), None, Path("/"))
-    wanted = await launch.container_settings(candidate, places)
+    check_restart_rule(changed)
+    container, launch = controller.container, controller.launch(candidate)
+    wanted = await launch.settings_for(launch.image)
     check_startable(changed, wanted)
     try:
-        notices = await parts.runtime.update(wanted) if life.is_running else ()
+        notices = await container.update(wanted) if container.is_running else ()
     except SwarmError:
         with suppress(SwarmError):  # the runtime may have set some limits before it failed or was killed
-            await parts.runtime.update(await launch.container_settings(life.record, places))
+            await container.update(await controller.launch().settings_for(launch.image))
         raise
-    life.note(spec=changed)
-    life.tell("update")
+    controller.save(spec=changed)
+    container.emit("update")
     return notices
 
 
-async def commit(life: Life, request: containers.CommitRequest, parts: Parts) -> str:
-    """Makes an image of the container's files and settings. Returns its id."""
-    record = life.record
-    box = record.spec.task.container
-    image = launch.image_config(record)
-    variables = dict(pair.partition("=")[::2] for pair in (*image.environment, *box.env))
+async def commit(controller: StandaloneController, request: containers.CommitRequest) -> str:
+    """Creates an image from the container's files and settings. Returns its id."""
+    record = controller.record
+    container = record.spec.task.container
+    image = settings.image_config(record)
+    variables = dict(pair.partition("=")[::2] for pair in (*image.environment, *container.env))
     own: dict[str, object] = {
         "Env": [f"{name}={value}" for name, value in variables.items()],
         "WorkingDir": record.directory,
         "User": record.user,
-        "Labels": {**image.labels, **box.labels},
+        "Labels": {**image.labels, **container.labels},
     }
-    if box.command:
-        own |= {"Entrypoint": list(box.command), "Cmd": list(box.args)}
-    elif box.args:
-        own["Cmd"] = list(box.args)
+    if container.command:
+        own |= {"Entrypoint": list(container.command), "Cmd": list(container.args)}
+    elif container.args:
+        own["Cmd"] = list(container.args)
     given = _config(request.config)
     pauses = request.pause and record.state == RUNNING
-    with suppress(FailedPrecondition):  # it has just ended
+    with suppress(FailedPrecondition):  # it has just exited
         if pauses:
-            await life.pause()
+            await controller.pause()
     try:
-        made = await parts.images.commit(
+        made = await controller.backends.images.commit(
             record.id,
             request.image,
             configs=[own, given],
@@ -99,8 +97,8 @@ async def commit(life: Life, request: containers.CommitRequest, parts: Parts) ->
     finally:
         with suppress(FailedPrecondition):
             if pauses:
-                await life.unpause()
-    life.tell("commit", {"comment": request.message, "imageID": made, "imageRef": request.image})
+                await controller.unpause()
+    controller.container.emit("commit", {"comment": request.message, "imageID": made, "imageRef": request.image})
     return made
 
 
@@ -109,9 +107,9 @@ def _config(text: str) -> dict[str, object]:
     try:
         config = json.loads(text or "{}") or {}
     except (ValueError, RecursionError) as error:
-        raise InvalidArgument(f"the image's configuration is no JSON: {error}") from error
+        raise InvalidArgument(f"the image's configuration is not JSON: {error}") from error
     if not isinstance(config, dict):
-        raise InvalidArgument("the image's configuration is no JSON object")
+        raise InvalidArgument("the image's configuration is not a JSON object")
     for key in ("Cmd", "Entrypoint"):  # Docker also takes a single word
         if config.get(key) and isinstance(config[key], str):
             config[key] = [config[key]]
@@ -131,33 +129,33 @@ def _check_types(config: dict[str, Any], wanted: dict[str, tuple[str, type, type
             raise InvalidArgument(f"{key} in the image's configuration must be {description}")
 
 
-async def connect(life: Life, endpoint: containers.LocalEndpointSpec, parts: Parts) -> None:
+async def connect(controller: StandaloneController, endpoint: containers.LocalEndpointSpec) -> None:
     """Connects the container to a further network: at once if it runs, else when it starts."""
-    record = life.record
-    if record.spec.network_mode.startswith(launch.SHARED):
+    record = controller.record
+    if record.spec.network_mode.startswith(SHARED):
         raise PermissionDenied(
             "container sharing network namespace with another container cannot be connected to a network"
         )
-    network_id, name = parts.networks.identify(endpoint.network)
+    network_id, name = controller.networks.identify(endpoint.network)
     wanted = wanted_endpoints(record.spec)
     if any(one.network in (network_id, name) for one in wanted):
         raise PermissionDenied(f"endpoint with name {record.name} already exists in network {name}")
     # docker-compose 1 disconnects a new container and connects it again, without the address.
     endpoint.mac = check_mac(endpoint.mac or _own_mac(record.spec, (network_id, name)))
-    if life.is_running:
-        added = await parts.networks.connect(record.id, endpoint)
+    if controller.container.is_running:
+        added = await controller.networks.connect(record.id, endpoint)
         network_id, name = added.network_id, added.network
-        life.note(endpoints=[*life.record.endpoints, added])
-        await _write_hosts(life)
-    _note_networks(life, [*(one for one in wanted if one.network != NONE), endpoint])
-    parts.feed.tell("network", "connect", network_id, {"container": record.id, "name": name})
+        controller.save(endpoints=[*controller.record.endpoints, added])
+        await _write_hosts(controller)
+    _save_networks(controller, [*(one for one in wanted if one.network != NONE), endpoint])
+    controller.backends.events.emit("network", "connect", network_id, {"container": record.id, "name": name})
 
 
-async def disconnect(life: Life, reference: str, parts: Parts) -> None:
-    record = life.record
+async def disconnect(controller: StandaloneController, reference: str) -> None:
+    record = controller.record
     is_there = True
     try:
-        network_id, name = parts.networks.identify(reference)
+        network_id, name = controller.networks.identify(reference)
     except NotFound:  # the host left the swarm to which it belonged
         network_id, name, is_there = reference, reference, False
     # Another network may have got the name since the container joined.
@@ -166,29 +164,31 @@ async def disconnect(life: Life, reference: str, parts: Parts) -> None:
     kept = [one for one in wanted if one.network not in (network_id, name)]
     if len(kept) == len(wanted):
         raise NotFound(f"container {record.id} is not connected to network {name}")
-    if life.is_running and is_there:
-        await parts.networks.disconnect(record.id, network_id)
-    life.note(endpoints=[one for one in life.record.endpoints if network_id not in (one.network_id, one.network)])
-    if life.is_running:
-        await _write_hosts(life)
-    _note_networks(life, kept)
-    parts.feed.tell("network", "disconnect", network_id, {"container": record.id, "name": name})
+    if controller.container.is_running and is_there:
+        await controller.networks.disconnect(record.id, network_id)
+    controller.save(
+        endpoints=[one for one in controller.record.endpoints if network_id not in (one.network_id, one.network)]
+    )
+    if controller.container.is_running:
+        await _write_hosts(controller)
+    _save_networks(controller, kept)
+    controller.backends.events.emit("network", "disconnect", network_id, {"container": record.id, "name": name})
 
 
-async def _write_hosts(life: Life) -> None:
-    record = life.record
+async def _write_hosts(controller: StandaloneController) -> None:
+    record = controller.record
     addresses = [one.address for one in record.endpoints]
     await asyncio.to_thread(write_own_addresses, Path(record.hosts_path), record.hostname, addresses)
 
 
-def _note_networks(life: Life, endpoints: list[containers.LocalEndpointSpec]) -> None:
+def _save_networks(controller: StandaloneController, endpoints: list[containers.LocalEndpointSpec]) -> None:
     """The container starts with these networks from now on."""
     spec = containers.LocalContainerSpec()
-    spec.CopyFrom(life.record.spec)
+    spec.CopyFrom(controller.record.spec)
     spec.network_mode = endpoints[0].network if endpoints else NONE
     spec.ClearField("endpoints")
     spec.endpoints.extend(endpoints)
-    life.note(spec=spec)
+    controller.save(spec=spec)
 
 
 def _own_mac(spec: containers.LocalContainerSpec, network: Collection[str]) -> str:

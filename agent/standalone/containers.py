@@ -1,7 +1,7 @@
-"""The containers that people run by hand on this node.
+"""Creates and finds the standalone containers of this node.
 
-`Engine` creates and finds them; `Life` is one of them. `start` goes on with what an earlier agent process left, also after
-it was killed in the middle of a step: whatever has no record is removed, and a removal that began goes on.
+`start` adopts what an earlier agent process left, also if it was killed in the middle of a step: whatever has no record
+is removed, and a removal that has begun continues.
 """
 
 from __future__ import annotations
@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import AsyncIterator, Sequence
+import random
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -17,181 +18,181 @@ from swarm.clock import timestamp
 from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from swarm.names import is_volume_name
 from swarm.specs.platforms import check_image_platform
+from swarm.specs.restart_rules import check_restart_rule
 from swarm.specs.volumes import check_volume_spec
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 
 from agent.containers import settings
-from agent.engine.mounted import mount_points
-from agent.engine.parts import Parts
-from agent.engine.processors import check_processors
-from agent.host.layout import LOCAL_ID_LENGTH
+from agent.containers.container import Container
+from agent.containers.engine import Engine
+from agent.containers.events import CREATED
+from agent.host.layout import Owner
 from agent.images.interface import HOST_NETWORK, ImageConfig
 from agent.network.bridge.networks import LocalNetworks
-from agent.standalone import launch, links, names, restarts
-from agent.standalone.controller import CREATED, Life
-from agent.standalone.validation import check_size, check_startable
+from agent.standalone import links, names
+from agent.standalone.controller import ANONYMOUS, StandaloneController
+from agent.standalone.launch import SHARED, StandaloneLaunch
+from agent.standalone.records import Records
+from agent.standalone.validation import check_cpus, check_size, check_startable
 
 log = logging.getLogger(__name__)
 
-BOOTED = "booted"  # a file in memory: it is missing after the host was restarted
+BOOTED = "booted"  # a file in memory, so it is missing after the host has restarted
 
 
-class Engine:
-    def __init__(self, parts: Parts) -> None:
-        self.parts = parts
-        self.lives: dict[str, Life] = {}
-        self._taken: set[str] = set()  # names of containers that are being created
-        # Of the containers from an earlier process that removed themselves. Their clients may not have connected again yet.
-        self.last_exit_codes: dict[str, int] = {}
-        self._beginning = asyncio.Lock()
+class StandaloneContainers:
+    def __init__(self, engine: Engine, networks: LocalNetworks, records: Records, rng: random.Random) -> None:
+        self._engine, self._backends = engine, engine.backends
+        self._networks, self._records, self._rng = networks, records, rng
+        self._creating: set[str] = set()  # names
+        # Adopted containers that remove themselves. Their clients may reconnect after that, and need the exit code.
+        self.adopted_auto_remove: dict[str, Container] = {}
+        self._starting_networks = asyncio.Lock()
         self._has_networks = False
 
     # ------------------------------------------------------------------------------------------------------- process
 
     async def start(self) -> None:
-        """Takes up the containers of an earlier process. Until then they seem to be missing, and their names free."""
-        parts = self.parts
-        marker = parts.directories.engine_run / BOOTED
+        """Adopts the containers of an earlier process. Until then they seem to be missing, and their names free."""
+        marker = self._backends.directories.run_of(Owner.STANDALONE) / BOOTED
         booted = not marker.exists()
-        records = await asyncio.to_thread(parts.records.load)
-        unknown = await asyncio.to_thread(parts.records.unknown)
+        records = await asyncio.to_thread(self._records.load)
+        unknown = await asyncio.to_thread(self._records.unknown)
         if records or unknown:
             await self.networks()
-        found = {state.id: state for state in await parts.runtime.containers()}
+        found = await self._engine.found(Owner.STANDALONE)
         for record in records:
-            life = self.lives[record.id] = Life(record, parts, self._forget_earlier)
-            life.resume(found.get(record.id), booted=booted)
+            if self._engine.get(record.id) is None:  # else this is a retry
+                controller = self._add(record)
+                controller.adopt(record, found.get(record.id), booted=booted)
+                if record.spec.auto_remove:
+                    self.adopted_auto_remove[record.id] = controller.container
         for container_id in unknown:
-            await self._clear(container_id)
+            await self._remove_leftover(container_id)
         marker.parent.mkdir(parents=True, exist_ok=True)
         marker.touch()
 
+    def _add(self, record: LocalContainer) -> StandaloneController:
+        return StandaloneController(record, self._engine, self._networks, self._records)
+
     async def networks(self) -> LocalNetworks:
-        """The networks of this node. They begin with their first use, so other hosts need nothing for them."""
-        async with self._beginning:
+        """The networks of this node. They are set up at their first use, so other hosts need nothing for them."""
+        async with self._starting_networks:
             if not self._has_networks:
-                await self.parts.networks.start()
+                await self._networks.start()
                 self._has_networks = True
-        return self.parts.networks
+        return self._networks
 
     @asynccontextmanager
     async def build_network(self, mode: str) -> AsyncIterator[Path]:
         """Yields what a container with this network mode would get, for `BuildInputs.network`. Raises SwarmError."""
         networks = await self.networks()
-        if mode.startswith(launch.SHARED):
-            yield await networks.shared(self.find(mode.removeprefix(launch.SHARED)).id) or HOST_NETWORK
+        if mode.startswith(SHARED):
+            yield await networks.shared(self.find(mode.removeprefix(SHARED)).id) or HOST_NETWORK
             return
         id_, endpoint = self._new_id(), containers.LocalEndpointSpec(network=mode)
-        self.parts.records.reserve(id_)  # if this process is killed, the next one clears an unfinished container
+        self._records.reserve(id_)  # if this process is killed, the next one finds a leftover
         try:
             attached = await networks.attach(id_, name=f"build-{id_[:12]}", hostname="", endpoints=[endpoint])
             yield attached.network.namespace or HOST_NETWORK
         finally:
-            await asyncio.shield(self._clear(id_))
+            await asyncio.shield(self._remove_leftover(id_))
 
     def _new_id(self) -> str:
-        return f"{self.parts.rng.getrandbits(4 * LOCAL_ID_LENGTH):0{LOCAL_ID_LENGTH}x}"
+        return f"{self._rng.getrandbits(256):064x}"
 
-    async def _clear(self, container_id: str) -> None:
-        """Removes what is left of a container that was never finished, or removed in part."""
+    async def _remove_leftover(self, container_id: str) -> None:
+        """Removes what is left of a container that was created or removed only in part."""
         log.info("removing what is left of container %s", container_id)
         try:
-            await launch.remove(LocalContainer(id=container_id), self.parts, volumes=False)
+            await self._engine.remove_leftover(container_id, Owner.STANDALONE)
         except (SwarmError, OSError) as error:
             log.warning("some of container %s stays: %s", container_id, error)
 
     async def close(self) -> None:
-        await asyncio.gather(*(life.close() for life in self.lives.values()))
-
-    def _forget(self, life: Life) -> None:
-        self.lives.pop(life.id, None)
-
-    def _forget_earlier(self, life: Life) -> None:
-        self._forget(life)
-        if life.record.spec.auto_remove:
-            self.last_exit_codes[life.id] = life.record.exit_code
+        await asyncio.gather(*(controller.close() for controller in self.controllers()))
 
     # ------------------------------------------------------------------------------------------------------- finding
 
-    async def with_sizes(self, records: Sequence[LocalContainer]) -> list[LocalContainer]:
-        """The records with what the containers wrote, and with the sizes of their images."""
-        found = []
-        for record in records:
-            size = await self.parts.images.root_size(record.id)
-            sized = LocalContainer()
-            sized.CopyFrom(record)
-            sized.rewritten_bytes, sized.root_bytes = size.written, size.whole
-            found.append(sized)
-        return found
+    def controllers(self) -> list[StandaloneController]:
+        return [self._controller(container) for container in self._engine.all(Owner.STANDALONE)]
 
-    @property
-    def records(self) -> dict[str, LocalContainer]:
-        return {life.id: life.record for life in self.lives.values()}
+    def find(self, reference: str) -> StandaloneController:
+        """See `Engine.find`. Raises FailedPrecondition for a task's container."""
+        return self._controller(self._engine.find(reference))
 
-    def find(self, reference: str) -> Life:
-        """Raises NotFound, and InvalidArgument if several ids begin with `reference`."""
-        return self.lives[names.find(reference, self.records)]
+    def _controller(self, container: Container) -> StandaloneController:
+        controller = self._engine.controller(container)
+        if not isinstance(controller, StandaloneController):
+            raise container.belongs_to_service()
+        return controller
+
+    def _names(self) -> dict[str, str]:
+        """The ids by name."""
+        return {container.view.name: container.id for container in self._engine.all(Owner.STANDALONE)}
 
     async def rename(self, reference: str, name: str) -> LocalContainer:
         """Raises NotFound, InvalidArgument, AlreadyExists."""
-        life = self.find(reference)
-        name = name.removeprefix("/")
+        controller = self.find(reference)
+        before, name = controller.record.name, name.removeprefix("/")
         names.check_name(name)
-        if name == life.record.name:
+        if name == before:
             raise InvalidArgument("Renaming a container with the same name as its current name")
-        names.check_free(name, self.records)
-        before = life.record.name
-        life.note(name=name)
-        await self.parts.networks.rename(life.id, name)
-        life.tell("rename", {"oldName": f"/{before}"})
-        return life.record
+        names.check_free(name, self._names())
+        controller.save(name=name)
+        await self._networks.rename(controller.id, name)
+        controller.container.emit("rename", {"oldName": f"/{before}"})
+        return controller.record
 
     def unlink(self, reference: str) -> LocalContainer:
         """Removes the link CONTAINER/ALIAS, from the container's next start on. Raises NotFound, InvalidArgument."""
         name, _, alias = reference.removeprefix("/").partition("/")
         if not alias:
             raise InvalidArgument(f"{reference} is not a link; write CONTAINER/ALIAS")
-        life = self.find(name)
-        changed = links.without(life.record, alias)
-        life.note(spec=changed.spec, environment=list(changed.environment))
-        return life.record
+        controller = self.find(name)
+        changed = links.without(controller.record, alias)
+        controller.save(spec=changed.spec, environment=list(changed.environment))
+        return controller.record
 
     # ------------------------------------------------------------------------------------------------------- creating
 
     async def create(self, request: containers.CreateContainerRequest) -> containers.CreateContainerResponse:
-        """Creates a container with its root file system and its volumes. Raises SwarmError, and leaves nothing then."""
-        parts = self.parts
+        """Creates a container with its root filesystem and its volumes. Raises SwarmError, and leaves nothing then."""
         if request.name:
             names.check_name(request.name)
-        name = request.name or names.new_name(parts.rng, {one.name for one in self.records.values()} | self._taken)
-        names.check_free(name, self.records)
-        if name in self._taken:
+        name = request.name or names.new_name(self._rng, self._names().keys() | self._creating)
+        names.check_free(name, self._names())
+        if name in self._creating:
             raise FailedPrecondition(f'Conflict. The container name "/{name}" is being created')
-        self._taken.add(name)
+        self._creating.add(name)
         try:
             await self.networks()
-            async with parts.images.holding():
-                record = await self._described(name, request)
+            async with self._backends.images.holding():
+                record = await self._new_record(name, request)
+                self._records.reserve(record.id)  # first, so that the next process finds what a killed one leaves
                 try:
-                    await self._make(record)
+                    record.rootfs = str((await self._launch(record).provide_files()).rootfs)
+                    await asyncio.to_thread(self._records.write, record, safely=True)
                 except BaseException:
-                    await asyncio.shield(self._clear(record.id))
+                    await asyncio.shield(self._remove_leftover(record.id))
                     raise
         finally:
-            self._taken.discard(name)
-        life = self.lives[record.id] = Life(record, parts, self._forget)
-        life.tell("create")
+            self._creating.discard(name)
+        self._add(record).container.publish(record)
         return containers.CreateContainerResponse(id=record.id)
+
+    def _launch(self, record: LocalContainer) -> StandaloneLaunch:
+        return StandaloneLaunch(record, self._backends, self._networks)
 
     async def create_volume(self, spec: types.VolumeSpec) -> containers.LocalVolume:
         """Raises InvalidArgument, or NotFound for an unknown driver."""
         wanted = types.VolumeSpec()
         wanted.CopyFrom(spec)
-        wanted.name = spec.name or f"{self.parts.rng.getrandbits(256):064x}"
+        wanted.name = spec.name or self._new_id()
         if not spec.name:
-            wanted.labels[launch.ANONYMOUS] = ""
+            wanted.labels[ANONYMOUS] = ""
         if not is_volume_name(wanted.name):
             raise InvalidArgument(
                 f"{wanted.name[:80]!r} is not a volume name: write two or more letters, digits, '_', '.' or '-', "
@@ -200,81 +201,69 @@ class Engine:
         if wanted.driver not in ("", "local"):
             raise NotFound(f"the volume driver {wanted.driver[:80]!r} was not found; there is local")
         check_volume_spec(wanted)
-        made = await self.parts.volumes.create(wanted)
-        self.parts.feed.tell("volume", "create", wanted.name, {"driver": wanted.driver or "local"})
+        made = await self._backends.volumes.create(wanted)
+        self._backends.events.emit("volume", "create", wanted.name, {"driver": wanted.driver or "local"})
         return made
 
-    async def _described(self, name: str, request: containers.CreateContainerRequest) -> LocalContainer:
-        """The record of a new container. Raises NotFound if its image is not here."""
-        parts, spec = self.parts, containers.LocalContainerSpec()
-        spec.CopyFrom(request.spec)
-        restarts.check_rule(spec.restart)
-        check_processors(spec.host)
-        if spec.auto_remove and spec.restart.name not in ("", restarts.NO):
-            raise InvalidArgument("can't create 'AutoRemove' container with restart policy")
-        box = spec.task.container
-        image = await parts.images.inspect(box.image)
-        check_image_platform(request.platform, box.image, image.system, image.architecture)
+    async def _new_record(self, name: str, request: containers.CreateContainerRequest) -> LocalContainer:
+        """Raises NotFound if the image is not here, and InvalidArgument."""
+        check_restart_rule(request.spec)
+        check_cpus(request.spec.host)
+        reference = request.spec.task.container.image
+        image = await self._backends.images.inspect(reference)
+        check_image_platform(request.platform, reference, image.system, image.architecture)
         record = LocalContainer(
             id=self._new_id(),
             name=name,
-            created_at=timestamp(parts.clock.wall()),
+            spec=request.spec,
+            created_at=timestamp(self._backends.clock.wall()),
             image_id=image.image.id,
-            image=box.image,
+            image=reference,
             image_config=json.dumps(image.config).encode(),
             state=CREATED,
         )
+        spec, container = record.spec, record.spec.task.container
         self._resolve_modes(spec)
-        box.env[:] = [*links.variables(name, spec, lambda reference: self.find(reference).record), *box.env]
-        config = launch.image_config(record)
-        self._complete_mounts(spec, config)
-        record.spec.CopyFrom(spec)
-        places = settings.Places(Path("/"), Path("/"), Path("/"), Path("/"), None, Path("/"))
-        made = await launch.container_settings(record, places)
+        container.env[:] = [*links.variables(name, spec, lambda other: self.find(other).record), *container.env]
+        self._complete_mounts(spec, settings.image_config(record))
+        launch = self._launch(record)
+        made = await launch.settings_for(launch.image)
         check_startable(spec, made)
-        record.mounts.extend(mount_points(spec.task.container, parts.directories.volumes))
+        record.mounts.extend(settings.mount_points(record.id, container, launch.paths.volumes))
         record.command.extend(made.arguments)
         record.environment.extend(made.environment)
         record.directory, record.user, record.hostname = made.directory, made.user, made.hostname
         check_size(record)
-        record.log_path = str(parts.directories.log(record.id))
-        etc = parts.directories.etc(record.id)
-        record.hosts_path, record.hostname_path, record.resolv_conf_path = (
-            str(etc / name) for name in ("hosts", "hostname", "resolv.conf")
+        record.log_path = str(launch.paths.log)
+        etc = self._backends.directories.etc(record.id, Owner.STANDALONE)
+        record.hostname_path, record.hosts_path, record.resolv_conf_path = (
+            str(etc / file) for file in settings.ETC_FILES
         )
         return record
 
     def _resolve_modes(self, spec: containers.LocalContainerSpec) -> None:
         """Replaces the names of containers whose namespaces are shared by their ids."""
-        for owner, field in ((spec, "network_mode"), (spec.host, "pid_mode"), (spec.host, "ipc_mode")):
-            mode = getattr(owner, field)
-            if mode.startswith(launch.SHARED):
-                setattr(owner, field, f"{launch.SHARED}{self.find(mode.removeprefix(launch.SHARED)).id}")
+        for message, field in ((spec, "network_mode"), (spec.host, "pid_mode"), (spec.host, "ipc_mode")):
+            mode = getattr(message, field)
+            if mode.startswith(SHARED):
+                setattr(message, field, f"{SHARED}{self.find(mode.removeprefix(SHARED)).id}")
 
     def _complete_mounts(self, spec: containers.LocalContainerSpec, image: ImageConfig) -> None:
         """Names the anonymous volumes, and adds those of the image and of other containers."""
-        box = spec.task.container
-        covered = {mount.target.rstrip("/") for mount in box.mounts}
+        mounts = spec.task.container.mounts
+        covered = {mount.target.rstrip("/") for mount in mounts}
         for reference in spec.host.volumes_from:
             other, _, mode = reference.partition(":")
             for mount in self.find(other).record.spec.task.container.mounts:
                 if mount.type != types.MOUNT_TYPE_TMPFS and mount.target.rstrip("/") not in covered:
-                    added = box.mounts.add()
+                    added = mounts.add()
                     added.CopyFrom(mount)
                     added.read_only = mount.read_only or mode == "ro"
                     covered.add(mount.target.rstrip("/"))
         for target in image.volumes:
             if target.rstrip("/") not in covered:
-                box.mounts.add(type=types.MOUNT_TYPE_VOLUME, target=target)
-        for mount in box.mounts:
+                mounts.add(type=types.MOUNT_TYPE_VOLUME, target=target)
+        for mount in mounts:
             if mount.type == types.MOUNT_TYPE_VOLUME and not mount.source:
-                mount.source = f"{self.parts.rng.getrandbits(256):064x}"
-                mount.volume.spec.labels[launch.ANONYMOUS] = ""
-
-    async def _make(self, record: LocalContainer) -> None:
-        parts = self.parts
-        parts.records.reserve(record.id)  # first, so that another process finds what this one leaves if it is killed
-        rootfs = await launch.mount(record, parts)
-        record.rootfs = str(rootfs)
-        await launch.provide_mounts(record.id, record.spec.task.container, rootfs, parts)
-        await asyncio.to_thread(parts.records.write, record, safely=True)
+                mount.source = self._new_id()
+                mount.volume.spec.labels[ANONYMOUS] = ""

@@ -1,7 +1,7 @@
-"""One container that somebody runs by hand, from its creation to its removal.
+"""Controls one standalone container: keeps its record, applies its restart policy, and handles users' requests.
 
-It ends and starts again as often as people and its restart policy want. Between its runs it keeps its files and its log.
-All that a later agent process must know is in its record.
+The container starts and exits as often as users and its restart policy want. Between runs it keeps its files and its log.
+Its record has everything that a later agent process must know, and is also the view that clients see.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
-from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
 from google.protobuf.message import Message
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import (
-    DeadlineExceeded,
+    CommandNotExecutable,
+    CommandNotFound,
     FailedPrecondition,
     InvalidArgument,
     NoSuchContainer,
@@ -24,64 +24,56 @@ from swarm.errors import (
     ResourceExhausted,
     SwarmError,
 )
-from swarm.rpc.cancellation import cancelled
-from swarm.rpc.retry import keep_trying
-from swarm.signals import parse_signal
+from swarm.rpc.cancellation import cancelled, carried_through
 from swarm.v1 import containers_pb2 as containers
+from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 
 from agent.containers import settings
-from agent.engine.checkup import Checkup
-from agent.engine.parts import Parts
+from agent.containers.engine import Engine
+from agent.containers.events import CREATED, EXITED, PAUSED, REMOVING, RESTARTING, RUNNING
+from agent.containers.states import State
+from agent.exec.files import FileView
+from agent.host.layout import Owner
+from agent.network.bridge.networks import LocalNetworks
 from agent.runtime.interface import ContainerPhase, ContainerState
-from agent.standalone import launch, restarts
-from agent.standalone.attach import Guests
+from agent.standalone import restarts
+from agent.standalone.attach import AttachClients
+from agent.standalone.launch import StandaloneLaunch
+from agent.standalone.records import Records
 
 log = logging.getLogger(__name__)
 
-CREATED = containers.LOCAL_CONTAINER_STATE_CREATED
-RUNNING = containers.LOCAL_CONTAINER_STATE_RUNNING
-PAUSED = containers.LOCAL_CONTAINER_STATE_PAUSED
-RESTARTING = containers.LOCAL_CONTAINER_STATE_RESTARTING
-REMOVING = containers.LOCAL_CONTAINER_STATE_REMOVING
-EXITED = containers.LOCAL_CONTAINER_STATE_EXITED
-NOT_EXECUTABLE, NOT_FOUND, NOT_STARTED = 126, 127, 128  # exit codes of containers whose command could not start
-KILL_TIMEOUT = 20.0  # seconds from SIGKILL to the end
+ANONYMOUS = "com.docker.volume.anonymous"  # the label of volumes with a generated name
+NOT_STARTED = 128  # the exit code after a failed start, unless the command itself is at fault
 SAVE_PERIOD = 1.0  # seconds between two attempts to write a record to a full disk
+KEPT_PROBES = 5  # health probes that `inspect` shows
 
 
-class Life:
-    """`record` is never modified; a change replaces it. `forget` is called when the container is gone."""
+class StandaloneController:
+    """The `Controller` of a standalone container."""
 
-    def __init__(self, record: LocalContainer, parts: Parts, forget: Callable[[Life], None]) -> None:
-        self.record = record
-        self.runs = 0  # that have ended since this process began
-        self.gone = False
-        self.ended = asyncio.Event()  # set while no command runs; each run has its own
-        self.ended.set()
-        self._parts = parts
-        self._forget = forget
-        self._lock = asyncio.Lock()  # held while the container is started, ended or removed
-        self.following: asyncio.Task[None] | None = None
-        self._checkup: Checkup | None = None
+    def __init__(self, record: LocalContainer, engine: Engine, networks: LocalNetworks, records: Records) -> None:
+        self.id = record.id
+        self.backends, self.networks = engine.backends, networks
+        self.container = engine.add(record.id, Owner.STANDALONE, self)
+        self.clients = AttachClients(self.container)
+        self.supervising: asyncio.Task[None] | None = None
+        self._records = records
+        self._lock = asyncio.Lock()  # held while the container is started, cleaned up or removed
+        self._health: asyncio.Task[None] | None = None
         self._saving: asyncio.Task[None] | None = None
-        self._restarts = 0  # calls of `restart` that are under way
-        self._changed = asyncio.Event()
-        self.guests = Guests(record.id, parts.runtime)
-        parts.networks.remember(record)
+        self._restarts = 0  # calls of `restart` in progress
+        networks.remember(record)
 
     @property
-    def id(self) -> str:
-        return self.record.id
+    def record(self) -> LocalContainer:
+        """Never modify it; call `save`."""
+        return self.container.view
 
-    @property
-    def is_running(self) -> bool:
-        return self.record.state in (RUNNING, PAUSED)
-
-    # ----------------------------------------------------------------------------------------------------- changes
-
-    def note(self, **values: Any) -> None:
-        """Changes fields of the record, and writes it. On a full disk it writes later, so containers can still end and go."""
+    def save(self, **values: Any) -> None:
+        """Changes fields of the record, writes it and publishes it. On a full disk it writes later, so that containers
+        can still stop and be removed."""
         record = LocalContainer()
         record.CopyFrom(self.record)
         for name, value in values.items():
@@ -92,36 +84,28 @@ class Life:
                 getattr(record, name).extend(value)
             else:
                 setattr(record, name, value)
-        self.record = record
-        self._parts.networks.remember(record)
+        self.networks.remember(record)
         try:
-            self._parts.records.write(record)
+            self._records.write(record)
         except ResourceExhausted as error:
             if self._saving is None or self._saving.done():
-                self._complain(error)
+                log.warning("%s; trying again", error)
                 self._saving = asyncio.create_task(self._save_later())
-        self._announce()
+        self.container.publish(record)
 
     async def _save_later(self) -> None:
         while self.record.state != REMOVING:
             with suppress(ResourceExhausted):
-                self._parts.records.write(self.record)
+                self._records.write(self.record)
                 return
-            await self._parts.sleep(SAVE_PERIOD)
+            await self.backends.sleep(SAVE_PERIOD)
 
-    def _announce(self) -> None:
-        changed, self._changed = self._changed, asyncio.Event()
-        changed.set()
+    def launch(self, record: LocalContainer | None = None) -> StandaloneLaunch:
+        return StandaloneLaunch(record or self.record, self.backends, self.networks)
 
-    async def until(self, condition: Callable[[], bool]) -> None:
-        while not condition():
-            await self._changed.wait()
-
-    def tell(self, action: str, attributes: Mapping[str, str] | None = None) -> None:
-        """Reports an event, with Docker's attributes."""
-        record = self.record
-        own = {**record.spec.task.container.labels, "image": record.image, "name": record.name}
-        self._parts.feed.tell("container", action, self.id, {**own, **(attributes or {})})
+    async def files(self) -> FileView:
+        """Works whether the container runs or not."""
+        return await self.launch().provide_files()
 
     # ------------------------------------------------------------------------------------------------------- runs
 
@@ -129,289 +113,258 @@ class Life:
         """Does nothing if the container runs. Raises SwarmError."""
         async with self._lock:
             self._check_present()
-            if self.is_running:
+            if self.container.is_running:
                 return
-            self._end_pause()
-            self.note(stopped=False, restart_count=0)
+            self._cancel_restart()
+            self.save(stopped=False, restart_count=0)
             try:
-                await self._launch()
+                await self._run()
             except SwarmError as error:
                 if self.record.spec.auto_remove:
                     await self._remove(volumes=True)
-                if isinstance(error, NotFound):  # the container exists; its command does not
+                if isinstance(error, NotFound):  # clients would think that the container is missing
                     raise InvalidArgument(str(error)) from error
                 raise
-            self._follow()
+            self.supervising = asyncio.create_task(self._supervise())
 
-    async def _launch(self) -> None:
-        """Starts the container's command. After a failure the record says why."""
+    async def _run(self) -> None:
+        """Begins a run. After a failure the record says why."""
+        launch = self.launch()
         try:
-            launched = await launch.launch(self.record, self._parts, self.guests.welcome)
-        except SwarmError as error:
-            code = NOT_FOUND if isinstance(error, NotFound) else NOT_STARTED
-            if isinstance(error, FailedPrecondition) and "permission denied" in str(error):
-                code = NOT_EXECUTABLE
-            state = CREATED if self.record.state == CREATED else EXITED
-            endpoints = [_without_address(endpoint) for endpoint in self.record.endpoints]
-            self.note(state=state, exit_code=code, error=str(error), pid=0, endpoints=endpoints, ports=[])
-            raise
-        self.record, self.ended = launched, asyncio.Event()
-        self.note(state=RUNNING, started_at=timestamp(self._parts.clock.wall()), error="", exit_code=0)
-        self.tell("start")
-
-    def resume(self, found: ContainerState | None, *, booted: bool) -> None:
-        """Goes on with what an earlier agent process left. `booted`: the host was restarted since."""
-        if self.record.state == REMOVING:
-            self.following = asyncio.create_task(self.remove(force=True, volumes=self.record.spec.auto_remove))
-        elif found is not None and found.phase is not ContainerPhase.CREATED and not self._has_ended(found):
-            if not self.is_running:  # the agent was killed between the start and its record
-                self.note(state=RUNNING, pid=found.pid, started_at=timestamp(self._parts.clock.wall()))
-            self._follow()
-        elif self.record.state in (RUNNING, PAUSED, RESTARTING):
-            self._follow(ContainerState(self.id, ContainerPhase.EXITED, exit_code=restarts.LOST, before_boot=booted))
-        else:
-            starts = booted and restarts.starts_after_boot(self.record)
-            self.following = asyncio.create_task(self._tidy(starts=starts))
-
-    def _has_ended(self, found: ContainerState) -> bool:
-        """Whether the record says already how the run ended whose remains were found."""
-        return found.phase is ContainerPhase.EXITED and self.record.state in (CREATED, EXITED)
-
-    async def _tidy(self, *, starts: bool) -> None:
-        """Removes what is left of a start or an end during which the agent was killed."""
-        async with self._lock:
-            if not self.is_running:
-                await keep_trying(
-                    lambda: launch.undo(self.id, self._parts),
-                    self._complain,
-                    rng=self._parts.rng,
-                    sleep=self._parts.sleep,
+            await self.container.create(launch)
+            await self.clients.connect_waiting()
+            pid = await self.container.start()
+        except BaseException as error:
+            await carried_through(self.container.clean_up())
+            if isinstance(error, SwarmError):
+                code = error.shell_code if isinstance(error, CommandNotFound | CommandNotExecutable) else NOT_STARTED
+                self._save_stopped(
+                    CREATED if self.record.state == CREATED else EXITED, exit_code=code, error=str(error)
                 )
+            raise
+        self.save(
+            state=RUNNING,
+            pid=pid,
+            started_at=timestamp(self.backends.clock.wall()),
+            error="",
+            exit_code=0,
+            endpoints=launch.attachment.endpoints,
+            ports=launch.attachment.ports,
+        )
+        self._watch_health()
+
+    def _save_stopped(self, state: int, **values: Any) -> None:
+        endpoints = [_without_address(endpoint) for endpoint in self.record.endpoints]
+        self.save(state=state, pid=0, endpoints=endpoints, ports=[], **values)
+
+    def adopt(self, record: LocalContainer, found: ContainerState | None, *, booted: bool) -> None:
+        """Continues what an earlier agent process left. `booted`: the host has restarted since."""
+        self.container.adopt(record, found)
+        has_started = found is not None and found.phase is not ContainerPhase.CREATED
+        is_recorded = self.container.state is State.EXITED and record.state in (CREATED, EXITED)
+        if record.state == REMOVING:
+            work = self.remove(force=True, volumes=record.spec.auto_remove)
+        elif found is not None and has_started and not is_recorded:
+            if not self.container.is_running:  # the agent was killed between the start and its record
+                self.save(state=RUNNING, pid=found.pid, started_at=timestamp(self.backends.clock.wall()))
+            self._watch_health()
+            work = self._supervise()
+        elif record.state in (RUNNING, PAUSED, RESTARTING):
+            lost = ContainerState(self.id, ContainerPhase.EXITED, before_boot=booted)
+            work = self._supervise(lost if record.pid else self._recorded_exit(before_boot=booted))
+        else:
+            work = self._finish_clean_up(starts=booted and restarts.starts_after_boot(record))
+        self.supervising = asyncio.create_task(work)
+
+    def _recorded_exit(self, *, before_boot: bool = False) -> ContainerState:
+        record = self.record
+        return ContainerState(
+            self.id, ContainerPhase.EXITED, 0, record.exit_code, record.out_of_memory, before_boot=before_boot
+        )
+
+    async def _finish_clean_up(self, *, starts: bool) -> None:
+        """Removes the leftovers of a start or an exit during which the agent was killed."""
+        async with self._lock:
+            if not self.container.is_running:
+                await self.container.retry("its clean-up failed", self.container.clean_up)
                 if self.record.spec.auto_remove and self.record.state == EXITED:
                     await self._remove(volumes=True)
         try:
             if starts:
                 await self.start()
         except SwarmError as error:
-            log.warning("container %s could not be started again: %s", self.record.name, error)
+            log.warning("%s could not be restarted: %s", self.container, error)
 
-    def _follow(self, ended: ContainerState | None = None) -> None:
-        if ended is None and self.ended.is_set():  # an earlier process started the run
-            self.ended = asyncio.Event()
-        self.following = asyncio.create_task(self._live(ended))
-        if ended is None:
-            self._watch_health()
-
-    async def _live(self, ended: ContainerState | None) -> None:
-        """Waits for the end of each run, and starts the container again if its policy says so."""
+    async def _supervise(self, exited: ContainerState | None = None) -> None:
+        """Waits for the exit of each run, and restarts the container if its policy says so."""
         delay = 0.0
         while True:
-            if ended is None:
-                ended = await keep_trying(self._wait, self._complain, rng=self._parts.rng, sleep=self._parts.sleep)
+            exited = exited or await self.container.wait()
             async with self._lock:
-                await self._finish(ended)
-                if not restarts.starts_again(self.record, with_host=ended.before_boot):
+                await self._finish(exited)
+                if not restarts.starts_again(self.record, with_host=exited.before_boot):
                     if self.record.spec.auto_remove and not self._restarts:
                         await self._remove(volumes=True)
                     return
                 ran = seconds_of(self.record.finished_at) - seconds_of(self.record.started_at)
                 delay = restarts.next_delay(delay, ran)
-                self.note(state=RESTARTING, restart_count=0 if ended.before_boot else self.record.restart_count + 1)
-            await self._parts.sleep(delay)
+                self.save(state=RESTARTING, restart_count=0 if exited.before_boot else self.record.restart_count + 1)
+            await self.backends.sleep(delay)
             async with self._lock:
                 if self.record.state != RESTARTING:
                     return
                 try:
-                    await self._launch()
-                    ended = None
-                    self._watch_health()
+                    await self._run()
+                    exited = None
                 except SwarmError as error:
-                    log.warning("container %s could not be started again: %s", self.record.name, error)
-                    ended = ContainerState(self.id, ContainerPhase.EXITED, exit_code=self.record.exit_code)
+                    log.warning("%s could not be restarted: %s", self.container, error)
+                    exited = self._recorded_exit()
 
-    async def _wait(self) -> ContainerState:
-        try:
-            return await self._parts.runtime.wait(self.id)
-        except NotFound:
-            return ContainerState(self.id, ContainerPhase.EXITED, exit_code=restarts.LOST)
-
-    def _complain(self, error: Exception) -> None:
-        log.warning("container %s: %s; trying again", self.record.name, error)
-
-    async def _finish(self, ended: ContainerState) -> None:
-        """Records the end of a run, and releases its network."""
-        if self._checkup is not None:
-            await self._checkup.stop()
-            self._checkup = None
-        await keep_trying(
-            lambda: self._parts.networks.detach(self.id), self._complain, rng=self._parts.rng, sleep=self._parts.sleep
+    async def _finish(self, exited: ContainerState) -> None:
+        """Records the exit code first, because the clean-up deletes the runtime's copy. Pid 0 says that it is recorded."""
+        if self._health is not None:
+            await cancelled(self._health)
+        self.save(
+            pid=0,
+            exit_code=restarts.LOST if exited.exit_code is None else exited.exit_code,
+            out_of_memory=exited.out_of_memory,
+            finished_at=timestamp(exited.ended_at or self.backends.clock.wall()),
         )
         if not self.record.spec.auto_remove:
-            await self._unmount()
-        code = ended.exit_code if ended.exit_code is not None else restarts.LOST
-        self.runs += 1
-        self.ended.set()
-        self.note(
-            state=EXITED,
-            pid=0,
-            exit_code=code,
-            out_of_memory=ended.out_of_memory,
-            finished_at=timestamp(ended.ended_at or self._parts.clock.wall()),
-            endpoints=[_without_address(endpoint) for endpoint in self.record.endpoints],
-            ports=[],
-        )
-        self.tell("die", {"exitCode": str(code)})
-
-    async def _unmount(self) -> None:
-        """Its files stay. Whoever needs them mounts them again."""
-        try:
-            await self._parts.images.unmount(self.id)
-        except SwarmError as error:
-            log.warning("the files of container %s stay mounted: %s", self.record.name, error)
+            try:
+                await self.backends.images.unmount(self.id)
+            except SwarmError as error:
+                log.warning("the root filesystem of %s stays mounted: %s", self.container, error)
+        await self.container.retry("its clean-up failed", self.container.clean_up)
+        self._save_stopped(EXITED)
 
     def _watch_health(self) -> None:
-        check = settings.health_check(self.record.spec.task.container, launch.image_config(self.record))
+        check = settings.health_check(self.record.spec.task.container, settings.image_config(self.record))
         if check is not None:
-            self._checkup = Checkup(check, self, self._parts)
+            if self.record.health.state != types.HEALTH_STATE_HEALTHY:
+                self.save(health=containers.LocalHealth(state=types.HEALTH_STATE_STARTING))
+            self._health = asyncio.create_task(self._record_health(check))
 
-    # ------------------------------------------------------------------------------------------------------- ends
+    async def _record_health(self, check: settings.HealthCheck) -> None:
+        """An unhealthy standalone container keeps running. Users and proxies see its state."""
+        monitor = self.container.health_monitor(
+            check, known_healthy=self.record.health.state == types.HEALTH_STATE_HEALTHY
+        )
+        while True:
+            result, known = await monitor.next_probe(), self.record.health
+            self.save(
+                health=containers.LocalHealth(
+                    state=monitor.state,
+                    failing_streak=0 if result.healthy else known.failing_streak + 1,
+                    probes=[*known.probes, result.probe][-KEPT_PROBES:],
+                )
+            )
 
-    async def stop(self, timeout: float | None = None, signal_name: str = "") -> None:
-        """Ends the container: the stop signal, then SIGKILL after `timeout` seconds (negative: never).
+    # ------------------------------------------------------------------------------------------------ users' requests
 
-        Does nothing if it does not run. Raises SwarmError."""
-        container = self.record.spec.task.container
-        number = parse_signal(signal_name) if signal_name else launch.stop_signal(self.record)
-        patience = settings.grace_period(container) if timeout is None else timeout
+    async def stop(self, timeout: float | None = None, signal_number: int | None = None) -> None:
+        """Does nothing if the container does not run."""
         async with self._lock:
             self._check_present()
             if self.record.state == RESTARTING:
-                self._end_pause()
-                self.note(state=EXITED, stopped=True)
-            if not self.is_running:
+                self._cancel_restart()
+                self.save(state=EXITED, stopped=True)
+            if not self.container.is_running:
                 return
-            run = self.runs
-            self.note(stopped=True)
-            await self.resume_processes()
-            await self._parts.runtime.signal(self.id, number)
-        self.tell("kill", {"signal": str(number)})
-        if not await self._ends(run, patience if patience >= 0 else None):
-            await self._parts.runtime.signal(self.id, signal.SIGKILL)
-            self.tell("kill", {"signal": str(int(signal.SIGKILL))})
-            if not await self._ends(run, KILL_TIMEOUT):
-                raise DeadlineExceeded(f"container {self.record.name} did not end within {KILL_TIMEOUT:g} s of SIGKILL")
-        self.tell("stop")
+            self.save(stopped=True)
+            await self._unpause()
+        grace_period = settings.grace_period(self.record.spec.task.container)
+        await self.container.stop(signal_number or self._stop_signal, grace_period if timeout is None else timeout)
 
-    async def _ends(self, run: int, timeout: float | None) -> bool:
-        """Whether that run ends in time."""
-        try:
-            async with asyncio.timeout(timeout):
-                await self.until(lambda: self.runs > run or self.gone)
-        except TimeoutError:
-            return False
-        return True
+    @property
+    def _stop_signal(self) -> int:
+        return settings.stop_signal(self.record.spec.task.container, settings.image_config(self.record))
 
-    def _end_pause(self) -> None:
-        """Gives up the pause before the next restart."""
-        following, self.following = self.following, None
-        if following is not None and following is not asyncio.current_task():
-            following.cancel()
+    def _cancel_restart(self) -> None:
+        """Cancels the delay before the next restart."""
+        supervising, self.supervising = self.supervising, None
+        if supervising is not None and supervising is not asyncio.current_task():
+            supervising.cancel()
 
-    async def restart(self, timeout: float | None, signal_name: str) -> None:
+    async def restart(self, timeout: float | None = None, signal_number: int | None = None) -> None:
         self._restarts += 1
         try:
-            await self.stop(timeout, signal_name)
+            await self.stop(timeout, signal_number)
         finally:
             self._restarts -= 1
         await self.start()
-        self.tell("restart")
+        self.container.emit("restart")
 
-    def condition(self, wanted: int) -> Callable[[], bool]:
-        """Whether the end has come that `WaitCondition` names."""
-        run = self.runs
-        if wanted == containers.WAIT_CONDITION_REMOVED:
-            return lambda: self.gone
-        if wanted == containers.WAIT_CONDITION_NEXT_EXIT:
-            return lambda: self.runs > run or self.gone
-        return lambda: self.runs > run or self.record.state not in (RUNNING, PAUSED, RESTARTING)
-
-    async def signal(self, name: str) -> None:
+    async def kill(self, signal_number: int) -> None:
         """Raises FailedPrecondition if the container does not run."""
-        number = parse_signal(name or "SIGKILL")
         self.check_running("Cannot kill container")
-        run = self.runs
-        if number in (signal.SIGKILL, launch.stop_signal(self.record)):
-            self.note(stopped=True)
-            if number == signal.SIGKILL:
-                await self.resume_processes()
-        await self._parts.runtime.signal(self.id, number)
-        self.tell("kill", {"signal": str(number)})
-        if number == signal.SIGKILL:
-            await self._ends(run, KILL_TIMEOUT)
+        if signal_number in (signal.SIGKILL, self._stop_signal):
+            self.save(stopped=True)
+        await self.container.kill(signal_number)
 
     async def pause(self) -> None:
         async with self._lock:
             self.check_running()
             if self.record.state == PAUSED:
                 raise FailedPrecondition(f"Container {self.id} is already paused")
-            await self._parts.runtime.pause(self.id)
-            self.note(state=PAUSED)
-        self.tell("pause")
+            await self.container.pause()
+            self.save(state=PAUSED)
 
     async def unpause(self) -> None:
         async with self._lock:
             if self.record.state != PAUSED:
                 raise FailedPrecondition(f"Container {self.id} is not paused")
-            await self.resume_processes()
+            await self._unpause()
 
-    async def resume_processes(self) -> None:
+    async def _unpause(self) -> None:
         if self.record.state == PAUSED:
-            await self._parts.runtime.resume(self.id)
-            self.note(state=RUNNING)
-            self.tell("unpause")
+            await self.container.unpause()
+            self.save(state=RUNNING)
 
     async def remove(self, *, force: bool, volumes: bool) -> None:
         """Raises FailedPrecondition if the container runs, unless `force` is set."""
-        if (self.is_running or self.record.state == RESTARTING) and not force:
-            state = "running" if self.is_running else "restarting"
+        if (self.container.is_running or self.record.state == RESTARTING) and not force:
+            state = "running" if self.container.is_running else "restarting"
             raise FailedPrecondition(
                 f'cannot remove container "/{self.record.name}": container is {state}: stop the container before removing '
                 "or force remove"
             )
-        if self.is_running:
-            await self.signal("SIGKILL")
+        if self.container.is_running:
+            await self.kill(signal.SIGKILL)
         async with self._lock:
-            if not self.gone:
+            if not self.container.is_removed:
                 await self._remove(volumes=volumes)
 
     async def _remove(self, *, volumes: bool) -> None:
-        """The caller holds the lock. A later agent process goes on if this one is killed."""
-        if self.following is not None and self.following is not asyncio.current_task():
-            await cancelled(self.following)
-        self.note(state=REMOVING)
-        await launch.remove(self.record, self._parts, volumes=volumes)
-        self.gone = True
-        self._parts.networks.forget(self.id)
-        self._forget(self)
-        self._announce()
-        self.tell("destroy")
+        """The caller holds the lock. If this agent process is killed, the next one continues."""
+        jobs = (self.supervising, self._health)
+        await cancelled(*(job for job in jobs if job is not None and job is not asyncio.current_task()))
+        self.save(state=REMOVING)
+        await self.container.clean_up()
+        await self.container.release()
+        for mount in self.record.spec.task.container.mounts if volumes else ():
+            if ANONYMOUS in mount.volume.spec.labels:
+                with suppress(NotFound, FailedPrecondition):  # another container uses it
+                    await self.backends.volumes.remove(mount.source)
+        self._records.remove(self.id)
+        self.networks.forget(self.id)
+        await self.container.remove()
 
     def _check_present(self) -> None:
-        if self.gone or self.record.state == REMOVING:
+        if self.record.state == REMOVING:
             raise NoSuchContainer(f"No such container: {self.record.name}")
 
     def check_running(self, refusal: str = "") -> None:
         """Raises FailedPrecondition."""
         self._check_present()
-        if not self.is_running:
+        if not self.container.is_running:
             sentence = f"container {self.id} is not running"
             raise FailedPrecondition(f"{refusal}: {self.record.name}: {sentence}" if refusal else sentence)
 
     async def close(self) -> None:
-        """The agent ends; the container goes on."""
-        if self._checkup is not None:
-            await self._checkup.stop()
-        await cancelled(*(job for job in (self.following, self._saving) if job is not None))
+        """The agent process exits. The container keeps running."""
+        await cancelled(*(job for job in (self.supervising, self._health, self._saving) if job is not None))
+        await self.container.close()
 
 
 def _without_address(endpoint: containers.LocalEndpoint) -> containers.LocalEndpoint:

@@ -1,4 +1,4 @@
-"""Names of containers that people run by hand, and how they are found by them. Pure."""
+"""Checks and generates the names of standalone containers. Pure."""
 
 from __future__ import annotations
 
@@ -6,11 +6,10 @@ import random
 import re
 from collections.abc import Container, Mapping
 
-from swarm.errors import AlreadyExists, InvalidArgument, NoSuchContainer
-from swarm.v1.containers_pb2 import LocalContainer
+from swarm.errors import AlreadyExists, InvalidArgument
 
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
-_KINDS = (
+_ADJECTIVES = (
     "amber azure bold brave bright calm clever crisp eager early fair fast fine fresh gentle glad golden "
     "grand green happy honest keen kind light lively lucky merry mild neat noble open patient plain proud "
     "quick quiet ready rich sharp silent silver simple smart smooth solid steady strong sunny swift tidy "
@@ -34,34 +33,17 @@ def check_name(name: str) -> None:
 
 def new_name(rng: random.Random, taken: Container[str]) -> str:
     while True:
-        name = f"{rng.choice(_KINDS.split())}_{rng.choice(_ANIMALS.split())}"
+        name = f"{rng.choice(_ADJECTIVES.split())}_{rng.choice(_ANIMALS.split())}"
         if name in taken:
             name += str(rng.randrange(1_000_000))
         if name not in taken:
             return name
 
 
-def check_free(name: str, containers: Mapping[str, LocalContainer]) -> None:
-    """`containers`: by id. Raises AlreadyExists in Docker's words."""
-    for container in containers.values():
-        if container.name == name:
-            raise AlreadyExists(
-                f'Conflict. The container name "/{name}" is already in use by container "{container.id}". You have to remove '
-                "(or rename) that container to be able to reuse that name."
-            )
-
-
-def find(reference: str, containers: Mapping[str, LocalContainer]) -> str:
-    """The id of the container with this id, name or unique beginning of its id. Raises NotFound, InvalidArgument."""
-    if reference in containers:
-        return reference
-    name = reference.removeprefix("/")
-    for container in containers.values():
-        if container.name == name:
-            return container.id
-    matching = [container_id for container_id in containers if reference and container_id.startswith(reference)]
-    if len(matching) > 1:
-        raise InvalidArgument(f"Multiple IDs found with provided prefix: {reference}")
-    if not matching:
-        raise NoSuchContainer(f"No such container: {reference}")
-    return matching[0]
+def check_free(name: str, taken: Mapping[str, str]) -> None:
+    """`taken` has the ids by name. Raises AlreadyExists with Docker's message."""
+    if name in taken:
+        raise AlreadyExists(
+            f'Conflict. The container name "/{name}" is already in use by container "{taken[name]}". You have to remove '
+            "(or rename) that container to be able to reuse that name."
+        )

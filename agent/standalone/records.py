@@ -1,10 +1,9 @@
-"""The records of containers that people run by hand: STATE/engine/containers/ID/record, a `LocalContainer`."""
+"""The records of standalone containers: STATE/engine/containers/ID/record, a `LocalContainer`."""
 
 from __future__ import annotations
 
 import logging
 import os
-import shutil
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
@@ -12,21 +11,21 @@ from swarm.errors import ResourceExhausted, is_host_exhausted
 from swarm.v1.containers_pb2 import LocalContainer
 
 from agent.host.disk import disk_error
-from agent.host.layout import Directories
+from agent.host.layout import Directories, Owner
 
 log = logging.getLogger(__name__)
 
 
 class Records:
     def __init__(self, directories: Directories) -> None:
-        self._directories = directories
+        self._directory = directories.containers(Owner.STANDALONE)
 
     def reserve(self, container_id: str) -> None:
-        """Makes the container's directory. Without a record, `unknown` finds it. Raises SwarmError."""
+        """Creates the container's directory. Without a record, `unknown` finds it. Raises SwarmError."""
         try:
-            self._directories.container(container_id).mkdir(parents=True, mode=0o711)
+            (self._directory / container_id).mkdir(parents=True, mode=0o711)
         except OSError as error:
-            raise disk_error(error, self._directories.local_containers) from error
+            raise disk_error(error, self._directory) from error
 
     def write(self, container: LocalContainer, *, safely: bool = False) -> None:
         """Replaces the record in one step. With `safely` it also survives a power failure. Raises ResourceExhausted."""
@@ -43,14 +42,13 @@ class Records:
             raise ResourceExhausted(f"the record of container {container.name} cannot be written: {error}") from error
 
     def remove(self, container_id: str) -> None:
-        """Removes the container's directory, its record first."""
+        """Call it before the container's directory is removed."""
         self._path(container_id).unlink(missing_ok=True)
-        shutil.rmtree(self._directories.container(container_id), ignore_errors=True)
 
     def load(self) -> list[LocalContainer]:
-        """All records. A damaged one is logged and stays where it is. Raises OSError if the host is short of something."""
+        """All records. A damaged one is logged and stays where it is. Raises OSError if the host is out of resources."""
         found = []
-        for path in sorted(self._directories.local_containers.glob("*/record")):
+        for path in sorted(self._directory.glob("*/record")):
             try:
                 found.append(LocalContainer.FromString(path.read_bytes()))
             except (OSError, DecodeError) as error:
@@ -60,11 +58,8 @@ class Records:
         return found
 
     def unknown(self) -> list[str]:
-        """The ids of containers that have no record: an earlier process was killed while it made or removed them."""
-        homes = self._directories.local_containers
-        if not homes.is_dir():
-            return []
-        return [path.name for path in homes.iterdir() if not (path / "record").exists()]
+        """The ids of containers that have no record: an earlier process was killed while it created or removed them."""
+        return [path.name for path in self._directory.glob("*") if not (path / "record").exists()]
 
     def _path(self, container_id: str) -> Path:
-        return self._directories.container(container_id) / "record"
+        return self._directory / container_id / "record"

@@ -1,30 +1,18 @@
-"""Decides whether a container that has ended starts again. Pure."""
+"""Decides whether a container that has exited is restarted. Pure."""
 
 from __future__ import annotations
 
-from swarm.errors import InvalidArgument
-from swarm.v1.containers_pb2 import LocalContainer, RestartRule
+from swarm.specs.restart_rules import ALWAYS, ON_FAILURE, UNLESS_STOPPED
+from swarm.v1.containers_pb2 import LocalContainer
 
 FIRST_DELAY = 0.1  # seconds; doubles with each restart in a row
 MAXIMUM_DELAY = 60.0
 STEADY = 10.0  # a run of that many seconds counts as a success, so the next restart is quick again
-LOST = 137  # the exit code of a container that ended unseen, as after SIGKILL
-ALWAYS, UNLESS_STOPPED, ON_FAILURE, NO = "always", "unless-stopped", "on-failure", "no"
-
-
-def check_rule(rule: RestartRule) -> None:
-    """Raises InvalidArgument."""
-    if rule.name not in ("", NO, ALWAYS, UNLESS_STOPPED, ON_FAILURE):
-        raise InvalidArgument(
-            f"invalid restart policy: unknown policy '{rule.name}'; use one of "
-            "'no', 'always', 'on-failure', or 'unless-stopped'"
-        )
-    if rule.maximum and rule.name != ON_FAILURE:
-        raise InvalidArgument("invalid restart policy: maximum retry count can only be used with 'on-failure'")
+LOST = 137  # the exit code of a container whose exit was not recorded, as after SIGKILL
 
 
 def starts_again(container: LocalContainer, *, with_host: bool = False) -> bool:
-    """Whether the policy starts a container that has just ended. `with_host`: it ran until the host was restarted."""
+    """Whether the policy starts a container that has just exited. `with_host`: it ran until the host was restarted."""
     rule = container.spec.restart
     if container.stopped:
         return False
@@ -34,7 +22,7 @@ def starts_again(container: LocalContainer, *, with_host: bool = False) -> bool:
 
 
 def starts_after_boot(container: LocalContainer) -> bool:
-    """Whether a container that had ended before the host was restarted starts with the host."""
+    """Whether a container that had exited before the host was restarted starts with the host."""
     return container.spec.restart.name == ALWAYS and container.stopped
 
 

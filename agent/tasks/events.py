@@ -35,7 +35,7 @@ class Found(enum.Enum):
     NOTHING = "nothing"
     CREATED = "created"
     RUNNING = "running"
-    ENDED = "ended"  # also if the host restarted before the container started: both look the same
+    EXITED = "exited"  # also if the host restarted before the container started: both look the same
 
 
 # ----------------------------------------------------------------------------------------------------------- events

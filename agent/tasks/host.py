@@ -1,26 +1,37 @@
-"""The dependencies of a task's worker: runtime, images, networks, files, clock, and limits that all tasks share."""
+"""The dependencies of a task's worker, and the limits and counters that all tasks of a node share."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections import Counter
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from swarm.clock import Clock
+from swarm.monitoring.histogram import Histogram
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import Directories
-from agent.images.interface import ImageStore
+from agent.containers.backends import Backends
+from agent.containers.engine import Engine
 from agent.network.interface import DataPlane
-from agent.runtime.interface import Runtime
 from agent.session.gates import Gate
 from agent.session.objects import NamedObjects
-from agent.tasks.counters import TaskCounters
 from agent.tasks.records import TaskRecords
-from agent.tasks.sidecars import Partner
-from agent.volumes.store import VolumeStore
+
+_START_SECONDS = (0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 2.0, 5.0, 15.0, 60.0)
+
+ServiceKey = tuple[str, str]  # a service's name and its stack, which may be empty
+
+
+class TaskCounters:
+    """For the node's metrics."""
+
+    def __init__(self) -> None:
+        self.starts = Histogram(_START_SECONDS)  # from assignment to RUNNING
+        self.images = {"ok": 0, "failed": 0}
+        self.failed_probes: Counter[ServiceKey] = Counter()
+        self.oom_kills: Counter[ServiceKey] = Counter()
 
 
 class NetworkGate(Protocol):
@@ -39,24 +50,18 @@ class StatusSink(Protocol):
 
 @dataclass(frozen=True)
 class TaskHost:
-    runtime: Runtime
-    images: ImageStore
+    engine: Engine
     data_plane: DataPlane
     networks: NetworkGate
     objects: NamedObjects
     records: TaskRecords
     sink: StatusSink
-    clock: Clock
-    directories: Directories
-    volumes: VolumeStore
     watermark: Gate
     starts: asyncio.Semaphore  # limits concurrent starts, but not image pulls
     node: Callable[[], types.NodeDescription]  # the node's description, as the managers know it
     last_line: Callable[[Path], Awaitable[str]]  # reads the last line of a container's log
-    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
     counters: TaskCounters = field(default_factory=TaskCounters)
-    partner: Callable[[str, types.Task], Partner | None] = lambda name, sidecar: None  # finds a running container
-    old_writers: Callable[[types.Task], Awaitable[None]] = lambda task: asyncio.sleep(
-        0
-    )  # waits until they have stopped
-    announce: Callable[[str, str, Mapping[str, str]], None] = lambda action, container, attributes: None
+
+    @property
+    def backends(self) -> Backends:
+        return self.engine.backends

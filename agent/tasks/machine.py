@@ -131,7 +131,7 @@ class TaskMachine:
         # A running container was started, even if a full disk kept that out of the record. For an ended container, only
         # the record tells whether it was started. If it was, resume it like a running one: its exit event comes at
         # once.
-        ended = event.found is Found.ENDED and event.state >= types.TASK_STATE_STARTING
+        ended = event.found is Found.EXITED and event.state >= types.TASK_STATE_STARTING
         if event.found is Found.RUNNING or ended:
             return self._resume_running(event)
         return self._resume_unstarted(event)

@@ -1,7 +1,7 @@
 """Sidecars: tasks that use the network of another container on their node (`--network container:NAME`).
 
-That container is the sidecar's partner. Its network ends with it, so the sidecar then fails, and its successor looks for a new
-partner. A file beside the sidecar's log names the partner's process for a later agent.
+That container is the sidecar's partner. Its network is removed when it exits. The sidecar then fails, and its
+successor looks for a new partner. A file beside the sidecar's log names the partner's process for a later agent.
 """
 
 from __future__ import annotations
@@ -9,21 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from swarm.errors import NotFound
-from swarm.v1 import types_pb2 as types
 
+from agent.containers.backends import Backends
 from agent.host import processes
-from agent.host.layout import Directories
+from agent.host.layout import Directories, Owner
 from agent.network.interface import ContainerNetwork
-
-if TYPE_CHECKING:
-    from agent.tasks.host import TaskHost
 
 TIMEOUT = 20.0  # seconds that a sidecar waits for its partner, which may be starting too
 POLL = 0.25
-_NOTE = "partner"
+_FILE = "partner"
 
 
 @dataclass(frozen=True)
@@ -38,17 +34,23 @@ class Partner:
         return Path(f"/proc/{self.pid}/ns/net")
 
 
-async def join(task: types.Task, name: str, host: TaskHost, progress: Callable[[str, str], None]) -> Partner:
-    """Chooses the partner, and notes it. Raises NotFound if none runs in time, and OSError."""
+async def join(
+    task_id: str,
+    name: str,
+    find: Callable[[str], Partner | None],
+    backends: Backends,
+    progress: Callable[[str, str], None],
+) -> Partner:
+    """Chooses the partner, and records it. Raises NotFound if none runs in time, and OSError."""
     for attempt in range(int(TIMEOUT / POLL)):
-        if partner := host.partner(name, task):
-            note = host.directories.container(task.id) / _NOTE
-            note.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            note.write_text(f"{partner.id} {partner.pid}")
+        if partner := find(name):
+            path = backends.directories.container(task_id, Owner.TASK) / _FILE
+            path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            path.write_text(f"{partner.id} {partner.pid}")
             return partner
         if not attempt:
             progress(f"waiting for {name} to run on this node", "")
-        await host.sleep(POLL)
+        await backends.sleep(POLL)
     raise NotFound(
         f'network container:{name}: no container or task of a service "{name}" runs on this node; '
         "start it, or choose its node with --constraint"
@@ -57,32 +59,32 @@ async def join(task: types.Task, name: str, host: TaskHost, progress: Callable[[
 
 def least_used(partners: Sequence[Partner], siblings: Sequence[str], directories: Directories) -> Partner | None:
     """The partner that the fewest of the tasks `siblings` have. So each replica of a service gets a sidecar."""
-    taken = [_noted(task_id, directories) for task_id in siblings]
+    taken = [_recorded(task_id, directories) for task_id in siblings]
     return min(partners, key=taken.count, default=None)
 
 
-async def network_of(partner: Partner, directories: Directories) -> ContainerNetwork:
-    """The partner's names and name servers. Raises NotFound if it has just ended."""
-    etc = directories.etc(partner.id)
+def network_of(partner: Partner, directories: Directories) -> ContainerNetwork:
+    """The partner's names and name servers. Raises NotFound if it has just exited."""
+    etc = directories.etc(partner.id, directories.owner_of(partner.id))
     try:
         servers, hosts = ((etc / name).read_text(errors="replace") for name in ("resolv.conf", "hosts"))
     except FileNotFoundError:
-        raise NotFound(f"container {partner.id} has no network of its own to share, or has just ended") from None
+        raise NotFound(f"container {partner.id} has no network of its own to share, or has just exited") from None
     return ContainerNetwork(partner.namespace, servers, hosts, ())
 
 
-async def partner_ended(task_id: str, directories: Directories) -> None:
-    """Waits until the sidecar's partner has ended."""
-    partner = _noted(task_id, directories)
+async def partner_exited(task_id: str, directories: Directories) -> None:
+    """Waits until the sidecar's partner has exited."""
+    partner = _recorded(task_id, directories)
     process = processes.find(partner.pid, lambda pid: processes.in_group(pid, f"/{partner.id}")) if partner else None
     if process is not None:
         with process:
             await process.ended()
 
 
-def _noted(task_id: str, directories: Directories) -> Partner | None:
+def _recorded(task_id: str, directories: Directories) -> Partner | None:
     try:
-        partner_id, pid = (directories.container(task_id) / _NOTE).read_text().split()
+        partner_id, pid = (directories.container(task_id, Owner.TASK) / _FILE).read_text().split()
         return Partner(partner_id, int(pid))
     except (FileNotFoundError, ValueError):
         return None

@@ -10,18 +10,15 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import shutil
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from dataclasses import replace
 
 from swarm.errors import DeadlineExceeded, SwarmError
 from swarm.rpc.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
-from agent.runtime.interface import ContainerPhase
+from agent.host.layout import Owner
+from agent.runtime.interface import ContainerState
 from agent.session.mirror import Mirror
-from agent.tasks.events import Found
 from agent.tasks.host import TaskHost
 from agent.tasks.machine import is_stop
 from agent.tasks.records import TaskRecord
@@ -30,30 +27,21 @@ from agent.tasks.worker import TaskWorker
 
 log = logging.getLogger(__name__)
 
-FOUND = {
-    ContainerPhase.CREATED: Found.CREATED,
-    ContainerPhase.RUNNING: Found.RUNNING,
-    ContainerPhase.EXITED: Found.ENDED,
-}
 SWEEP_RETRIES = Backoff(first=1.0, maximum=60.0)
-CLEAN_UP_TIMEOUT = 60.0  # seconds for a task to end after its connections drained and its grace period passed
+CLEAN_UP_TIMEOUT = 60.0  # seconds for a task to finish after its connections drained and its grace period passed
 
 
 class TaskSupervisor:
     """Call `prepare_recovery` once at the start, and `apply` for each set of assignments."""
 
     def __init__(self, host: TaskHost, rng: random.Random) -> None:
-        self._host = replace(
-            host,
-            partner=lambda name, task: host.partner(name, task) or self._partner(name, task),
-            old_writers=self._wait_for_old_writers,
-        )
+        self._host, self._engine, self._backends = host, host.engine, host.backends
         self._epoch = 0
         self._rng = rng
         self._workers: dict[str, TaskWorker] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
         self._recovered: dict[str, TaskRecord] | None = {}
-        self._found: dict[str, Found] = {}
+        self._found: dict[str, ContainerState] = {}
         self._sweep: asyncio.Task[None] | None = None
         self._emptied = asyncio.Event()
         self._emptied.set()
@@ -63,13 +51,12 @@ class TaskSupervisor:
     async def prepare_recovery(self) -> None:
         """Reads the records of an earlier agent process and lists the existing containers. Changes nothing yet."""
         self._recovered = await asyncio.to_thread(self._host.records.load)
-        for state in await self._host.runtime.containers():
-            self._found[state.id] = FOUND[state.phase]
+        self._found = await self._engine.found(Owner.TASK)
         if self._recovered:
-            log.info("taking up %d tasks, %d containers", len(self._recovered), len(self._found))
+            log.info("adopting %d tasks, %d containers", len(self._recovered), len(self._found))
 
     def apply(self, mirror: Mirror) -> None:
-        """Creates, updates and ends workers to match the tasks in `mirror`."""
+        """Creates, updates and stops workers to match the tasks in `mirror`."""
         first, self._recovered = self._recovered, None
         for task_id, record in (first or {}).items():
             self._add(task_id, record, mirror)
@@ -78,7 +65,7 @@ class TaskSupervisor:
             if worker is None:
                 self._add(task_id, None, mirror)
             elif worker.task != task:
-                worker.assign(task, mirror.spec_of(task), mirror.index)
+                worker.assign(task, mirror)
         for task_id, worker in self._workers.items():
             if task_id not in mirror.tasks:
                 worker.unassign()
@@ -89,18 +76,16 @@ class TaskSupervisor:
             self._sweep = asyncio.create_task(self._sweep_until_clean())
 
     def _add(self, task_id: str, record: TaskRecord | None, mirror: Mirror) -> None:
-        worker = TaskWorker(task_id, self._host, random.Random(self._rng.random()), record)
+        worker = TaskWorker(task_id, self._host, self, random.Random(self._rng.random()), record)
         task = mirror.tasks.get(task_id)
-        if task is None and record is None:
-            return
         self._workers[task_id] = worker
         self._emptied.clear()
         if task is not None:
-            worker.assign(task, mirror.spec_of(task), mirror.index)
+            worker.assign(task, mirror)
             if record is None and task.status.state >= types.TASK_STATE_ACCEPTED:
                 # The record is lost. Continue from the managers' status, because the state never goes back.
                 worker.record = TaskRecord(task_id, task.status)
-        worker.begin(self._found.get(task_id, Found.NOTHING))
+        worker.begin(self._found.pop(task_id, None))
         if task is None:
             worker.unassign()
         running = asyncio.create_task(self._run(worker))
@@ -110,9 +95,9 @@ class TaskSupervisor:
         try:
             await worker.run()
         except Exception:
-            log.exception("task %s: its worker failed; the task is taken up at the agent's next start", worker.task_id)
+            log.exception("task %s: its worker failed; the task is adopted at the agent's next start", worker.task_id)
         finally:
-            if worker.gone.is_set():
+            if worker.container.is_removed:
                 self._workers.pop(worker.task_id, None)
                 self._running.pop(worker.task_id, None)
                 if not self._workers:
@@ -125,10 +110,10 @@ class TaskSupervisor:
             if task is not None and worker.status.state > task.status.state:
                 self._host.sink.status(task_id, worker.status, urgent=True)
 
-    async def _wait_for_old_writers(self, task: types.Task) -> None:
+    async def wait_for_old_writers(self, task: types.Task) -> None:
         """Waits for the stopping tasks that `task` replaces as a user of a volume. The managers may not know them, as after
         a snapshot restore. Raises DeadlineExceeded."""
-        volumes = self._host.volumes
+        volumes = self._backends.volumes
         for name, users in (await asyncio.to_thread(volumes.all_users)).items():
             for old in filter(None, map(self._workers.get, users)) if task.id in users else ():
                 is_dropped = not old.is_assigned or old.task.desired_state == types.TASK_STATE_REMOVE
@@ -137,7 +122,7 @@ class TaskSupervisor:
                 if old.task_id != task.id and (is_dropped or is_replaced):
                     try:
                         async with asyncio.timeout(2 * old.grace_period + CLEAN_UP_TIMEOUT):
-                            await old.ended.wait()
+                            await old.finished.wait()
                     except TimeoutError as error:
                         raise DeadlineExceeded(f"task {old.task_id} still uses the volume {name}") from error
 
@@ -145,59 +130,44 @@ class TaskSupervisor:
         for wait in SWEEP_RETRIES.delays(self._rng):
             if await self._remove_leftovers():
                 return
-            await self._host.sleep(wait)
+            await self._backends.sleep(wait)
 
     async def _remove_leftovers(self) -> bool:
         """Removes everything that belongs to no unfinished task. Returns whether all of it is gone."""
-        host = self._host
-        sources: list[tuple[str, Callable[[], Awaitable[set[str]]], Callable[[str], Awaitable[None]]]] = [
-            ("container", self._container_ids, host.runtime.delete),
-            ("network namespace", host.data_plane.attached, host.data_plane.detach),
-            ("root filesystem", host.images.mounted, host.images.discard),
-        ]
-        clean = True
-        for what, find, remove in sources:
-            try:
-                found = await find()
-            except (SwarmError, OSError) as error:
-                log.warning("leftover %ss cannot be looked for: %s", what, error)
-                clean = False
-                continue
-            for task_id in sorted(found):
-                worker = self._workers.get(task_id)
-                if worker is not None and not worker.machine.finished:
-                    continue
-                log.info("removing the leftover %s of task %s", what, task_id)
-                try:
-                    await remove(task_id)
-                except (SwarmError, OSError) as error:
-                    log.warning("the leftover %s of task %s stays for now: %s", what, task_id, error)
-                    clean = False
         try:
-            await asyncio.to_thread(self._remove_leftover_files)
-        except OSError as error:
-            log.warning("leftover files cannot be looked for: %s", error)
-            clean = False
+            found = await asyncio.to_thread(self._with_files) - self._workers.keys()
+            found |= (await self._engine.found(Owner.TASK)).keys()
+            found |= await self._host.data_plane.attached() | await self._backends.images.mounted()
+        except (SwarmError, OSError) as error:
+            log.warning("the leftovers of tasks cannot be listed: %s", error)
+            return False
+        clean = True
+        for task_id in sorted(found):
+            worker = self._workers.get(task_id)
+            if worker is None or worker.machine.finished:
+                log.info("removing the leftovers of task %s", task_id)
+                try:
+                    await self._engine.remove_leftover(task_id, Owner.TASK)
+                except (SwarmError, OSError) as error:
+                    log.warning("the leftovers of task %s stay for now: %s", task_id, error)
+                    clean = False
         return clean
 
-    async def _container_ids(self) -> set[str]:
-        return {state.id for state in await self._host.runtime.containers()}
+    def _with_files(self) -> set[str]:
+        """The ids of the tasks that have a log or secrets."""
+        directories = self._backends.directories
+        return {path.name for top in (directories.containers(Owner.TASK), directories.files) for path in top.glob("*")}
 
-    def _remove_leftover_files(self) -> None:
-        for directory in (self._host.directories.state / "containers", self._host.directories.files):
-            if directory.is_dir():
-                for path in directory.iterdir():
-                    if path.name not in self._workers:
-                        shutil.rmtree(path, ignore_errors=True)
-
-    # ------------------------------------------------------------------------------------------------ the agent's end
+    # ------------------------------------------------------------------------------------------------ the agent's exit
 
     async def close(self) -> None:
-        """The agent process ends. The containers keep running."""
+        """The agent process exits. The containers keep running."""
         jobs = [*self._running.values(), *([self._sweep] if self._sweep is not None else [])]
         for job in jobs:
             job.cancel()
         await asyncio.gather(*jobs, return_exceptions=True)
+        for worker in self._workers.values():
+            self._engine.forget(worker.container)
 
     async def remove_all(self, timeout: float) -> None:
         """Stops and removes every task because the node leaves. Raises DeadlineExceeded if some are left after
@@ -213,7 +183,7 @@ class TaskSupervisor:
         except TimeoutError as error:
             names = ", ".join(sorted(self._workers)[:5])
             raise DeadlineExceeded(
-                f"{len(self._workers)} tasks have not ended within {timeout:g} s, among them {names}"
+                f"{len(self._workers)} tasks have not stopped within {timeout:g} s, among them {names}"
             ) from error
         await self._remove_leftovers()
 
@@ -225,7 +195,7 @@ class TaskSupervisor:
 
     @property
     def stopping(self) -> int:
-        """Number of tasks that should stop but have not ended."""
+        """Number of tasks that should stop but have not finished."""
         return sum(
             is_stop(worker.task.desired_state) and not worker.machine.finished for worker in self._workers.values()
         )
@@ -241,8 +211,13 @@ class TaskSupervisor:
             if worker.machine.state in (types.TASK_STATE_STARTING, types.TASK_STATE_RUNNING)
         ]
 
-    def _partner(self, name: str, sidecar: types.Task) -> Partner | None:
-        """A running task for a sidecar. `name` is that of its service, its own, or its id."""
+    def partner(self, sidecar: types.Task, name: str) -> Partner | None:
+        """A running container for a sidecar. `name` is its name or id, or the name of its service.
+
+        A short prefix of an id does not count, because `db` may also be a service."""
+        for container in self._engine.all(Owner.STANDALONE):
+            if container.is_running and name in (container.view.name, container.id, container.id[:12]):
+                return Partner(container.id, container.view.pid)
         partners = [
             Partner(worker.task_id, worker.status.container.pid)
             for worker in self.running()
@@ -257,10 +232,10 @@ class TaskSupervisor:
             and worker.task.slot != sidecar.slot
             and not worker.machine.finished
         ]
-        return least_used(partners, siblings, self._host.directories)
+        return least_used(partners, siblings, self._backends.directories)
 
     def workers(self) -> list[TaskWorker]:
-        """The workers of all tasks, also of those that have ended."""
+        """The workers of all tasks, also of those that have finished."""
         return list(self._workers.values())
 
     def task_ids(self) -> set[str]:

@@ -1,8 +1,8 @@
 """Runs one task: carries out the commands of its state machine, and passes the results back as events.
 
 One loop handles the events in order. Long steps (preparing, starting, waiting for the exit, health checks, draining,
-stopping) run as separate jobs that end with an event. The cleanup cancels all jobs first. If the worker is cancelled
-because the agent process ends, the container keeps running.
+stopping) run as separate jobs that finish with an event. The clean-up cancels all jobs first. If the worker is cancelled
+because the agent process exits, the container keeps running.
 """
 
 from __future__ import annotations
@@ -10,118 +10,110 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-import shutil
 import signal
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from dataclasses import replace
 from functools import partial
-from typing import TypeVar
+from typing import Protocol
 
-from swarm.errors import InternalError, NotFound, SwarmError
-from swarm.ids import container_id
+from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.names import STACK_LABEL, task_name
-from swarm.rpc.retry import Backoff, keep_trying
-from swarm.specs.log_drivers import file_limit
+from swarm.rpc.retry import Backoff
 from swarm.specs.networks import partner_of
+from swarm.specs.templates import Values, values_of
 from swarm.v1 import types_pb2 as types
+from swarm.v1.containers_pb2 import LocalContainer
 
-from agent.containers import health, settings
+from agent.containers import settings
+from agent.containers.states import State
+from agent.exec.files import ProcessView
 from agent.host.disk import disk_error
-from agent.logs.shipping import ship_task
-from agent.runtime.interface import ContainerState
-from agent.tasks import events, preparation, sidecars
-from agent.tasks.announcing import container_events
-from agent.tasks.counters import ServiceKey
-from agent.tasks.events import Command, Event
-from agent.tasks.host import TaskHost
+from agent.host.layout import Owner
+from agent.runtime.interface import ContainerPhase, ContainerState
+from agent.session.mirror import Mirror
+from agent.tasks import events, sidecars
+from agent.tasks.events import Command, Event, Found
+from agent.tasks.host import ServiceKey, TaskHost
+from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
 from agent.tasks.records import TaskRecord, next_status
+from agent.tasks.view import view_of
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
-
 WITHDRAWAL_TIMEOUT = 2.0  # seconds that a stop waits until all nodes have removed the task from DNS and virtual IPs
-KILL_TIMEOUT = 10.0  # seconds after SIGKILL before it is sent again
-SHIPPING_TIMEOUT = 5.0  # seconds that the removal of a task waits for its log server
 DRAIN_POLLS = Backoff(first=0.05, maximum=0.5)
-RETRIES = Backoff(first=0.2, maximum=10.0)
+_FOUND = {
+    ContainerPhase.CREATED: Found.CREATED,
+    ContainerPhase.RUNNING: Found.RUNNING,
+    ContainerPhase.EXITED: Found.EXITED,
+}
+
+
+class OtherTasks(Protocol):
+    """What a worker must know of the node's other containers."""
+
+    def partner(self, sidecar: types.Task, name: str) -> sidecars.Partner | None: ...
+
+    async def wait_for_old_writers(self, task: types.Task) -> None: ...
 
 
 class TaskWorker:
-    """One task on this node, from its assignment until nothing is left of it."""
+    """One task on this node, from its assignment until nothing is left of it. It is the `Controller` of its container."""
 
-    def __init__(self, task_id: str, host: TaskHost, rng: random.Random, record: TaskRecord | None = None) -> None:
+    def __init__(
+        self, task_id: str, host: TaskHost, others: OtherTasks, rng: random.Random, record: TaskRecord | None = None
+    ) -> None:
         self.task_id = task_id
         self.task = types.Task(id=task_id)
+        self.spec: types.ServiceSpec | None = None
         self.record = record if record is not None else TaskRecord(task_id, types.TaskStatus())
         self.machine = TaskMachine()
-        self._spec: types.ServiceSpec | None = None
-        self._assigned = True
+        self.container = host.engine.add(task_id, Owner.TASK, self, self._placeholders)
+        self.is_assigned = True
+        self.finished = asyncio.Event()  # the task has a final state, and has released its volumes
+        self._networks: dict[str, types.Network] = {}
         self._stop_index = 0  # the index at which the managers decided to stop the task
-        self._host = host
-        self._rng = rng
+        self._host, self._backends, self._others, self._rng = host, host.backends, others, rng
         self._events: asyncio.Queue[Event] = asyncio.Queue()
         self._jobs: set[asyncio.Task[None]] = set()
-        self._shipping: asyncio.Task[None] | None = None  # sends the output to a log server
-        self._output_complete = asyncio.Event()
-        self._assigned_at = host.clock.monotonic()
-        self.ended = asyncio.Event()  # the task is finished, so its container produces no more output
-        self.gone = asyncio.Event()  # nothing is left of the task
+        self._assigned_at = host.backends.clock.monotonic()
 
-    # ------------------------------------------------------------------------------------------------- what to do
+    # ------------------------------------------------------------------------------------------------- assignments
 
-    def assign(self, task: types.Task, spec: types.ServiceSpec | None, index: int) -> None:
-        """Takes the task as the managers describe it now. `index` is the index of these assignments."""
+    def assign(self, task: types.Task, mirror: Mirror) -> None:
+        """Takes the task as the managers describe it now."""
         desired_before = self.task.desired_state
         if is_stop(task.desired_state) and not is_stop(desired_before):
-            self._stop_index = min(task.meta.version or index, index)
-        self.task, self._spec = task, spec if spec is not None else self._spec
+            self._stop_index = min(task.meta.version or mirror.index, mirror.index)
+        self.task, self.spec = task, mirror.spec_of(task) or self.spec
+        attached = (attachment.network_id for attachment in task.attachments)
+        self._networks |= {id_: mirror.networks[id_] for id_ in attached if id_ in mirror.networks}
         if desired_before != task.desired_state and desired_before:
-            self.tell(events.DesiredChanged(task.desired_state))
+            self._post(events.DesiredChanged(task.desired_state))
 
     def unassign(self) -> None:
         """Stops and forgets the task, because the managers no longer know it or the node leaves."""
-        if self._assigned:
-            self._assigned = False
-            self.tell(events.Unassigned())
+        if self.is_assigned:
+            self.is_assigned = False
+            self._post(events.Unassigned())
 
-    def begin(self, found: events.Found) -> None:
-        """Sends the first event: the task is new, or an earlier agent process recorded it."""
-        if not self.record.status.state:
-            self.tell(events.Assigned(self.task.desired_state))
+    def begin(self, found: ContainerState | None) -> None:
+        """Posts the first event: the task is new, or an earlier agent process recorded it and left `found`."""
+        if not self.status.state:
+            self._post(events.Assigned(self.task.desired_state))
             return
+        self.container.adopt(self._view(), found)
         desired = self.task.desired_state or types.TASK_STATE_REMOVE
-        self.tell(events.Recovered(self.record.status.state, desired, found, self.record.health is not None))
+        left = Found.NOTHING if found is None else _FOUND[found.phase]
+        self._post(events.Recovered(self.status.state, desired, left, self.record.health is not None))
 
-    def tell(self, event: Event) -> None:
+    def _post(self, event: Event) -> None:
         self._events.put_nowait(event)
 
     @property
-    def is_assigned(self) -> bool:
-        return self._assigned
-
-    @property
-    def spec(self) -> types.ServiceSpec | None:
-        return self._spec
-
-    @property
-    def keeps_output(self) -> bool:
-        """Whether `service logs` can read the task's output."""
-        return self._spec is None or file_limit(self._spec.task.log) > 0
-
-    @property
     def service(self) -> ServiceKey:
-        return self.task.service_name, self._spec.labels.get(STACK_LABEL, "") if self._spec is not None else ""
-
-    @property
-    def needs_log(self) -> bool:
-        """Whether the task still writes its log, or the log server has not received all of it."""
-        return not self.machine.finished or (self._shipping is not None and not self._shipping.done())
-
-    @property
-    def labels(self) -> Mapping[str, str]:
-        """The container's labels."""
-        return self._spec.task.container.labels if self._spec is not None else {}
+        return self.task.service_name, self.spec.labels.get(STACK_LABEL, "") if self.spec is not None else ""
 
     @property
     def name(self) -> str:
@@ -131,18 +123,28 @@ class TaskWorker:
     def status(self) -> types.TaskStatus:
         return self.record.status
 
+    @property
+    def grace_period(self) -> float:
+        return settings.grace_period((self.spec or types.ServiceSpec()).task.container)
+
+    def _view(self) -> LocalContainer:
+        return view_of(self.task, self.spec, self.status, self._networks, self._backends.directories.volumes)
+
+    def _placeholders(self) -> Values:
+        return values_of(self.task, self.spec or types.ServiceSpec(), self._host.node())
+
     async def run(self) -> None:
         """Runs until the task is forgotten."""
         try:
-            while not self.gone.is_set():
+            while not self.container.is_removed:
                 event = await self._events.get()
                 for command in folded(self.machine.handle(event)):
                     await self._execute(command)
                 if self.machine.finished:
-                    self.ended.set()
+                    self.finished.set()
         finally:
-            await self._end_jobs()
-            await self._end_shipping(0)
+            await self._cancel_jobs()
+            await self.container.close()
 
     # ---------------------------------------------------------------------------------------------------- commands
 
@@ -155,7 +157,6 @@ class TaskWorker:
             case events.Start():
                 self._spawn(self._start, events.StartFailed)
             case events.WatchExit():
-                self._ship_output()
                 self._spawn(self._watch_exit, _lost)
                 self._spawn(self._watch_partner, events.BecameUnhealthy)
             case events.WatchHealth():
@@ -165,123 +166,98 @@ class TaskWorker:
             case events.Stop():
                 self._spawn(self._stop, _lost)
             case events.CleanUp():
-                await self._end_jobs()
-                self._spawn(self._clean_up)
+                await self._cancel_jobs()
+                self._spawn(self._clean_up, lambda _: events.CleanedUp())
             case events.ReleaseRootfs():
-                await self._release_rootfs()
+                await self._release()
             case events.Forget():
                 await self._forget()
 
     async def _report(self, reports: tuple[events.Report, ...]) -> None:
         """Records the status after all these reports, then sends it to the managers."""
-        before = status = self.record.status
+        before = status = self.status
         for report in reports:
-            status = next_status(status, report, self._host.clock.wall(), self.task_id)
+            status = next_status(status, report, self._backends.clock.wall(), self.task_id)
         if status.HasField("running_since") and not before.HasField("running_since"):
-            self._host.counters.starts.observe(self._host.clock.monotonic() - self._assigned_at)
-        self.record = TaskRecord(self.task_id, status, self.record.stop_signal, self.record.health)
+            self._host.counters.starts.observe(self._backends.clock.monotonic() - self._assigned_at)
+        self.record = replace(self.record, status=status)
         try:
             if is_final(status.state):
                 await asyncio.to_thread(self._host.records.write, self.record)  # in a thread, because it syncs the disk
             elif status.state != before.state or status.health != before.health:
                 self._host.records.write(self.record)
         except SwarmError as error:
-            # Tell the managers anyway. A restarted agent can learn the rest from the container.
+            # Report it anyway. A restarted agent can learn the rest from the container.
             log.error("task %s: %s", self.task_id, error)
         self._host.sink.status(self.task_id, status, urgent=any(report.urgent for report in reports))
-        if self._spec is not None:
-            for action, attributes in container_events(self.task, self._spec.task.container, before, status):
-                self._host.announce(action, container_id(self.task_id), attributes)
+        self.container.publish(self._view())
 
     async def _prepare(self) -> None:
-        if self._spec is None:
-            self.tell(events.PrepareFailed("the managers did not say what the task is made of"))
-            return
-        try:
-            prepared = await preparation.prepare(
-                self.task, self._spec, self._host, lambda *told: self.tell(events.Progress(*told))
-            )
-        except SwarmError as error:
-            self.tell(events.PrepareFailed(str(error)))
-            return
-        self.record = TaskRecord(self.task_id, self.record.status, prepared.stop_signal, prepared.health)
-        self.tell(events.Prepared(prepared.image.digest, prepared.health is not None, prepared.notices))
+        if self.spec is None:
+            raise InternalError("the managers did not send the task's spec")
+        launch = TaskLaunch(
+            self.task,
+            self.spec,
+            self._host,
+            lambda message, delay: self._post(events.Progress(message, delay)),
+            partial(self._others.partner, self.task),
+        )
+        await self.container.create(launch)
+        container, image = launch.spec.container, launch.image
+        check = settings.health_check(container, image.config)
+        self.record = replace(self.record, stop_signal=settings.stop_signal(container, image.config), health=check)
+        self._post(events.Prepared(image.digest, check is not None, launch.notices))
 
     async def _start(self) -> None:
-        try:
-            if self._spec is not None and self._spec.task.container.mounts:
-                await self._host.old_writers(self.task)
-            async with self._host.starts:
-                state = await self._host.runtime.start(self.task_id)
-        except SwarmError as error:
-            self.tell(events.StartFailed(str(error)))
-            return
-        self.tell(events.Started(state.pid))
+        if self.spec is not None and self.spec.task.container.mounts:
+            await self._others.wait_for_old_writers(self.task)
+        async with self._host.starts:
+            self._post(events.Started(await self.container.start()))
 
     async def _watch_exit(self) -> None:
-        async def ended() -> ContainerState | NotFound:
-            try:
-                return await self._host.runtime.wait(self.task_id)
-            except NotFound as error:
-                return error
-
-        state = await self._keep_trying("waiting for its end failed", ended)
-        if isinstance(state, NotFound):
-            self.tell(events.Exited(-1, str(state)))
-            return
+        state = await self.container.wait()
         self._host.counters.oom_kills[self.service] += state.out_of_memory
         last_line = await self._last_line() if state.exit_code else ""
         exit_code = state.exit_code if state.exit_code is not None else -1
-        self.tell(events.Exited(exit_code, last_line, state.out_of_memory, state.reason, state.before_boot))
+        self._post(events.Exited(exit_code, last_line, state.out_of_memory, state.reason, state.before_boot))
 
     async def _watch_partner(self) -> None:
-        if self._spec is not None and (name := partner_of(self._spec.task)):
-            await sidecars.partner_ended(self.task_id, self._host.directories)
-            self.tell(events.BecameUnhealthy(f"it used the network of {name}, which has ended"))
+        if self.spec is not None and (name := partner_of(self.spec.task)):
+            await sidecars.partner_exited(self.task_id, self._backends.directories)
+            self._post(events.BecameUnhealthy(f"it used the network of {name}, which has exited"))
 
     async def _last_line(self) -> str:
         try:
-            return await self._host.last_line(self._host.directories.log(self.task_id))
+            return await self._host.last_line(self.container.log_path)
         except OSError as error:  # report the exit code without it
             log.warning("task %s: its last output cannot be read: %s", self.task_id, error)
             return ""
 
     async def _watch_health(self, known_healthy: bool) -> None:
-        check = self.record.health
-        assert check is not None
-
-        async def execute(arguments: tuple[str, ...], timeout: float) -> tuple[int, bytes]:
-            result = await self._host.runtime.exec(self.task_id, arguments, timeout=timeout)
-            return result.exit_code, result.output
-
-        def changed(healthy: bool, output: str) -> None:
-            self.tell(events.BecameHealthy() if healthy else events.BecameUnhealthy(output))
-
-        def failed() -> None:
-            self._host.counters.failed_probes[self.service] += 1
-
-        await health.watch(
-            check,
-            lambda: health.probe_container(execute, check),
-            self._host.clock,
-            changed,
-            failed,
-            known_healthy=known_healthy,
-            sleep=self._host.sleep,
-        )
+        """Probes until the container is unhealthy."""
+        assert self.record.health is not None
+        monitor = self.container.health_monitor(self.record.health, known_healthy=known_healthy)
+        while True:
+            before, result = monitor.state, await monitor.next_probe()
+            if monitor.failures:
+                self._host.counters.failed_probes[self.service] += 1
+            if monitor.state == types.HEALTH_STATE_UNHEALTHY:
+                self._post(events.BecameUnhealthy(result.summary))
+                return
+            if monitor.state != before:
+                self._post(events.BecameHealthy())
 
     async def _drain(self) -> None:
-        """Waits until all nodes have removed the task from DNS and virtual IPs, and then for its open connections to
-        end."""
+        """Waits until all nodes have removed the task from DNS and virtual IPs, and its open connections have closed."""
         if self.task.attachments:
             withdrawn = await self._host.watermark.reached(self._stop_index, WITHDRAWAL_TIMEOUT)
             if not withdrawn:
                 log.warning("task %s is stopped although not all nodes confirmed its withdrawal", self.task_id)
             await self._drain_connections()
-        self.tell(events.Drained())
+        self._post(events.Drained())
 
     async def _drain_connections(self) -> None:
-        deadline = self._host.clock.monotonic() + self.grace_period
+        deadline = self._backends.clock.monotonic() + self.grace_period
         for wait in DRAIN_POLLS.delays(self._rng):
             try:
                 if await self._host.data_plane.connections(self.task_id) == 0:
@@ -289,111 +265,86 @@ class TaskWorker:
             except SwarmError as error:
                 log.warning("task %s is stopped without waiting for its connections: %s", self.task_id, error)
                 return
-            left = deadline - self._host.clock.monotonic()
+            left = deadline - self._backends.clock.monotonic()
             if left <= 0:
                 return
-            await self._host.sleep(min(wait, left))
+            await self._backends.sleep(min(wait, left))
 
     async def _stop(self) -> None:
-        await self.signal(self.record.stop_signal)
-        await self._host.sleep(self.grace_period)
-        while True:  # the cleanup after the container's exit cancels this job
-            await self.signal(signal.SIGKILL)
-            await self._host.sleep(KILL_TIMEOUT)
-            log.warning("task %s has not ended %g s after SIGKILL", self.task_id, KILL_TIMEOUT)
-
-    async def signal(self, number: int) -> None:
-        try:
-            await self._host.runtime.signal(self.task_id, number)
-        except SwarmError as error:
-            log.warning("task %s: signal %d: %s", self.task_id, number, error)
-
-    @property
-    def grace_period(self) -> float:
-        return (
-            settings.grace_period(self._spec.task.container)
-            if self._spec is not None
-            else settings.DEFAULT_GRACE_PERIOD
-        )
-
-    # --------------------------------------------------------------------------------------------------- the end
+        """The clean-up after the container's exit cancels this job."""
+        stop = partial(self.container.stop, self.record.stop_signal, self.grace_period)
+        await self.container.retry("it cannot be stopped", stop)
 
     async def _clean_up(self) -> None:
-        """Retries until it succeeds, because others may use the task's addresses as soon as it has ended."""
-        async with asyncio.TaskGroup() as group:
-            for complaint, remove in (
-                ("its container cannot be removed", self._host.runtime.delete),
-                ("its network cannot be removed", self._host.data_plane.detach),
-            ):
-                # Retry even after an unexpected exception, so that the task always ends.
-                group.create_task(self._keep_trying(complaint, partial(remove, self.task_id), Exception))
-        self._output_complete.set()
-        self.tell(events.CleanedUp())
+        """Retries after any exception, because other tasks may get this one's addresses as soon as it has finished."""
+        await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
+        self._post(events.CleanedUp())
 
-    async def _keep_trying(self, complaint: str, operation: Callable[[], Awaitable[T]], *on: type[Exception]) -> T:
-        return await keep_trying(
-            operation,
-            lambda error: log.warning("task %s: %s; trying again: %r", self.task_id, complaint, error),
-            rng=self._rng,
-            backoff=RETRIES,
-            on=on or (SwarmError, OSError),
-            sleep=self._host.sleep,
-        )
-
-    async def _release_rootfs(self) -> None:
+    async def _release(self) -> None:
         try:
-            await self._host.images.discard(self.task_id)
+            await self.container.release()
         except (SwarmError, OSError) as error:
-            log.warning("task %s: the root filesystem stays until the agent's next start: %s", self.task_id, error)
-        try:
-            await preparation.release_files(self.task_id, self._host)
-        except (SwarmError, OSError) as error:
-            log.warning("task %s: some of its files stay: %s", self.task_id, error)
-
-    def _ship_output(self) -> None:
-        """Starts sending the output to the service's log server, if it has one. This may outlast the container."""
-        if self._spec is None or self._shipping is not None:
-            return
-        path = self._host.directories.log(self.task_id)
-        shipping = ship_task(self.task, self._spec, self._host.node(), path, ended=self._output_complete, rng=self._rng)
-        self._shipping = asyncio.create_task(self._fenced(lambda: shipping, None))
-
-    async def _end_shipping(self, patience: float) -> None:
-        if self._shipping is not None:
-            await asyncio.wait([self._shipping], timeout=patience)
-            self._shipping.cancel()
-            await asyncio.gather(self._shipping, return_exceptions=True)
+            log.warning("task %s: some of its files stay until the agent's next start: %s", self.task_id, error)
 
     async def _forget(self) -> None:
-        await self._end_shipping(SHIPPING_TIMEOUT)
-        await asyncio.to_thread(shutil.rmtree, self._host.directories.container(self.task_id), True)
+        if self.container.state is not State.IDLE:  # an earlier agent process reported its exit and was killed
+            await self.container.retry("its clean-up failed", self.container.clean_up, Exception)
+            await self._release()
+        await self.container.remove()
         await asyncio.to_thread(self._host.records.remove, self.task_id)
         self._host.sink.forgotten(self.task_id)
-        self.gone.set()
+
+    # ------------------------------------------------------------------------------------------------ users' requests
+    # For the managers, a task that a user stops has exited by itself. So its restart policy applies.
+
+    async def stop(self, timeout: float | None, signal_number: int | None) -> None:
+        self._check_running()
+        timeout = self.grace_period if timeout is None else timeout
+        await self.container.stop(signal_number or self.record.stop_signal, timeout)
+
+    async def restart(self, timeout: float | None, signal_number: int | None) -> None:
+        await self.stop(timeout, signal_number)  # the managers start the next task
+
+    async def kill(self, signal_number: int) -> None:
+        self._check_running()
+        await self.container.kill(signal_number)
+
+    async def remove(self, *, force: bool, volumes: bool) -> None:
+        self._check_running()
+        if not force:
+            raise FailedPrecondition(f"container {self.name} is running: scale its service down, or force remove")
+        await self.container.kill(signal.SIGKILL)
+
+    async def files(self) -> ProcessView:
+        self._check_running()
+        return ProcessView(self.container.view.pid, self.task_id)
+
+    def _check_running(self) -> None:
+        if not self.container.is_running:
+            raise self.container.belongs_to_service()
 
     # ------------------------------------------------------------------------------------------------------ jobs
 
-    def _spawn(self, job: Callable[[], Awaitable[None]], failed: Callable[[str], Event] | None = None) -> None:
-        """Runs a job in the background. If it crashes, `failed` turns the error message into an event. None means
-        that no event is expected."""
-        running = asyncio.create_task(self._fenced(job, failed))
+    def _spawn(self, job: Callable[[], Awaitable[None]], failed: Callable[[str], Event]) -> None:
+        """Runs a job in the background. If it fails, `failed` turns the error message into an event.
+
+        Each job has its own `failed`, because the phase does not show which of the jobs failed."""
+        running = asyncio.create_task(self._guarded(job, failed))
         self._jobs.add(running)
         running.add_done_callback(self._jobs.discard)
 
-    async def _fenced(self, job: Callable[[], Awaitable[None]], failed: Callable[[str], Event] | None) -> None:
-        """Runs a job. If it crashes, only this task fails, and the traceback is logged.
-
-        Each job has its own `failed`, because the phase does not tell which of the jobs crashed.
-        """
+    async def _guarded(self, job: Callable[[], Awaitable[None]], failed: Callable[[str], Event]) -> None:
+        """If the job crashes, only this task fails, and the traceback is logged."""
         try:
             await job()
+        except SwarmError as error:
+            self._post(failed(str(error)))
         except Exception as error:
             log.exception("task %s: a step failed unexpectedly", self.task_id)
             sentence = f"the node daemon failed unexpectedly ({type(error).__name__}: {error}); its log says more"
-            if failed is not None:
-                self.tell(failed(str(disk_error(error, "this node", InternalError(sentence)))))
+            self._post(failed(str(disk_error(error, "this node", InternalError(sentence)))))
 
-    async def _end_jobs(self) -> None:
+    async def _cancel_jobs(self) -> None:
         jobs = [job for job in self._jobs if not job.done()]
         for job in jobs:
             job.cancel()
@@ -401,13 +352,13 @@ class TaskWorker:
 
 
 def _lost(sentence: str) -> Event:
-    """A job that waits for the container's exit, or stops it, has crashed. Treat the container as ended; the cleanup
+    """A job that waits for the container's exit, or stops it, has crashed. Treat the container as exited; the clean-up
     kills it if it still runs."""
     return events.Exited(-1, sentence)
 
 
 def folded(commands: Iterable[Command]) -> Iterator[Command | tuple[events.Report, ...]]:
-    """Merges consecutive reports into one tuple, because nobody would see the earlier ones."""
+    """Merges consecutive reports into one tuple, because only the last status is sent."""
     reports: list[events.Report] = []
     for command in commands:
         if isinstance(command, events.Report):

@@ -31,7 +31,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import is_left_behind, summary
 
 from agent.host.disk import exchange, remove_tree, scratch, tree_sizes
-from agent.host.layout import Directories, is_local
+from agent.host.layout import Directories, Owner
 from agent.host.mounting import mount_points, unmount
 from agent.volumes.copies import About, CopyStore
 from agent.volumes.expected import ExpectedVolumes
@@ -82,7 +82,7 @@ class VolumeStore:
                 await self.admit(spec.name)
                 # `Path.exists` would hang if the volume is mounted and its file server is gone.
                 if spec.name not in await asyncio.to_thread(self._names):
-                    await self._make(spec, None if spec.options else image, by_hand=is_local(container_id))
+                    await self._make(spec, None if spec.options else image, by_hand=self.is_standalone(container_id))
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
                     self._write_spec(stored)
@@ -90,7 +90,7 @@ class VolumeStore:
                 if writes and self._has_version(spec.name):
                     await asyncio.to_thread(self.history.before_writes, spec.name)
                 self._provided.add(container_id)
-                if is_local(container_id):
+                if self.is_standalone(container_id):
                     self.changed()
                 else:
                     self._touch(spec.name)
@@ -120,6 +120,9 @@ class VolumeStore:
         declared = self.declared(name)
         return is_single_writer(*specs, self._spec(name) if declared is None else declared.spec)
 
+    def is_standalone(self, container_id: str) -> bool:
+        return self._directories.owner_of(container_id) is Owner.STANDALONE
+
     def has_provided(self, container_id: str) -> bool:
         """Whether the container got its volumes from this process."""
         return container_id in self._provided
@@ -141,7 +144,7 @@ class VolumeStore:
                 if binds(self._spec(name)):
                     used = types.UsedVolume(name=name, used_at=timestamp(self._used_at(name)))
                     used.by_hand = self._by_hand_file(name).exists()
-                    used.empty = all(map(is_local, users.get(name, ()))) and is_empty(self.path(name))
+                    used.empty = all(map(self.is_standalone, users.get(name, ()))) and is_empty(self.path(name))
                     found.append(used)
         return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)[:MAX_REPORTED]
 
@@ -165,7 +168,7 @@ class VolumeStore:
         self.stop_writing(container_id)
         for name in used:
             async with self._lock(name):
-                if not is_local(container_id):
+                if not self.is_standalone(container_id):
                     # The task of an earlier process may have ended long ago, as in a power cut.
                     is_recent = container_id in self._provided or self._spec(name).options
                     self._touch(name, None if is_recent else await asyncio.to_thread(self._written_at, name))
@@ -363,7 +366,7 @@ class VolumeStore:
 
     def _check_writer(self, container_id: str, spec: types.VolumeSpec) -> None:
         """Raises FailedPrecondition or InUse if the container must not write. The managers check tasks against each other."""
-        name, is_standalone = spec.name, is_local(container_id)
+        name, is_standalone = spec.name, self.is_standalone(container_id)
         if is_standalone and self.expected.node:
             about, declared = self.history.read(name), self.declared(name) or types.Volume()
             if declared.home.conflict or (about is not None and is_left_behind(about) and self.path(name).exists()):
@@ -372,10 +375,10 @@ class VolumeStore:
                     "`swarmctl status` and `swarmctl volume ls`"
                 )
         for user in self.users(name) if self.is_single_writer(name, spec) else ():
-            is_writing = name in self._used_by(user, _WRITES) if is_local(user) else is_standalone
+            is_writing = name in self._used_by(user, _WRITES) if self.is_standalone(user) else is_standalone
             if is_writing and user != container_id:
                 raise InUse(
-                    f"the volume {name} allows a single writer, and {'container' if is_local(user) else 'task'} "
+                    f"the volume {name} allows a single writer, and {'container' if self.is_standalone(user) else 'task'} "
                     f"{user[:12]} uses it; stop that first, or mount the volume read-only"
                 )
 
@@ -432,10 +435,10 @@ class VolumeStore:
 
     def _list(self, container_id: str, file: str = _USED) -> Path:
         """The file that lists the volumes of a container."""
-        return self._directories.container(container_id) / file
+        return self._directories.container(container_id, self._directories.owner_of(container_id)) / file
 
     def _note_use(self, container_id: str, name: str, *, writes: bool) -> None:
-        for file in (_USED, _WRITES) if writes and is_local(container_id) else (_USED,):
+        for file in (_USED, _WRITES) if writes and self.is_standalone(container_id) else (_USED,):
             if name not in self._used_by(container_id, file):
                 path = self._list(container_id, file)
                 path.parent.mkdir(parents=True, exist_ok=True)
@@ -455,7 +458,7 @@ class VolumeStore:
     def all_users(self) -> dict[str, list[str]]:
         """The ids of the tasks and containers that use each volume."""
         found: dict[str, list[str]] = {}
-        homes = (self._directories.containers, self._directories.local_containers)
+        homes = map(self._directories.containers, Owner)
         for path in sorted(path for home in homes for path in home.glob(f"*/{_USED}")):
             for name in self._used_by(path.parent.name):
                 found.setdefault(name, []).append(path.parent.name)

@@ -44,6 +44,12 @@ class InvalidArgument(SwarmError):
     exit_code = 2
 
 
+class CommandNotFound(InvalidArgument):
+    """A container's image does not have its command."""
+
+    shell_code = 127  # the exit code of the container, as in shells
+
+
 class NotFound(SwarmError):
     status = "NOT_FOUND"
     exit_code = 3
@@ -79,6 +85,12 @@ class FailedPrecondition(SwarmError):
 
     status = "FAILED_PRECONDITION"
     exit_code = 10
+
+
+class CommandNotExecutable(FailedPrecondition):
+    """A container's command exists, but the kernel refuses to execute it."""
+
+    shell_code = 126
 
 
 class ManagerLocked(FailedPrecondition):

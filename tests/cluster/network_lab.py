@@ -29,7 +29,6 @@ from swarm import names
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import is_local
 from agent.network.dns.client import running_resolver
 from agent.network.interface import ContainerNetwork, HostPort, NetworkView, OverlayView
 from agent.network.kernel import namespaces
@@ -140,7 +139,8 @@ class Host:
         self._process = None
 
     def namespace_of(self, task_id: str) -> Path:
-        return self.run_dir / ("e/netns" if is_local(task_id) else "netns") / task_id
+        standalone = self.run_dir / "e/netns" / task_id
+        return standalone if standalone.exists() else self.run_dir / "netns" / task_id
 
     @property
     def path(self) -> Path:

@@ -19,7 +19,7 @@ from swarm.host import attaching
 from swarm.v1.containers_pb2 import HostAccess
 
 from agent.runtime import cgroups
-from agent.runtime.interface import BindMount, ContainerPhase, ContainerSettings
+from agent.runtime.interface import BindMount, ContainerPhase
 from agent.runtime.oci import OciRuntime
 from orchestrator.docker_api.node import monitor
 from tests.cluster.runtime_bench import Bench, call, opened, printed
@@ -253,27 +253,19 @@ async def test_bad_access_is_refused_and_leaves_nothing(bench: Bench, access: Ho
     assert await bench.leftovers() == []
 
 
-async def test_two_runtimes_of_a_host_do_not_touch_each_other(bench: Bench) -> None:
-    def other() -> OciRuntime:
-        return OciRuntime(bench.base / "state/engine", bench.base / "run/e", f"/{bench.name}/engine")
-
-    def settings(name: str) -> ContainerSettings:
-        made = bench.settings(name, "sleep", "1000")
-        return replace(made, log_path=bench.base / "state/engine/containers" / name / "log")
-
+async def test_clearing_the_tasks_does_not_touch_standalone_containers(bench: Bench) -> None:
+    directory = bench.base / "state/engine/containers/mine"
+    directory.mkdir(parents=True)
     await bench.run(bench.settings("task", "sleep", "1000"))
-    by_hand = other()
-    await by_hand.create(settings("mine"))
-    await by_hand.start("mine")
-    assert [state.id for state in await bench.restarted().containers()] == ["task"]
-    assert [state.id for state in await other().containers()] == ["mine"]
+    await bench.run(replace(bench.settings("mine", "sleep", "1000"), log_path=directory / "log"))
+    assert [state.id for state in await bench.restarted().containers()] == ["mine", "task"]
+    assert (directory / "bundle").is_dir() and (bench.base / "run/e/containers/mine").is_dir()
+    assert list(Path("/sys/fs/cgroup").glob(f"**/{bench.name}/engine/mine"))
     await bench.runtime.delete("task")
-    began = time.monotonic()
     await bench.runtime.clear()
-    assert time.monotonic() - began < 0.5, "nothing of its own was left"
-    assert (await by_hand.exec("mine", ("true",), timeout=10)).exit_code == 0
-    await by_hand.delete("mine")
-    await by_hand.clear()
+    assert (await bench.runtime.exec("mine", ("true",), timeout=10)).exit_code == 0
+    await bench.runtime.delete("mine")
+    await OciRuntime(bench.base / "state/engine", bench.base / "run/e", f"/{bench.name}/engine").clear()
     await bench.runtime.clear()
     assert not list(Path("/sys/fs/cgroup").glob(f"**/{bench.name}"))
 

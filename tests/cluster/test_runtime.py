@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
+from swarm.errors import AlreadyExists, CommandNotFound, DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
 from swarm.host.process import run
 
 from agent.exec.debugger import debugger
@@ -152,7 +152,7 @@ async def test_calls_that_reach_the_kernel_or_the_host_are_refused(bench: Bench)
 @pytest.mark.parametrize(
     ("change", "error", "sentence"),
     [
-        ({"arguments": ("nothere",)}, NotFound, r'exec: "nothere": executable file not found in \$PATH$'),
+        ({"arguments": ("nothere",)}, CommandNotFound, r'exec: "nothere": executable file not found in \$PATH$'),
         ({"user": "nobody-knows"}, InvalidArgument, "/etc/passwd"),
         ({"mounts": (BindMount(Path("/does/not/exist"), "/x"),)}, NotFound, "/does/not/exist"),
         ({"network_namespace": Path("/run/netns/does-not-exist")}, Exception, "does-not-exist"),

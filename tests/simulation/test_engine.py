@@ -1,4 +1,4 @@
-"""Containers that people run by hand, on a host whose agent is killed at any step of their lives.
+"""Standalone containers, on a host whose agent is killed at any step of their lives.
 
 A killed process does nothing more: none of its calls returns, and its clean-up does not run. The next one must find
 every container, with its true exit code, and nothing that belongs to none.
@@ -16,10 +16,12 @@ import pytest
 from swarm.errors import SwarmError
 from swarm.v1.containers_pb2 import LocalContainer, RestartRule
 
-from agent.standalone.containers import Engine
-from agent.standalone.controller import RESTARTING
+from agent.containers.engine import Engine
+from agent.containers.events import RESTARTING
+from agent.host.layout import Owner
+from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
-from tests.unit.agent.standalone.support import Host, request
+from tests.unit.agent.standalone.support import Host, records, request
 
 SEEDS = range(100)
 ACTIONS = ("create", "start", "start", "stop", "exit", "exit", "remove", "remove", "kill -9")
@@ -89,7 +91,7 @@ class World:
         self.rng = random.Random(seed)
         self.over = asyncio.Event()
         self.process = Process(self.rng, self.over)
-        self.engine: Engine
+        self.agent: StandaloneContainers
         self.abandoned: list[asyncio.Task[Any]] = []
         self.codes: dict[str, int] = {}  # how the last run of each container really ended
 
@@ -100,16 +102,15 @@ class World:
             if self.rng.random() < 0.3:
                 self.process.doom()
             host = self.host
-            self.engine = Engine(
-                replace(
-                    host.parts(),
-                    runtime=self.process.wrapped(host.runtime),
-                    images=self.process.wrapped(host.images),
-                    networks=self.process.wrapped(host.networks),
-                    records=MortalRecords(host, self.process),
-                )
+            networks = self.process.wrapped(host.networks)
+            backends = replace(
+                host.backends(),
+                runtime=self.process.wrapped(host.runtime),
+                images=self.process.wrapped(host.images),
+                networks={Owner.STANDALONE: networks},
             )
-            if await self.survives(self.engine.start()):
+            self.agent = StandaloneContainers(Engine(backends), networks, MortalRecords(host, self.process), host.rng)
+            if await self.survives(self.agent.start()):
                 return
 
     async def survives(self, work: Any) -> bool:
@@ -126,7 +127,7 @@ class World:
         return True
 
     async def act(self, action: str) -> bool:
-        names = sorted(record.name for record in self.engine.records.values())
+        names = sorted(record.name for record in records(self.agent).values())
         if action == "kill -9":
             self.process.doom()
         if action == "create" or not names:
@@ -134,20 +135,20 @@ class World:
             spec = request(
                 f"c{self.rng.randrange(1000)}", restart=rule, auto_remove=rule.name == "no" and self.rng.random() < 0.3
             )
-            return await self.survives(self.engine.create(spec))
-        life = self.engine.find(self.rng.choice(names))
+            return await self.survives(self.agent.create(spec))
+        controller = self.agent.find(self.rng.choice(names))
         if action in ("start", "stop"):
-            self.codes.pop(life.id, None)
+            self.codes.pop(controller.id, None)
         if action == "start":
-            return await self.survives(life.start())
+            return await self.survives(controller.start())
         if action == "stop":
-            return await self.survives(life.stop(1))
+            return await self.survives(controller.stop(1))
         if action == "remove":
-            return await self.survives(life.remove(force=True, volumes=True))
-        held = self.host.runtime.held.get(life.id)
+            return await self.survives(controller.remove(force=True, volumes=True))
+        held = self.host.runtime.held.get(controller.id)
         if action == "exit" and held is not None and held.phase.value == "running":
-            self.codes[life.id] = self.rng.randrange(3)
-            self.host.runtime.end(life.id, self.codes[life.id])
+            self.codes[controller.id] = self.rng.randrange(3)
+            self.host.runtime.end(controller.id, self.codes[controller.id])
         return await self.survives(asyncio.sleep(0))
 
     async def settle(self) -> None:
@@ -155,23 +156,27 @@ class World:
         for _ in range(300):
             await asyncio.sleep(0)
         async with asyncio.timeout(20):
-            for life in list(self.engine.lives.values()):
-                await life.until(lambda life=life: life.gone or life.record.state != RESTARTING)  # type: ignore[misc]
-                if life.following is not None and not life.is_running:
-                    await asyncio.wait([life.following])
+            for controller in list(self.agent.controllers()):
+                await controller.container.until(
+                    lambda controller=controller: (
+                        controller.container.is_removed or controller.record.state != RESTARTING
+                    )
+                )  # type: ignore[misc]
+                if controller.supervising is not None and not controller.container.is_running:
+                    await asyncio.wait([controller.supervising])
 
     def check(self) -> None:
-        host, records = self.host, self.engine.records
-        running = {life.id for life in self.engine.lives.values() if life.is_running}
+        host, known = self.host, records(self.agent)
+        running = {controller.id for controller in self.agent.controllers() if controller.container.is_running}
         really = {id_ for id_, held in host.runtime.held.items() if held.phase.value == "running"}
         assert running == really
-        assert set(host.runtime.held) <= set(records), "a container that nobody knows"
-        assert host.images.rootfs == set(records), "a root file system without a container, or the reverse"
+        assert set(host.runtime.held) <= set(known), "a container that nobody knows"
+        assert host.images.rootfs == set(known), "a root file system without a container, or the reverse"
         assert set(host.networks.attached) == running
         for id_, code in self.codes.items():
-            if id_ in records and id_ not in running:
-                assert records[id_].exit_code == code
-        assert {path.name for path in host.directories.local_containers.glob("*")} == set(records)
+            if id_ in known and id_ not in running:
+                assert known[id_].exit_code == code
+        assert {path.name for path in host.directories.containers(Owner.STANDALONE).glob("*")} == set(known)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -22,7 +22,7 @@ from swarm.host.process import run
 
 from agent.host import mounting
 from agent.host.disk import REMOVAL_TIMEOUT
-from agent.host.layout import is_local
+from agent.host.layout import Owner
 from agent.host.mounting import OverlayMounter, mount_error
 from agent.images.storage.layers import Layers, Record
 
@@ -41,23 +41,28 @@ class RootFilesystems:
         self._mounter = OverlayMounter(layers.root / "overlay")
 
     def place(self, container_id: str) -> Path:
+        """The directory of an existing root filesystem."""
+        lasting = self._place(container_id, Owner.STANDALONE)
+        return lasting if lasting.exists() else self._place(container_id, Owner.TASK)
+
+    def _place(self, container_id: str, owner: Owner) -> Path:
         if not container_id or "/" in container_id or container_id.startswith("."):
             raise InternalError(f"{container_id!r} is not a container id")
-        return (self._lasting if is_local(container_id) else self._directory) / container_id
+        return (self._directory if owner is Owner.TASK else self._lasting) / container_id
 
-    async def mount(self, container_id: str, record: Record, *, brief: bool = False) -> Path:
+    async def mount(self, container_id: str, record: Record, *, owner: Owner = Owner.TASK, brief: bool = False) -> Path:
         """Mounts the root filesystem, if it is not mounted yet, and returns its path. Cleans up after a failure.
 
         `brief`: see `ImageStore.mount`."""
-        place = self.place(container_id)
+        place = self._place(container_id, owner)
         merged, overlay = place / "merged", self._layers.driver == "overlay"
         options = VOLATILE
-        if is_local(container_id):
+        if owner is Owner.STANDALONE:
             options = f"{VOLATILE},{PLAIN}" if brief else PLAIN
         if place.exists():
             if merged.is_mount():
                 return merged
-            if is_local(container_id) and (place / "image").exists():
+            if owner is Owner.STANDALONE and (place / "image").exists():
                 if overlay:
                     await self._mount_overlay(place, record, options)
                 return merged
@@ -76,6 +81,15 @@ class RootFilesystems:
                 raise mount_error(error, place) from error
             raise
         return merged
+
+    async def remount(self, container_id: str, record: Record) -> Path:
+        """Like `mount`, for a root filesystem that exists. Raises NotFound if that of a task is no longer mounted."""
+        place = self.place(container_id)
+        if place.parent == self._lasting:
+            return await self.mount(container_id, record, owner=Owner.STANDALONE)
+        if self._layers.driver == "overlay" and not (place / "merged").is_mount():
+            raise NotFound(f"container {container_id} has no files on this node")
+        return place / "merged"
 
     def _copy_root_attributes(self, place: Path, record: Record) -> None:
         """The container sees the owner and mode of `upper` on its root directory."""

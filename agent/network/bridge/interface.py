@@ -9,6 +9,7 @@ from typing import Protocol
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
+from agent.host.layout import Owner
 from agent.network.attachments import SwarmAttachments
 from agent.network.bridge_plan import LocalBridge
 from agent.network.interface import ContainerNetwork
@@ -48,7 +49,7 @@ class EnginePlane(Protocol):
 
     async def start(self) -> None: ...
 
-    async def reserve(self, task_id: str) -> Path: ...
+    async def reserve(self, task_id: str, owner: Owner) -> Path: ...
 
     async def attach(
         self,
@@ -61,6 +62,7 @@ class EnginePlane(Protocol):
         sysctls: dict[str, str] | None = None,
         ports: tuple[OpenPort, ...] = (),
         endpoints: Iterable[containers.LocalEndpoint] = (),
+        owner: Owner,
     ) -> ContainerNetwork: ...
 
     async def detach(self, task_id: str) -> None: ...

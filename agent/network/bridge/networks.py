@@ -22,11 +22,12 @@ from swarm.errors import (
     NotFound,
     PermissionDenied,
 )
+from swarm.ids import is_id
 from swarm.specs.networks import check_bridge_name
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import LOCAL_ID_LENGTH
+from agent.host.layout import Owner
 from agent.network.bridge.allocation import check_spec, choose_subnet, choose_subnet6
 from agent.network.bridge.endpoints import ONLY_HOST, Held, Holdings, endpoint_id, endpoint_of, names_of
 from agent.network.bridge.interface import EnginePlane
@@ -205,7 +206,7 @@ class LocalNetworks:
 
         Not for containers that use the host's network. `detach` removes it."""
         await self._plane.start()
-        return await self._plane.reserve(container_id)
+        return await self._plane.reserve(container_id, Owner.STANDALONE)
 
     async def shared(self, container_id: str) -> Path | None:
         """The network namespace of a container that runs, for another one. None if it is the host's."""
@@ -214,7 +215,7 @@ class LocalNetworks:
             raise FailedPrecondition(f"cannot join network of a non running container: {container_id}")
         if any(one.network == HOST for one in held.endpoints.values()):
             return None
-        return await self._plane.reserve(container_id)
+        return await self._plane.reserve(container_id, Owner.STANDALONE)
 
     async def attach(
         self,
@@ -257,6 +258,7 @@ class LocalNetworks:
                 sysctls=sysctls,
                 ports=held.ports,
                 endpoints=held.endpoints.values(),
+                owner=Owner.STANDALONE,
             )
         except BaseException:
             self._free(container_id)
@@ -269,7 +271,7 @@ class LocalNetworks:
         """One for each network, which may appear under its name and its id.
 
         A bridge may have the name of an overlay. A container that was in the overlay stays there, and asks for it by its id."""
-        overlays = {one.network: one.network_id for one in before if len(one.network_id) != LOCAL_ID_LENGTH}
+        overlays = {one.network: one.network_id for one in before if is_id(one.network_id)}  # from the managers
         hidden = {name: id_ for name, id_ in overlays.items() if self._store.by_name(name) is not None}
         merged: dict[str, containers.LocalEndpointSpec] = {}
         for wanted in endpoints:

@@ -28,7 +28,6 @@ from agent.network.layout import (
     MARK_MASK,
     MARK_PREFIX,
     port_alias,
-    subject,
 )
 from agent.network.wiring import Interface, Wiring
 
@@ -86,7 +85,7 @@ def build(tools: Tools, path: Path, wiring: Wiring, sysctls: Mapping[str, str], 
             with tools.threads.inside(path):
                 inner = sockets.enter_context(NetlinkSocket())
                 nft = sockets.enter_context(tools.contexts.open())
-            _join(tools, path, wiring.interfaces)
+            _join(tools, path, wiring.interfaces, port_alias(wiring.task_id, wiring.owner))
             links = {link.name: link.index for link in rtnetlink.list_links(inner)}
             inner.execute(_inner_requests(wiring, links))
             nft.run(rules)
@@ -107,7 +106,7 @@ def _set_asked(name: str, value: str) -> None:
         raise InvalidArgument(f'sysctl "{name}" cannot be set to "{value}": {error.strerror}') from error
 
 
-def _join(tools: Tools, path: Path, interfaces: Iterable[Interface]) -> None:
+def _join(tools: Tools, path: Path, interfaces: Iterable[Interface], alias: str) -> None:
     """Creates the veth pairs, each with one end in the namespace."""
     namespace = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -121,7 +120,7 @@ def _join(tools: Tools, path: Path, interfaces: Iterable[Interface]) -> None:
                     mtu=interface.mtu,
                     master=socket.if_nametoindex(interface.bridge),
                 )
-                outer.execute([pair, rtnetlink.set_alias(interface.port, port_alias(path.name))])
+                outer.execute([pair, rtnetlink.set_alias(interface.port, alias)])
         for interface in interfaces:
             with contextlib.suppress(FileNotFoundError):
                 write_sysctl(f"net.ipv6.conf.{interface.port}.disable_ipv6", "1")
@@ -162,7 +161,7 @@ def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:
     with inner:
         remove_ports(removed)
         try:
-            _join(tools, path, added)
+            _join(tools, path, added, port_alias(new.task_id, new.owner))
             links = {link.name: link.index for link in rtnetlink.list_links(inner)}
             requests = [request for one in added for request in _address_requests(one, links[one.name])]
             leading, earlier = new.default_route, old.default_route
@@ -198,7 +197,7 @@ def rebalance(tools: Tools, transactions: Mapping[Path, bytes]) -> set[Path]:
                     inner = sockets.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER))
                 transact(inner, messages, "change its virtual IPs")
             except OSError as error:
-                log.warning("the tables of %s are written anew: %s", subject(path.name), error)
+                log.warning("the tables in %s are written anew: %s", path, error)
                 failed.add(path)
     return failed
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from swarm.errors import InternalError
 
-from agent.host.layout import is_local
+from agent.host.layout import Owner
 from agent.network.container import balancers
 from agent.network.container import interfaces as task_kernel
 from agent.network.container.interfaces import Tools
@@ -48,6 +48,7 @@ class Attached:
 class Place:
     """Where the containers of one owner have their namespaces and records."""
 
+    owner: Owner
     namespaces: Path
     records: Path
 
@@ -69,10 +70,11 @@ class Containers:
     """`attached` has the complete containers by id, `building` those that are being attached."""
 
     def __init__(self, run_dir: Path, tools: Tools) -> None:
-        self.tasks = Place(run_dir / "netns", run_dir / "network" / "tasks")
-        self.local = Place(run_dir / "e" / "netns", run_dir / "e" / "network")
+        self.tasks = Place(Owner.TASK, run_dir / "netns", run_dir / "network" / "tasks")
+        self.local = Place(Owner.STANDALONE, run_dir / "e" / "netns", run_dir / "e" / "network")
         self.attached: dict[str, Attached] = {}
         self.building: dict[str, Wiring] = {}
+        self._standalone: set[str] = set()  # those of the reserved and attached containers that are standalone
         self._tools = tools
         self._threads = tools.threads
         self._detached_ports: list[str] = []
@@ -85,14 +87,19 @@ class Containers:
         return self._place(container_id).records / f"{container_id}.json"
 
     def _place(self, container_id: str) -> Place:
-        return self.local if is_local(container_id) else self.tasks
+        return self.local if container_id in self._standalone else self.tasks
+
+    def subject(self, container_id: str) -> str:
+        return subject(container_id, self._place(container_id).owner)
 
     def wirings(self) -> dict[str, Wiring]:
         return {container_id: attached.wiring for container_id, attached in self.attached.items()}
 
     def local_wirings(self) -> dict[str, Wiring]:
         """The containers that people run by hand."""
-        return {container_id: wiring for container_id, wiring in self.wirings().items() if is_local(container_id)}
+        return {
+            container_id: wiring for container_id, wiring in self.wirings().items() if wiring.owner is Owner.STANDALONE
+        }
 
     def described(self, attached: Attached) -> dict[str, object]:
         """What the resolver must know of a container."""
@@ -117,6 +124,7 @@ class Containers:
     def adopt(self) -> None:
         """Finds the containers that have a record and a namespace, and removes all others. Runs on a thread."""
         self.attached = {**_adopted(self.tasks), **_adopted(self.local)}
+        self._standalone |= self.local_wirings().keys()
         kept = {interface.port for interface in self.interfaces()}
         task_kernel.remove_ports(
             link.name for link in devices.our_links() if is_port(link.alias) and link.name not in kept
@@ -124,28 +132,32 @@ class Containers:
 
     # ------------------------------------------------------------------------------------------------------ changes
 
-    async def reserve(self, container_id: str) -> Path:
+    async def reserve(self, container_id: str, owner: Owner) -> Path:
+        if owner is Owner.STANDALONE:
+            self._standalone.add(container_id)
         path = self.namespace(container_id)
         if container_id not in self.attached:
-            with as_swarm_error(f"{subject(container_id)}: its network namespace cannot be made"):
+            with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be made"):
                 await self._threads.run(task_kernel.reserve, self._tools, path)
         return path
 
     async def build(self, wiring: Wiring, sysctls: Mapping[str, str], rules_of: RulesOf) -> None:
         """Sets up the container's namespace and records it. Cleans up after a failure."""
         container_id = wiring.task_id
+        if wiring.owner is Owner.STANDALONE:
+            self._standalone.add(container_id)
         path = self.namespace(container_id)
         rules = rules_of(wiring)
         commands = "".join(replacement(table) for table in rules.tables())
         try:
-            with as_swarm_error(f"{subject(container_id)}: its network cannot be set up"):
+            with as_swarm_error(f"{self.subject(container_id)}: its network cannot be set up"):
                 await self._threads.run(task_kernel.build, self._tools, path, wiring, sysctls, commands)
                 # Write the record last: after a crash, the next agent removes namespaces that have no record.
                 inode = path.stat().st_ino
                 self._write(wiring)
         except BaseException:
             # The thread completes the build even if the caller was cancelled.
-            with as_swarm_error(f"{subject(container_id)}: its network cannot be removed"):
+            with as_swarm_error(f"{self.subject(container_id)}: its network cannot be removed"):
                 await self._threads.run(task_kernel.tear_down, path, [one.port for one in wiring.interfaces])
             raise
         self.attached[container_id] = Attached(wiring, inode, rules)
@@ -209,33 +221,36 @@ class Containers:
             if attached is None:
                 return
             old, new = attached.wiring, change(attached.wiring)
-            with as_swarm_error(f"{subject(container_id)}: its network cannot be changed"):
+            with as_swarm_error(f"{self.subject(container_id)}: its network cannot be changed"):
                 await self._threads.run(task_kernel.rewire, self._tools, self.namespace(container_id), old, new)
                 self._write(new)
             attached.wiring = new
 
-    async def detach(self, container_id: str, forget: Callable[[], Awaitable[None]]) -> bool:
-        """Removes the container's namespace and interfaces. Returns whether it was attached. `forget` makes the resolver
+    async def detach(self, container_id: str, forget: Callable[[], Awaitable[None]]) -> Wiring | None:
+        """Removes the container's namespace and interfaces. Returns its wiring if it was attached. `forget` makes the resolver
         close its sockets in the namespace, which would keep it alive."""
         path = self.namespace(container_id)
         attached = self.attached.pop(container_id, None)
-        if attached is None:  # only reserved, or already gone
-            with as_swarm_error(f"{subject(container_id)}: its network namespace cannot be removed"):
-                await self._threads.run(namespaces.delete, path)
-            return False
+        if attached is None:  # only reserved, perhaps by an earlier process, or already gone
+            with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be removed"):
+                for place in (self.tasks, self.local):
+                    await self._threads.run(namespaces.delete, place.namespaces / container_id)
+            self._standalone.discard(container_id)
+            return None
         async with attached.lock:
-            with as_swarm_error(f"{subject(container_id)}: the record of its network cannot be removed"):
+            with as_swarm_error(f"{self.subject(container_id)}: the record of its network cannot be removed"):
                 self._record(container_id).unlink(missing_ok=True)
             await forget()
             self._detached_ports += [interface.port for interface in attached.wiring.interfaces]
             async with self._removing:
                 # Remove all ports that were detached during the previous removal in one step.
                 ports, self._detached_ports = self._detached_ports, []
-                with as_swarm_error(f"{subject(container_id)}: its network cannot be removed"):
+                with as_swarm_error(f"{self.subject(container_id)}: its network cannot be removed"):
                     await self._threads.run(task_kernel.remove_ports, ports)
-            with as_swarm_error(f"{subject(container_id)}: its network namespace cannot be removed"):
+            with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be removed"):
                 await self._threads.run(namespaces.delete, path)
-        return True
+        self._standalone.discard(container_id)
+        return attached.wiring
 
     async def forget_flows(self, withdrawn: Mapping[str, set[str]]) -> None:
         """Makes conntrack forget the containers' flows to backends. `withdrawn`: the backends by network."""
@@ -265,20 +280,20 @@ class Containers:
             async with self._locked(container_id) as attached:
                 for table in attached.tables() if attached is not None else ():
                     if await self._threads.run(verify_table, self._tools, self.namespace(container_id), table):
-                        found.append(f"the nftables table {table.identity} of {subject(container_id)} was changed")
+                        found.append(f"the nftables table {table.identity} of {self.subject(container_id)} was changed")
         return found
 
     async def sockets(self, container_id: str) -> list[TcpSocket]:
         if container_id not in self.attached:
             return []
-        with as_swarm_error(f"{subject(container_id)}: its connections cannot be counted"):
+        with as_swarm_error(f"{self.subject(container_id)}: its connections cannot be counted"):
             return await self._threads.run(_list_tcp_inside, self._threads, self.namespace(container_id))
 
 
 def _adopted(place: Place) -> dict[str, Attached]:
     found: dict[str, Attached] = {}
     for record in place.records.glob("*"):
-        wiring = _read(record)
+        wiring = _read(record, place.owner)
         path = place.namespaces / wiring.task_id if wiring is not None else None
         if wiring is not None and path is not None and namespaces.is_namespace(path):
             found[wiring.task_id] = Attached(wiring, path.stat().st_ino)
@@ -290,9 +305,9 @@ def _adopted(place: Place) -> dict[str, Attached]:
     return found
 
 
-def _read(record: Path) -> Wiring | None:
+def _read(record: Path, owner: Owner) -> Wiring | None:
     try:
-        return Wiring.from_json(record.read_text()) if record.suffix == ".json" else None
+        return Wiring.from_json(record.read_text(), owner) if record.suffix == ".json" else None
     except (ValueError, KeyError, TypeError):
         return None
 

@@ -21,7 +21,6 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import term_of
 
-from agent.host.layout import is_local
 from agent.runtime.interface import ContainerPhase
 from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
@@ -250,7 +249,7 @@ class Homes:
     def _has_stopping_tasks(self, volume: types.Volume) -> bool:
         """Whether a volume that leaves this node only waits for its tasks. They may have a long grace period."""
         users = self._store.users(volume.spec.name)
-        return bool(users) and not any(map(is_local, users))
+        return bool(users) and not any(map(self._store.is_standalone, users))
 
     async def _round(self, volume: types.Volume, progress: Progress) -> None:
         from agent.volumes.replication.rounds import copy_round

@@ -21,7 +21,10 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import Directories
+from agent.containers.backends import Backends
+from agent.containers.engine import Engine
+from agent.containers.events import EventFeed
+from agent.host.layout import Directories, Owner
 from agent.images.interface import (
     NO_INPUTS,
     BuildInputs,
@@ -49,8 +52,7 @@ from agent.runtime.interface import (
 from agent.session.gates import Gate
 from agent.session.mirror import Mirror
 from agent.session.objects import NamedObjects
-from agent.tasks.counters import TaskCounters
-from agent.tasks.host import TaskHost
+from agent.tasks.host import TaskCounters, TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes.store import VolumeStore
@@ -199,7 +201,7 @@ class FakeImages:
         finally:
             self.held -= 1
 
-    async def mount(self, container_id: str, image: Image) -> Path:
+    async def mount(self, container_id: str, image: Image, *, owner: Owner = Owner.TASK, brief: bool = False) -> Path:
         assert self.held, "an image that nobody holds may be pruned before a container stands on it"
         self.rootfs.add(container_id)
         return Path("/nonexistent") / container_id
@@ -209,6 +211,11 @@ class FakeImages:
 
     async def mounted(self) -> set[str]:
         return set(self.rootfs)
+
+    async def image_of(self, container_id: str) -> ImageDetails:
+        if container_id not in self.rootfs:
+            raise NotFound(f"container {container_id} has no files on this node")
+        return await self.inspect("web")
 
     async def resolve(self, reference: str, auth: str = "") -> ResolvedImage:
         return ResolvedImage(reference, self.image.digest, [types.Platform(architecture="amd64", os="linux")])
@@ -417,6 +424,7 @@ class FakeHost:
         self.objects = NamedObjects()
         self.watermark = Gate()
         self.slept: list[float] = []
+        self.mount_timeout = 10.0
         self.starts = 4  # at once
         self.volumes = VolumeStore(Directories(state, state / "run"))
 
@@ -429,20 +437,33 @@ class FakeHost:
     async def last_line(self, path: Path) -> str:
         return "cannot bind"
 
-    def supervisor(self) -> TaskSupervisor:
+    def engine(self) -> Engine:
+        """That of a new agent process on this host."""
+        return Engine(
+            Backends(
+                runtime=self.runtime,  # type: ignore[arg-type]
+                images=self.images,  # type: ignore[arg-type]
+                volumes=self.volumes,
+                networks={Owner.TASK: self.data_plane},
+                directories=Directories(self.state, self.state / "run"),
+                events=EventFeed(self.clock),
+                clock=self.clock,
+                rng=random.Random(7),
+                sleep=self.sleep,
+                mount_timeout=self.mount_timeout,
+            )
+        )
+
+    def supervisor(self, engine: Engine | None = None) -> TaskSupervisor:
         """A new agent process on this host."""
         return TaskSupervisor(
             TaskHost(
-                runtime=self.runtime,
-                images=self.images,
+                engine=engine or self.engine(),
                 data_plane=self.data_plane,
                 networks=AllNetworks(),
                 objects=self.objects,
                 records=TaskRecords(self.state / "tasks"),
                 sink=self.sink,
-                clock=self.clock,
-                directories=Directories(self.state, self.state / "run"),
-                volumes=self.volumes,
                 watermark=self.watermark,
                 starts=asyncio.Semaphore(self.starts),
                 node=lambda: types.NodeDescription(
@@ -450,7 +471,6 @@ class FakeHost:
                 ),
                 last_line=self.last_line,
                 counters=self.counters,
-                sleep=self.sleep,
             ),
             random.Random(7),
         )

@@ -67,11 +67,11 @@ class Node:
         self.may_serve.set()
         self.parts = NodeParts(
             self.options,
-            self.host.runtime,
+            self.host.engine(),
             self.host.images,
             self.host.data_plane,
             self.host.volumes,
-            Freezer(lambda _: self.host.runtime, self.options.run / "frozen"),
+            Freezer(self.host.runtime, self.options.run / "frozen"),
             self.host.clock,
             random.Random(1),
             use_registry=self.registries.append,

@@ -11,15 +11,13 @@ from swarm.names import FRESH_LABEL
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import LOCAL_ID_LENGTH
 from orchestrator.cli.formatting.output import Cell
 from orchestrator.cli.task_table import MAX_ERROR, Line, task_row
 from orchestrator.scheduler.volumes.primaries import why_missing
 from orchestrator.store import Snapshot, Update
-from tests.unit.volumes.test_volumes import Swarm, mounting, swarm
+from tests.unit.volumes.test_volumes import STANDALONE, Swarm, mounting, swarm
 
 __all__ = ["swarm"]
-BY_HAND = "c" * LOCAL_ID_LENGTH
 
 
 def lose_the_disk(swarm: Swarm) -> Path:
@@ -33,7 +31,7 @@ def lose_the_disk(swarm: Swarm) -> Path:
     return away
 
 
-@pytest.mark.parametrize("container", ["t1", BY_HAND])
+@pytest.mark.parametrize("container", ["t1", STANDALONE])
 def test_no_container_gets_an_empty_volume_until_the_files_are_back(swarm: Swarm, container: str) -> None:
     away = lose_the_disk(swarm)
     with pytest.raises(FailedPrecondition, match="data is missing on this node"):
@@ -80,7 +78,7 @@ def test_nobody_misses_a_removed_volume_a_cache_or_a_volume_that_no_task_used(sw
     assert swarm.run("volume", "rm", "removed").code == 0
     swarm.api.run(node.provide("t1", types.VolumeSpec(name="cache", labels={FRESH_LABEL: "true"}), None))
     swarm.api.run(node.provide("t1", types.VolumeSpec(name="anonymous.t1.0"), None))
-    shutil.rmtree(swarm.make("w1", "by-hand", BY_HAND).parent)
+    shutil.rmtree(swarm.make("w1", "by-hand", STANDALONE).parent)
     assert not node.missing()
 
 

@@ -34,6 +34,8 @@ from tests.support.hostile_archives import OUTSIDE, Member, tar
 from tests.unit.agent.fakes import FakeRuntime
 from tests.unit.orchestrator.api.support import ServedApi, web
 
+STANDALONE = "c" * 64
+
 
 @dataclass
 class Result:
@@ -67,7 +69,7 @@ class Swarm:
         await self.add_node("w1", 2)
 
     def _service(self, volumes: VolumeStore) -> NodeVolumesService:
-        return NodeVolumesService(volumes, Freezer(lambda _: self.runtime, self._directory / "frozen"), SystemClock())
+        return NodeVolumesService(volumes, Freezer(self.runtime, self._directory / "frozen"), SystemClock())
 
     async def add_node(self, name: str, number: int) -> None:
         node = types.Node(id=name, number=number, description=types.NodeDescription(hostname=name))
@@ -78,7 +80,9 @@ class Swarm:
             await server.stop(0)
 
     def make(self, node: str, name: str, task: str = "t0") -> Path:
-        """A task has used the volume, and is gone."""
+        """A task, or the container STANDALONE, has used the volume and is gone."""
+        if task == STANDALONE:
+            (self._directory / node / "engine/containers" / task).mkdir(parents=True, exist_ok=True)
         self.api.run(self.nodes[node].provide(task, types.VolumeSpec(name=name), None))
         self.api.run(self.nodes[node].release(task))
         return self._directory / node / "volumes" / name

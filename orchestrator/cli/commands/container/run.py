@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from swarm.errors import AlreadyExists, NotFound, SwarmError
+from swarm.errors import AlreadyExists, CommandNotExecutable, CommandNotFound, NotFound, SwarmError
 from swarm.specs.setting import Given, Surroundings
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import node_pb2 as node
@@ -23,9 +23,7 @@ from orchestrator.docker.run_settings import flags, new_container
 
 CREATE_TIMEOUT = 300.0  # seconds; a new volume gets the image's files
 START_TIMEOUT = 120.0
-ENGINE_FAILED, CANNOT_RUN, NO_COMMAND = 125, 126, 127  # Docker's exit codes
-_NO_COMMAND = ("executable file not found", "no such file or directory")
-_CANNOT_RUN = ("permission denied", "is a directory", "exec format error")
+ENGINE_FAILED = 125  # Docker's exit code
 
 Image = Annotated[str, typer.Argument(metavar="IMAGE", help="NAME[:TAG]", autocompletion=completion.names_of("image"))]
 Command = Annotated[list[str] | None, typer.Argument(metavar="[COMMAND] [ARG]…", help="Replaces the image's command")]
@@ -72,7 +70,9 @@ def run(context: typer.Context, image: Image, command: Command = None, *, option
         raise typer.Exit(_run(context, image, command or [], options, given))
     except SwarmError as error:
         output.note(f"Error: {error}")
-        raise typer.Exit(exit_code(error)) from error
+        raise typer.Exit(
+            error.shell_code if isinstance(error, CommandNotFound | CommandNotExecutable) else ENGINE_FAILED
+        ) from error
 
 
 def _run(context: typer.Context, image: str, command: list[str], options: RunFlags, given: Given) -> int:
@@ -111,14 +111,6 @@ def create(
     spec = new_container(image, command or [], given, Surroundings(os.environ, read_text=read_text))
     spec.stdin_once = spec.stdin and not spec.task.container.tty
     output.line(_create(ContainerHost(session(context), options.node), spec, options))
-
-
-def exit_code(error: SwarmError) -> int:
-    """As Docker's: whether the command is missing, cannot run, or something else went wrong."""
-    text = str(error).lower()
-    if any(words in text for words in _NO_COMMAND):
-        return NO_COMMAND
-    return CANNOT_RUN if any(words in text for words in _CANNOT_RUN) else ENGINE_FAILED
 
 
 def _create(host: ContainerHost, spec: containers.LocalContainerSpec, options: CreateFlags) -> str:

@@ -35,7 +35,6 @@ from orchestrator.cli.lazy import takes
 from orchestrator.client.session import Session
 
 T = TypeVar("T")
-LOCAL_ID_LENGTH = 64
 COLUMNS = ("NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET")
 
 
@@ -142,7 +141,7 @@ def _found(made: Session, node: str, in_swarm: Callable[[], T], on_host: Callabl
 
 
 def _scope(network: types.Network) -> str:
-    return "local" if len(network.id) == LOCAL_ID_LENGTH else "swarm"
+    return "swarm" if network.spec.driver in ("", "overlay") else "local"
 
 
 @takes(InspectOptions)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from swarm.clock import ManualClock, duration
@@ -12,20 +13,18 @@ from swarm.errors import DeadlineExceeded, InvalidArgument
 from swarm.signals import parse_signal
 from swarm.v1 import types_pb2 as types
 
-from agent.containers import health, settings
-from agent.containers.health import HealthTracker, ProbeResult
-from agent.containers.settings import HealthCheck, Places
+from agent.containers import settings
+from agent.containers.health import HealthMonitor, HealthTracker, ProbeResult
+from agent.containers.settings import HealthCheck, HostPaths, container_settings
 from agent.images.interface import ImageConfig
-from agent.runtime.interface import BindMount, TmpfsMount
-from agent.tasks.settings import container_settings
-from tests.unit.agent.fakes import make_task
+from agent.runtime.interface import BindMount, ExecResult, Paused, TmpfsMount
 
 IMAGE = ImageConfig(entrypoint=("/entry",), command=("run",), environment=("A=1", "B=2"), user="web", directory="/srv")
-PLACES = Places(Path("/v"), Path("/e"), Path("/l"), Path("/r"), Path("/n"), Path("/f"))
+PATHS = HostPaths(Path("/v"), Path("/e"), Path("/l"), Path("/f"), Path("/r"), Path("/n"))
 
 
-def spec(**container: object) -> types.ServiceSpec:
-    return types.ServiceSpec(task=types.TaskSpec(container=types.ContainerSpec(image="web", **container)))  # type: ignore[arg-type]
+def spec(**container: object) -> types.TaskSpec:
+    return types.TaskSpec(container=types.ContainerSpec(image="web", **container))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(
@@ -38,16 +37,16 @@ def spec(**container: object) -> types.ServiceSpec:
     ],
 )
 def test_commands_and_args_override_as_with_docker(container: dict[str, object], expected: tuple[str, ...]) -> None:
-    assert container_settings(make_task(), spec(**container), IMAGE, PLACES).arguments == expected
+    assert container_settings("t1", spec(**container), IMAGE, PATHS).arguments == expected
 
 
 def test_an_image_without_command_needs_one() -> None:
     with pytest.raises(InvalidArgument, match="names no command"):
-        container_settings(make_task(), spec(), ImageConfig(), PLACES)
+        container_settings("t1", spec(), ImageConfig(), PATHS)
 
 
 def test_the_environment_is_merged_and_the_service_has_the_last_word() -> None:
-    made = container_settings(make_task("abcdefghijklmnop"), spec(env=["B=3", "C"]), IMAGE, PLACES)
+    made = container_settings("abcdefghijklmnop", spec(env=["B=3", "C"]), IMAGE, PATHS)
     assert dict(pair.partition("=")[::2] for pair in made.environment) == {
         "PATH": settings.DEFAULT_PATH,
         "HOSTNAME": "abcdefghijkl",
@@ -66,7 +65,7 @@ def test_mounts_of_all_kinds_outer_ones_first() -> None:
         types.Mount(type=types.MOUNT_TYPE_VOLUME, target="/anon"),
     ]
     image = ImageConfig(command=("x",), volumes=("/anon", "/cache"))
-    made = container_settings(make_task(), spec(mounts=mounts), image, PLACES).mounts
+    made = container_settings("t1", spec(mounts=mounts), image, PATHS).mounts
     assert BindMount(Path("/host"), "/data", True) in made
     assert TmpfsMount("/tmp", 7) in made
     assert BindMount(Path("/v/anonymous.t1.3"), "/anon") in made
@@ -78,13 +77,13 @@ def test_mounts_of_all_kinds_outer_ones_first() -> None:
 
 def test_a_mounted_hosts_file_is_the_users() -> None:
     mounts = [types.Mount(type=types.MOUNT_TYPE_BIND, source="/my/hosts", target="/etc/hosts")]
-    made = container_settings(make_task(), spec(mounts=mounts), IMAGE, PLACES).mounts
+    made = container_settings("t1", spec(mounts=mounts), IMAGE, PATHS).mounts
     assert [mount for mount in made if mount.target == "/etc/hosts"] == [BindMount(Path("/my/hosts"), "/etc/hosts")]
 
 
 def test_a_read_only_container_writes_nothing_outside_its_volumes() -> None:
     mounts = [types.Mount(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")]
-    made = container_settings(make_task(), spec(mounts=mounts, read_only=True), IMAGE, PLACES)
+    made = container_settings("t1", spec(mounts=mounts, read_only=True), IMAGE, PATHS)
     writable = {mount.target for mount in made.mounts if isinstance(mount, BindMount) and not mount.read_only}
     assert made.read_only and writable == {"/data"}
 
@@ -163,36 +162,36 @@ def test_probes_are_frequent_at_first_and_then_at_the_interval() -> None:
     assert HealthTracker(CHECK, 0.0).wait(99.0) == 10.0
 
 
-async def test_the_watch_tells_changes_and_ends_when_unhealthy() -> None:
-    clock, results, told = ManualClock(), [GOOD, GOOD, BAD, BAD, BAD], []
-
-    async def probe() -> ProbeResult:
-        return results.pop(0)
-
-    async def sleep(seconds: float) -> None:
-        clock.advance(seconds)
-
-    await health.watch(CHECK, probe, clock, lambda healthy, text: told.append((healthy, text)), sleep=sleep)
-    assert told == [(True, ""), (False, "no")]
+def monitor_of(*results: ExecResult | Exception, check: HealthCheck = CHECK) -> HealthMonitor:
+    clock, runtime = ManualClock(), AsyncMock()
+    runtime.exec.side_effect = results
+    return HealthMonitor("t1", check, runtime, clock, AsyncMock(side_effect=clock.advance))
 
 
-async def test_a_check_that_cannot_be_run_is_a_failure_that_says_so() -> None:
-    async def late(arguments: tuple[str, ...], timeout: float) -> tuple[int, bytes]:
-        raise DeadlineExceeded("late")
+async def test_the_monitor_follows_the_probes() -> None:
+    monitor, states = monitor_of(*(ExecResult(code, b"") for code in (1, 0, 1, 1, 1, 0))), []
+    for _ in range(6):
+        await monitor.next_probe()
+        states.append(types.HealthState.Name(monitor.state).removeprefix("HEALTH_STATE_"))
+    assert states == ["STARTING", "HEALTHY", "HEALTHY", "HEALTHY", "UNHEALTHY", "HEALTHY"]
 
-    result = await health.probe_container(late, CHECK)
-    assert not result.healthy and "did not end within 30 s" in result.output
 
-    async def impossible(arguments: tuple[str, ...], timeout: float) -> tuple[int, bytes]:
-        raise OSError(errno.EMFILE, "Too many open files")
+async def test_a_freeze_makes_no_container_unhealthy() -> None:
+    monitor = monitor_of(*[Paused("frozen")] * 5, ExecResult(1, b"broken"), check=HealthCheck((), interval=0))
+    assert ((await monitor.next_probe()).summary, monitor.failures) == ("broken", 1)
 
-    result = await health.probe_container(impossible, CHECK)
-    assert not result.healthy and result.output == "the check could not be run: [Errno 24] Too many open files"
 
-    async def silent(arguments: tuple[str, ...], timeout: float) -> tuple[int, bytes]:
-        return 4, b""
-
-    assert (await health.probe_container(silent, CHECK)).output == "the check ended with exit code 4"
+@pytest.mark.parametrize(
+    ("result", "summary"),
+    [
+        (DeadlineExceeded("late"), "the check did not finish within 30 s"),
+        (OSError(errno.EMFILE, "Too many open files"), "the check could not be run: [Errno 24] Too many open files"),
+        (ExecResult(4, b""), "the check exited with code 4"),
+    ],
+)
+async def test_a_check_without_output_says_why_it_failed(result: ExecResult | Exception, summary: str) -> None:
+    found = await monitor_of(result).next_probe()
+    assert (found.healthy, found.summary, found.probe.output) == (False, summary, summary)
 
 
 @pytest.mark.parametrize(
@@ -206,7 +205,4 @@ async def test_a_check_that_cannot_be_run_is_a_failure_that_says_so() -> None:
     ],
 )  # fmt: skip
 async def test_the_output_of_a_check_becomes_one_line_that_holds_the_error(printed: bytes, shown: str) -> None:
-    async def failing(arguments: tuple[str, ...], timeout: float) -> tuple[int, bytes]:
-        return 1, printed
-
-    assert (await health.probe_container(failing, CHECK)).output == shown
+    assert (await monitor_of(ExecResult(1, printed)).next_probe()).summary == shown

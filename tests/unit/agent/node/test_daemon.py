@@ -17,8 +17,8 @@ from agent.host import mounting
 from agent.node import children, daemon
 from agent.node.daemon import Daemon
 from agent.node.options import Options
-from agent.standalone.containers import Engine
-from tests.unit.agent.fakes import FakeHost, FakeRuntime
+from agent.standalone.containers import StandaloneContainers
+from tests.unit.agent.fakes import FakeHost
 
 
 def daemon_of(tmp_path: Path) -> Daemon:
@@ -28,7 +28,6 @@ def daemon_of(tmp_path: Path) -> Daemon:
         host.runtime,
         host.images,
         host.data_plane,  # type: ignore[arg-type]
-        FakeRuntime(),
         clock=SystemClock(),
         rng=random.Random(1),
         use_registry=lambda _: None,
@@ -102,7 +101,7 @@ async def test_the_daemon_serves_when_it_has_tried_to_take_up_its_containers(
 ) -> None:
     steps, start = [], RpcServer.start
 
-    async def take_up(_: Engine) -> None:
+    async def take_up(_: StandaloneContainers) -> None:
         await asyncio.to_thread(steps.append, "take up")
         steps.append("tried")
         if fails:
@@ -112,7 +111,7 @@ async def test_the_daemon_serves_when_it_has_tried_to_take_up_its_containers(
         steps.append("serve")
         await start(server)
 
-    monkeypatch.setattr(Engine, "start", take_up)
+    monkeypatch.setattr(StandaloneContainers, "start", take_up)
     monkeypatch.setattr(RpcServer, "start", serve)
     await until_removed(daemon_of(tmp_path), *abandoned)
     assert steps[:3] == ["take up", "tried", "serve"]

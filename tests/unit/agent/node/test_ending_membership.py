@@ -254,7 +254,7 @@ async def test_a_node_that_leaves_by_force_does_not_come_back_for_a_moment(
     monkeypatch.setattr("agent.node.leaving.LEAVE_TIMEOUT", 0.05)
     node.host.runtime.obeys = False
     _, session = await node.running("t1")
-    with pytest.raises(DeadlineExceeded, match="have not ended"):
+    with pytest.raises(DeadlineExceeded, match="have not stopped"):
         await node.membership.leave(False)
     assert session.said == [True, False]
     await node.membership.leave(True)

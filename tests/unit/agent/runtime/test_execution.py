@@ -9,10 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import DeadlineExceeded
+from swarm.errors import DeadlineExceeded, SwarmError
 
-from agent.containers import health
-from agent.containers.settings import HealthCheck
 from agent.host import processes
 from agent.runtime.execution import execute, new_pid_file
 from agent.runtime.interface import Program
@@ -25,13 +23,9 @@ async def test_a_check_that_no_thread_can_wait_for_is_one_failed_check(monkeypat
     async def no_thread(*_: object, **__: object) -> Any:
         raise RuntimeError("can't start new thread")
 
-    async def run(arguments: tuple[str, ...], timeout: float) -> tuple[int, bytes]:
-        result = await execute(Program(("runc",), {"args": arguments}, "t1"), belongs=lambda _: True, timeout=timeout)
-        return result.exit_code, result.output
-
     monkeypatch.setattr(asyncio, "create_subprocess_exec", no_thread)
-    result = await health.probe_container(run, HealthCheck(("true",)))
-    assert not result.healthy and "could not be started: can't start new thread" in result.output
+    with pytest.raises(SwarmError, match="could not be started: can't start new thread"):  # a monitor counts it as one
+        await execute(Program(("runc",), {"args": ("true",)}, "t1"), belongs=lambda _: True, timeout=30)
 
 
 async def test_what_was_run_is_ended_although_its_process_goes_while_it_is_looked_at(

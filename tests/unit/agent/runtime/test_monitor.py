@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition, InternalError, NotFound, ResourceExhausted, SwarmError
+from swarm.errors import CommandNotFound, FailedPrecondition, InternalError, ResourceExhausted, SwarmError
 
 from agent.runtime import monitor
 
@@ -18,13 +18,13 @@ from agent.runtime import monitor
         (
             'time="2026-11-21T11:14:13Z" level=error msg="runc create failed: unable to start container process: exec: '
             '\\"nothere\\": executable file not found in $PATH"\n',
-            NotFound,
+            CommandNotFound,
             'the command is not in the image: exec: "nothere": executable file not found in $PATH',
         ),
         (
             'time="2026-11-21T11:14:14Z" level=error msg="runc create failed: unable to start container process: exec: '
             '\\"a\\\\\\"b\\": executable file not found in $PATH"\n',
-            NotFound,
+            CommandNotFound,
             'the command is not in the image: exec: "a\\"b": executable file not found in $PATH',
         ),
         (
@@ -42,7 +42,7 @@ from agent.runtime import monitor
         ),
         (
             "executable file `/x` not found: No such file or directory",
-            NotFound,
+            CommandNotFound,
             'the command is not in the image: exec: "/x": no such file or directory',
         ),
         *(

@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.clock import ManualClock
 from swarm.errors import InvalidArgument, ResourceExhausted
 from swarm.log_lines import Line
 from swarm.v1 import node_pb2 as node
@@ -26,7 +25,7 @@ from agent.services import archives, logs
 from agent.services.images import ImagesService
 from agent.services.logs import NodeAgentService, TaskLog, following, merged
 from tests.support.nesting import nest
-from tests.unit.agent.fakes import FakeImages
+from tests.unit.agent.fakes import FakeHost, FakeImages
 
 
 async def pieces(*items: Any) -> AsyncIterator[Any]:
@@ -330,7 +329,7 @@ async def test_a_log_that_cannot_be_followed_says_why(tmp_path: Path, monkeypatc
 
 
 async def test_a_task_that_is_not_here_is_noted(tmp_path: Path) -> None:
-    serve = NodeAgentService(lambda task_id: None, lambda task_id: tmp_path / task_id, ManualClock(NOW))
+    serve = NodeAgentService(FakeHost(tmp_path).engine())
     (record,) = await collected(serve.TaskLogs(node.TaskLogsRequest(task_ids=["t9"], tail=-1), None))
     assert record.task_id == "t9" and "no log" in record.notice
 

@@ -1,4 +1,4 @@
-"""An engine on a host of memory. `host.engine()` is a new process on the same host."""
+"""Standalone containers on an in-memory host. `host.agent()` is a new process on the same host."""
 
 from __future__ import annotations
 
@@ -12,14 +12,16 @@ from swarm.errors import NotFound
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
-from agent.containers.events import Feed
-from agent.engine.parts import Parts
-from agent.host.layout import Directories
+from agent.containers.backends import Backends
+from agent.containers.engine import Engine
+from agent.containers.events import EventFeed
+from agent.host.layout import Directories, Owner
 from agent.images.interface import ImageDetails
 from agent.network.bridge.networks import LocalAttachment
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings, ContainerState, Streams
-from agent.standalone.containers import Engine
+from agent.services.containers import NodeContainersService
+from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
 from agent.volumes.store import VolumeStore
 from tests.unit.agent.fakes import FakeImages, FakeRuntime
@@ -62,7 +64,7 @@ class Images(FakeImages):
             raise NotFound("No such image: missing")
         return replace(await super().inspect(reference), config=self.config)
 
-    async def mount(self, container_id: str, image: object = None, *, brief: bool = False) -> Path:
+    async def mount(self, container_id: str, image: object = None, **_: object) -> Path:
         self.rootfs.add(container_id)
         return Path("/nonexistent") / container_id
 
@@ -122,36 +124,42 @@ class Host:
         self.clock = ManualClock()
         self.rng = random.Random(7)
         self.pauses: list[float] = []
-        self.engines: list[Engine] = []
+        self.agents: list[StandaloneContainers] = []
 
     async def sleep(self, seconds: float) -> None:
         self.pauses.append(seconds)
         self.clock.advance(seconds)
         await asyncio.sleep(0)
 
-    def parts(self) -> Parts:
-        return Parts(
+    def backends(self) -> Backends:
+        return Backends(
             runtime=self.runtime,  # type: ignore[arg-type]
             images=self.images,  # type: ignore[arg-type]
-            networks=self.networks,  # type: ignore[arg-type]
             volumes=VolumeStore(self.directories),
-            records=Records(self.directories),
+            networks={Owner.STANDALONE: self.networks},
             directories=self.directories,
-            feed=Feed(self.clock),
+            events=EventFeed(self.clock),
             clock=self.clock,
             rng=self.rng,
             sleep=self.sleep,
         )
 
-    async def engine(self) -> Engine:
-        engine = Engine(self.parts())
-        self.engines.append(engine)
-        await engine.start()
-        return engine
+    async def agent(self) -> StandaloneContainers:
+        """`engine` and `service` then belong to this process."""
+        self.engine = Engine(self.backends())
+        agent = StandaloneContainers(self.engine, self.networks, Records(self.directories), self.rng)  # type: ignore[arg-type]
+        self.service = NodeContainersService(self.engine, agent)
+        self.agents.append(agent)
+        await agent.start()
+        return agent
 
     async def close(self) -> None:
-        for engine in self.engines:
-            await engine.close()
+        for agent in self.agents:
+            await agent.close()
+
+
+def records(agent: StandaloneContainers) -> dict[str, containers.LocalContainer]:
+    return {controller.id: controller.record for controller in agent.controllers()}
 
 
 def request(name: str = "", image: str = "web", **spec: object) -> containers.CreateContainerRequest:

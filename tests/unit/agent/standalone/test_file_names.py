@@ -8,7 +8,6 @@ from swarm.errors import NotFound, to_status
 from swarm.v1.containers_pb2 import ContainerRequest
 
 from agent.images.changes import Change, ChangeKind
-from agent.services.containers import NodeContainersService
 from tests.unit.agent.standalone.support import Host, Images, request
 from tests.unit.agent.standalone.test_containers import host
 
@@ -22,9 +21,9 @@ async def test_changed_files_are_listed(host: Host) -> None:
             return [Change(LATIN_1, ChangeKind.ADDED), Change("/café", ChangeKind.ADDED)]
 
     host.images = Changed()
-    engine = await host.engine()
-    await engine.create(request("web"))
-    answer = await NodeContainersService(engine, lambda _: None).Changes(ContainerRequest(reference="web"), None)
+    agent = await host.agent()
+    await agent.create(request("web"))
+    answer = await host.service.Changes(ContainerRequest(reference="web"), None)
     assert [change.path for change in answer.changes] == ["/caf\\xe9", "/café"]
 
 

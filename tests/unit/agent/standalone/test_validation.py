@@ -15,7 +15,7 @@ from swarm.v1.types_pb2 import VolumeSpec
 
 from agent.standalone import changes
 from agent.standalone.validation import check_known_sysctls
-from tests.unit.agent.standalone.support import Host, request, volume
+from tests.unit.agent.standalone.support import Host, records, request, volume
 from tests.unit.agent.standalone.test_containers import host
 
 __all__ = ["host"]
@@ -52,27 +52,31 @@ def box(**settings: Any) -> dict[str, Any]:
     ],
 )
 async def test_bad_settings_are_refused_at_the_creation(host: Host, spec: dict[str, Any], sentence: str) -> None:
-    engine, wanted = await host.engine(), request("web", **spec)
+    agent, wanted = await host.agent(), request("web", **spec)
     wanted.spec.task.container.mounts.append(volume("/data", "data"))
     with pytest.raises(InvalidArgument, match=sentence):
-        await engine.create(wanted)
-    assert (engine.records, host.images.rootfs, await engine.parts.volumes.listed(sizes=False)) == ({}, set(), [])
-    await engine.create(request("web"))
+        await agent.create(wanted)
+    assert (records(agent), host.images.rootfs, await host.engine.backends.volumes.listed(sizes=False)) == (
+        {},
+        set(),
+        [],
+    )
+    await agent.create(request("web"))
 
 
 async def test_what_may_work_at_the_start_is_accepted(host: Host) -> None:
-    engine = await host.engine()
-    await engine.create(request("other"))
+    agent = await host.agent()
+    await agent.create(request("other"))
     sysctls = {"net.ipv4.conf.eth7.rp_filter": "1", "net.ipv4.ip_local_port_range": "2000 3000"}
     access = {"ipc_mode": "container:other", "device_requests": [{"count": 2}], "security_options": ["apparmor=own"]}
-    await engine.create(request("web", host=access, **box(init=True, capabilities_add=["ALL"], sysctls=sysctls)))
+    await agent.create(request("web", host=access, **box(init=True, capabilities_add=["ALL"], sysctls=sysctls)))
 
 
 async def test_a_stopped_container_gets_no_limit_with_which_it_cannot_start(host: Host) -> None:
-    engine = await host.engine()
-    await engine.create(request("web"))
+    agent = await host.agent()
+    await agent.create(request("web"))
     with pytest.raises(InvalidArgument, match="at least 6 MiB"):
-        await changes.update(engine.find("web"), request(task={"limits": {"memory_bytes": 5 << 20}}).spec, engine.parts)
+        await changes.update(agent.find("web"), request(task={"limits": {"memory_bytes": 5 << 20}}).spec)
 
 
 @pytest.mark.parametrize(("present", "value"), [("8080", "1-5,7"), ("8080", ""), ("1", "0x7"), ("cubic", "bbr")])
@@ -96,10 +100,10 @@ def test_sysctls_take_more_than_plain_numbers(tmp_path: Path, present: str, valu
     ],
 )
 async def test_a_commit_with_a_value_of_the_wrong_type_is_refused(host: Host, config: dict[str, Any]) -> None:
-    engine = await host.engine()
-    await engine.create(request("web"))
+    agent = await host.agent()
+    await agent.create(request("web"))
     with pytest.raises(InvalidArgument, match="in the image's configuration must be"):
-        await changes.commit(engine.find("web"), CommitRequest(config=json.dumps(config)), engine.parts)
+        await changes.commit(agent.find("web"), CommitRequest(config=json.dumps(config)))
 
 
 async def test_a_generated_name_is_not_that_of_a_container_that_is_being_created(host: Host) -> None:
@@ -108,22 +112,22 @@ async def test_a_generated_name_is_not_that_of_a_container_that_is_being_created
             return words[0]
 
     host.rng = SameWords(7)
-    engine = await host.engine()
-    await asyncio.gather(*(engine.create(request()) for _ in range(5)))
-    assert len({record.name for record in engine.records.values()}) == 5
+    agent = await host.agent()
+    await asyncio.gather(*(agent.create(request()) for _ in range(5)))
+    assert len({record.name for record in records(agent).values()}) == 5
 
 
 async def test_a_container_keeps_its_mac_address_when_it_is_connected_again(host: Host) -> None:
-    engine, mac = await host.engine(), "02:42:ac:11:65:43"
+    agent, mac = await host.agent(), "02:42:ac:11:65:43"
     document = json.dumps({"MacAddress": mac, "HostConfig": {"NetworkMode": "shop"}})
-    await engine.create(request("web", network_mode="shop", document=document))
-    life = engine.find("web")
-    await changes.disconnect(life, "shop", engine.parts)
+    await agent.create(request("web", network_mode="shop", document=document))
+    controller = agent.find("web")
+    await changes.disconnect(controller, "shop")
     for network in ("shop", "bridge"):
-        await changes.connect(life, LocalEndpointSpec(network=network), engine.parts)
-    assert [endpoint.mac for endpoint in life.record.spec.endpoints] == [mac, ""]
+        await changes.connect(controller, LocalEndpointSpec(network=network))
+    assert [endpoint.mac for endpoint in controller.record.spec.endpoints] == [mac, ""]
 
 
 async def test_an_unknown_volume_driver_is_not_found(host: Host) -> None:
     with pytest.raises(NotFound, match="volume driver 'other'"):
-        await (await host.engine()).create_volume(VolumeSpec(name="data", driver="other"))
+        await (await host.agent()).create_volume(VolumeSpec(name="data", driver="other"))

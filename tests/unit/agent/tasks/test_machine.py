@@ -171,11 +171,11 @@ def test_errors_are_cut_to_what_a_status_may_hold() -> None:
         (READY, READY, e.Found.CREATED, False, ["READY"]),
         (READY, RUNNING, e.Found.NOTHING, False, ["READY", "Prepare"]),
         # It never ran: the host restarted. It was reported RUNNING and then FAILED with exit code 137.
-        (types.TASK_STATE_PREPARING, RUNNING, e.Found.ENDED, False, ["PREPARING", "Prepare"]),
-        (READY, READY, e.Found.ENDED, False, ["READY", "Prepare"]),
-        (types.TASK_STATE_PREPARING, SHUTDOWN, e.Found.ENDED, False, ["CleanUp"]),
-        (types.TASK_STATE_STARTING, RUNNING, e.Found.ENDED, False, ["RUNNING", "WatchExit"]),
-        (RUNNING, RUNNING, e.Found.ENDED, False, ["WatchExit"]),
+        (types.TASK_STATE_PREPARING, RUNNING, e.Found.EXITED, False, ["PREPARING", "Prepare"]),
+        (READY, READY, e.Found.EXITED, False, ["READY", "Prepare"]),
+        (types.TASK_STATE_PREPARING, SHUTDOWN, e.Found.EXITED, False, ["CleanUp"]),
+        (types.TASK_STATE_STARTING, RUNNING, e.Found.EXITED, False, ["RUNNING", "WatchExit"]),
+        (RUNNING, RUNNING, e.Found.EXITED, False, ["WatchExit"]),
         # It runs although the record could not be written.
         (READY, RUNNING, e.Found.RUNNING, False, ["RUNNING", "WatchExit"]),
         (types.TASK_STATE_PREPARING, SHUTDOWN, e.Found.NOTHING, False, ["CleanUp"]),
@@ -195,7 +195,7 @@ def test_recovery(
 
 @pytest.mark.parametrize("exit_code", [0, 137, 143])
 def test_a_task_that_ended_with_its_host_has_neither_failed_nor_finished(exit_code: int) -> None:
-    recovered, exited = e.Recovered(RUNNING, RUNNING, e.Found.ENDED, False), e.Exited(exit_code, before_boot=True)
+    recovered, exited = e.Recovered(RUNNING, RUNNING, e.Found.EXITED, False), e.Exited(exit_code, before_boot=True)
     assert kinds(play(TaskMachine(), recovered, exited, e.CleanedUp())) == ["SHUTDOWN", "ReleaseRootfs"]
 
 

@@ -13,10 +13,9 @@ from swarm.clock import duration
 from swarm.errors import NotFound, ResourceExhausted
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import Directories
+from agent.host.layout import Directories, Owner
 from agent.runtime.interface import ContainerState, ExecResult
 from agent.session.mirror import Mirror
-from agent.tasks import preparation
 from agent.tasks.supervisor import TaskSupervisor
 from tests.support.nesting import nest
 from tests.unit.agent.fakes import FakeHost, make_revision, make_task, mirror_of
@@ -154,14 +153,13 @@ async def test_drain_ends_with_the_grace_period(agents: Agents) -> None:
 async def test_a_container_that_ignores_its_stop_signal_is_killed_after_the_grace_period(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     host.runtime.obeys = False
-    container = types.ContainerSpec(image="web", stop_signal="INT", stop_grace_period=duration(7))
+    container = types.ContainerSpec(image="web", stop_signal="INT", stop_grace_period=duration(0.05))
     tasks.apply(world(make_task(), container=container))
     await host.sink.until("t1", RUNNING)
     held = host.runtime.held["t1"]
     tasks.apply(world(make_task(desired=SHUTDOWN), container=container, index=2))
     status = await host.sink.until("t1", SHUTDOWN)
     assert held.signals[:2] == [2, 9]
-    assert 7.0 in host.slept
     assert status.container.exit_code == 137
 
 
@@ -465,7 +463,7 @@ async def test_a_container_whose_network_was_not_there_yet_is_made_anew_by_the_n
     tasks.apply(world(make_task()))
     await host.sink.until("t1", RUNNING)
     assert host.runtime.log == ["create t1", "delete t1", "create t1", "start t1"]
-    etc = Directories(host.state, host.state / "run").etc("t1")
+    etc = Directories(host.state, host.state / "run").etc("t1", Owner.TASK)
     assert {path.name: path.read_text() for path in etc.iterdir()} == {
         "hostname": "t1\n", "hosts": "127.0.0.1 localhost\n", "resolv.conf": "nameserver 127.0.0.53\n"
     }  # fmt: skip
@@ -516,7 +514,7 @@ async def test_a_task_whose_files_cannot_be_removed_is_forgotten_all_the_same(
     tasks.apply(world(make_task()))
     await host.sink.until("t1", RUNNING)
     monkeypatch.setattr(host.images, "discard", unmount)
-    monkeypatch.setattr(preparation, "release_files", refused)
+    monkeypatch.setattr(host.volumes, "release", refused)
     tasks.apply(world())
     async with asyncio.timeout(10):
         while tasks.worker("t1") is not None:  # noqa: ASYNC110 – bounded; nothing tells

@@ -12,7 +12,6 @@ from swarm.errors import InUse, NotFound, ResourceExhausted
 from swarm.host.process import Completed, run
 from swarm.v1 import types_pb2 as types
 
-from agent.containers import host_files as places
 from agent.host.layout import Directories
 from agent.images.interface import Image
 from agent.runtime.interface import BindMount
@@ -256,21 +255,18 @@ def bound(source: str) -> types.ContainerSpec:
 
 
 @pytest.fixture
-def lose(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[Path], None]]:
+def lose(host: FakeHost, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[Path], None]]:
     """Loses the file server of a path: whoever looks at it hangs, here until the test is over."""
     found, exists, back = set[Path](), Path.exists, threading.Event()
     monkeypatch.setattr(Path, "exists", lambda path: back.wait(30) if path in found else exists(path))
 
-    def lose(path: Path) -> None:
-        found.add(path)
-        monkeypatch.setattr(places, "LOOK_TIMEOUT", 0.1)  # not before: a busy host takes longer for what is there
-
-    yield lose
+    host.mount_timeout = 1.0
+    yield found.add
     back.set()
 
 
 async def test_a_bind_mount_whose_file_server_is_gone_holds_nobody_up(
-    host: FakeHost, tasks: TaskSupervisor, lose: Callable[[Path], None]
+    lose: Callable[[Path], None], host: FakeHost, tasks: TaskSupervisor
 ) -> None:
     """One service with a bind mount of an NFS directory, and its server gone: swarmd hung, the node was down, and so was the
     next one that the task was placed on."""
@@ -278,11 +274,11 @@ async def test_a_bind_mount_whose_file_server_is_gone_holds_nobody_up(
     tasks.apply(mirror_of(make_revision(bound("/nfs/data")), make_task("t1")))
     async with asyncio.timeout(20):
         status = await host.sink.until("t1", types.TASK_STATE_REJECTED)
-    assert "the bind mount /nfs/data could not be looked at within 0.1 s" in status.error
+    assert "the bind mount /nfs/data could not be checked within 1 s" in status.error
 
 
 async def test_a_mounted_volume_whose_file_server_is_gone_holds_nobody_up(
-    host: FakeHost, tasks: TaskSupervisor, lose: Callable[[Path], None]
+    lose: Callable[[Path], None], host: FakeHost, tasks: TaskSupervisor
 ) -> None:
     tasks.apply(mirror_of(with_volume(), make_task("t1")))
     await host.sink.until("t1", RUNNING)
@@ -290,7 +286,7 @@ async def test_a_mounted_volume_whose_file_server_is_gone_holds_nobody_up(
     tasks.apply(mirror_of(with_volume(), make_task("t1"), make_task("t2"), index=2))
     async with asyncio.timeout(20):
         status = await host.sink.until("t2", types.TASK_STATE_REJECTED)
-    assert "the volume data could not be looked at within 0.1 s" in status.error
+    assert "the volume data could not be checked within 1 s" in status.error
 
 
 async def test_a_volume_that_cannot_be_unmounted_holds_nobody_up(

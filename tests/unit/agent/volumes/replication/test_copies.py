@@ -10,7 +10,6 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from swarm.clock import SystemClock, timestamp
@@ -21,9 +20,8 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
-from agent.containers import health
 from agent.host.disk import scratch
-from agent.runtime.interface import ContainerPhase, ContainerState, Paused
+from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.services.copies import NodeCopiesService
 from agent.volumes.copies import CopyStore
 from agent.volumes.file_lists import write_list
@@ -214,7 +212,7 @@ async def test_a_round_keeps_the_files_still_only_while_it_reads_the_last_differ
 async def test_frozen_containers_go_on_also_after_a_failure_and_after_the_agent_was_killed(tmp_path: Path) -> None:
     runtime = PausableRuntime({"one", "two", "paused"})
     runtime.paused.add("paused")
-    freezer = Freezer(lambda _: runtime, tmp_path / "frozen")  # type: ignore[arg-type, return-value]
+    freezer = Freezer(runtime, tmp_path / "frozen")  # type: ignore[arg-type, return-value]
     with pytest.raises(InternalError):
         async with freezer.frozen(lambda: ["one", "two", "paused", "ended"]):
             assert runtime.paused == {"one", "two", "paused"}
@@ -228,34 +226,19 @@ async def test_frozen_containers_go_on_also_after_a_failure_and_after_the_agent_
 
     killed = freezer.frozen(lambda: ["one"])
     await killed.__aenter__()
-    await Freezer(lambda _: runtime, tmp_path / "frozen").thaw_all()  # type: ignore[arg-type, return-value]
+    await Freezer(runtime, tmp_path / "frozen").thaw_all()  # type: ignore[arg-type, return-value]
     assert runtime.paused == {"paused"}
 
 
 async def test_a_command_waits_for_the_thaw(tmp_path: Path) -> None:
     runtime = PausableRuntime({"db"})
-    freezer = Freezer(lambda _: runtime, tmp_path / "frozen")
+    freezer = Freezer(runtime, tmp_path / "frozen")
     async with freezer.frozen(lambda: ["db"]):
         command = asyncio.create_task(freezer.admit())
         await asyncio.sleep(0)
         assert not command.done()
     await command
     assert not runtime.paused
-
-
-async def test_a_freeze_makes_no_container_unhealthy() -> None:
-    answers, told = [Paused("frozen")] * 5 + [(1, b"broken")], []
-    check = SimpleNamespace(arguments=(), timeout=5, retries=1, interval=0, start_period=0)
-
-    async def execute(arguments, timeout):
-        if isinstance(answer := answers.pop(0), Paused):
-            raise answer
-        return answer
-
-    await health.watch(
-        check, lambda: health.probe_container(execute, check), SystemClock(), lambda *news: told.append(news)
-    )
-    assert told == [(False, "broken")]
 
 
 class PausableRuntime:

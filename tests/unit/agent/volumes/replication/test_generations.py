@@ -11,7 +11,7 @@ from swarm.clock import ManualClock, duration, timestamp
 from swarm.errors import Conflict, FailedPrecondition, InUse
 from swarm.v1 import types_pb2 as types
 
-from agent.host.layout import Directories
+from agent.host.layout import Directories, Owner
 from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import note_successor, protect_copy, take_up
 from agent.volumes.replication.primary import NEVER, Progress, differs, is_last_copy
@@ -32,7 +32,10 @@ def volume(generation: int, **home: object) -> types.Volume:
 
 class Node:
     def __init__(self, directory: Path) -> None:
-        self.store = VolumeStore(Directories(directory / "state", directory / "run"))
+        directories = Directories(directory / "state", directory / "run")
+        for container_id in (STANDALONE, OTHER):
+            directories.container(container_id, Owner.STANDALONE).mkdir(parents=True, exist_ok=True)
+        self.store = VolumeStore(directories)
         self.place = self.store.path("data")
 
     def write(self, content: str) -> None:

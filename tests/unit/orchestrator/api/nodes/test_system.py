@@ -17,7 +17,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.system_pb2_grpc import add_NodeSystemServicer_to_server
 
-from agent.host.layout import Directories
+from agent.host.layout import Directories, Owner
 from agent.node import checks
 from agent.services import system as services
 from orchestrator.api.nodes.diagnosis import GROUP, partners, tunnel_findings
@@ -37,7 +37,8 @@ class Node:
         self.directories = Directories(state, state / "run")
 
     async def start(self, socket: Path) -> None:
-        self._tasks = self.host.supervisor()
+        self.engine = self.host.engine()
+        self._tasks = self.host.supervisor(self.engine)
         await self._tasks.prepare_recovery()
         running, ended = make_task("t1"), make_task("t2")
         ended.slot = 2
@@ -45,9 +46,9 @@ class Node:
         self._tasks.apply(mirror_of(revision, running, ended))
         for id_ in ("t1", "t2"):
             await self.host.sink.until(id_, types.TASK_STATE_RUNNING)
-            self.directories.log(id_).parent.mkdir(parents=True, exist_ok=True)
-            self.directories.log(id_).write_text("x" * 5000)
-            os.utime(self.directories.log(id_), (1.0, 1.0))
+            self.directories.log(id_, Owner.TASK).parent.mkdir(parents=True, exist_ok=True)
+            self.directories.log(id_, Owner.TASK).write_text("x" * 5000)
+            os.utime(self.directories.log(id_, Owner.TASK), (1.0, 1.0))
         ended.desired_state = SHUTDOWN
         self._tasks.apply(mirror_of(revision, running, ended, index=2))
         await self.host.sink.until("t2", SHUTDOWN)
@@ -62,7 +63,7 @@ class Node:
             problem="",
             look_at_host=lambda: [types.HostProblem(kind="disk-full", problem="has a full disk", advice="free some")],
         )
-        serving = services.SystemService(self.host.images, self.directories, lambda: member)
+        serving = services.SystemService(self.engine, lambda: member)
         self._server = RpcServer()
         add_NodeSystemServicer_to_server(serving, self._server.server)
         self._server.listen_unix(socket)
@@ -73,7 +74,7 @@ class Node:
         await self._tasks.close()
 
     def logs(self) -> set[str]:
-        return {id_ for id_ in ("t1", "t2") if self.directories.log(id_).exists()}
+        return {id_ for id_ in ("t1", "t2") if self.directories.log(id_, Owner.TASK).exists()}
 
 
 Run = Callable[..., tuple[int, str, str]]

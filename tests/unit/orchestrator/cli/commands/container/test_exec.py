@@ -42,7 +42,7 @@ from orchestrator.cli.terminal import raw
 from orchestrator.client.detach_keys import DetachKeys, keys
 from orchestrator.client.target import Target
 from orchestrator.store import Create
-from tests.unit.agent.fakes import FakeRuntime
+from tests.unit.agent.fakes import FakeHost, FakeRuntime
 from tests.unit.orchestrator.api.support import Api, web
 
 SWARMCTL = Path(sys.executable).parent / "swarmctl"
@@ -86,7 +86,7 @@ class Cluster:
     async def start_agent(self) -> None:
         self._agent = RpcServer()
         add_NodeInsideServicer_to_server(
-            NodeInsideService(FakeRuntime(), Sessions(self._run, lambda _: None), self._run), self._agent.server
+            NodeInsideService(FakeHost(self._run).engine(), Sessions(self._run, lambda _: None)), self._agent.server
         )
         self._agent.listen_unix(self.node)
         await self._agent.start()

@@ -1,0 +1,37 @@
+"""The parts of the node that containers use."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Protocol
+
+from swarm.clock import Clock
+
+from agent.containers.events import EventFeed
+from agent.host.layout import Directories, Owner
+from agent.images.interface import ImageStore
+from agent.runtime.interface import Runtime
+from agent.volumes.store import VolumeStore
+
+
+class Networks(Protocol):
+    async def detach(self, container_id: str, /) -> None:
+        """Removes the container's namespace and frees its addresses and ports. Does nothing if they are gone."""
+        ...
+
+
+@dataclass(frozen=True)
+class Backends:
+    runtime: Runtime
+    images: ImageStore
+    volumes: VolumeStore
+    networks: Mapping[Owner, Networks]  # managers allocate the addresses of tasks, and this node the others
+    directories: Directories
+    events: EventFeed
+    clock: Clock
+    rng: random.Random
+    sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
+    mount_timeout: float = 10.0  # seconds to check whether the source of a mount exists

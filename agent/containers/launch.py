@@ -1,0 +1,171 @@
+"""The start sequence: the ordered steps that create a container, up to a first process that waits for the start.
+
+`STEPS` is the whole sequence. Tasks and standalone containers differ only in where their image, network, volume specs
+and secrets come from; each owner answers that in a subclass of `Launch`.
+
+The network is connected in the background, and the container is created in a namespace that is still empty. This saves
+time, because creating the container is the slowest step. After a failure the pieces stay until `Container.clean_up`
+removes them, just as after a crash.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, ClassVar
+
+from swarm.errors import first_error
+from swarm.v1 import types_pb2 as types
+
+from agent.containers import host_files, settings
+from agent.containers.backends import Backends
+from agent.exec.files import FileView
+from agent.host.layout import Owner
+from agent.images.interface import Image
+from agent.network.interface import ContainerNetwork
+from agent.runtime.devices import find_devices
+from agent.runtime.interface import ContainerSettings
+from agent.volumes.subpaths import pinned_subpaths
+
+
+class Launch(ABC):
+    """One attempt to create a container. The steps store their results here."""
+
+    owner: ClassVar[Owner]
+    missing_source: ClassVar[str] = "create it there"  # advice for a mount whose source does not exist
+    missing_device: ClassVar[str] = "check its path"  # the same for a device
+
+    image: Image
+    settings: ContainerSettings
+    background: asyncio.TaskGroup
+    connecting: asyncio.Task[ContainerNetwork | None]
+
+    def __init__(self, container_id: str, spec: types.TaskSpec, backends: Backends) -> None:
+        self.id, self.spec, self.backends = container_id, spec, backends
+        directories = backends.directories
+        self.paths = settings.HostPaths(
+            volumes=directories.volumes,
+            etc=directories.etc(container_id, self.owner),
+            log=directories.log(container_id, self.owner),
+            files=directories.files / container_id,
+        )
+        self.slot: AbstractAsyncContextManager[Any] = nullcontext()  # limits how many CPU-heavy steps run at once
+        self.is_brief = False  # see `ImageStore.mount`
+        self.will_start = False
+        self.notices: tuple[str, ...] = ()  # what the host cannot give the container
+
+    async def run(self) -> None:
+        """Raises SwarmError with a message for the user."""
+        self.will_start = True
+        try:
+            async with asyncio.TaskGroup() as self.background:
+                for step in STEPS:
+                    await step(self)
+        except BaseExceptionGroup as errors:
+            raise first_error(errors) from errors
+
+    async def provide_files(self) -> FileView:
+        """Runs only the steps that provide the container's files, and returns where they are. Raises SwarmError."""
+        for step in FILE_STEPS:
+            await step(self)
+        return FileView(self.paths.rootfs, self.settings.mounts, self.paths.volumes, self.settings.read_only)
+
+    async def settings_for(self, image: Image) -> ContainerSettings:
+        """Changes nothing on the host. Raises InvalidArgument if the spec and the image are not valid together."""
+        devices = await asyncio.to_thread(find_devices, self.spec.container.devices, self.missing_device)
+        return self.completed(settings.container_settings(self.id, self.spec, image.config, self.paths, devices))
+
+    # ------------------------------------------------------------------------------------------ what the owner provides
+
+    @abstractmethod
+    def hold_image(self) -> AbstractAsyncContextManager[Image]:
+        """The image. It is not pruned during the block."""
+
+    @abstractmethod
+    async def namespace(self) -> Path | None:
+        """The network namespace, which may still be empty. None for the host's."""
+
+    @abstractmethod
+    async def connect(self) -> ContainerNetwork | None:
+        """Connects the namespace to its networks. None if the container uses the /etc files of another one."""
+
+    @abstractmethod
+    def completed(self, common: ContainerSettings) -> ContainerSettings:
+        """Adds the settings that only this owner's containers have."""
+
+    async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
+        """`content` fills the volume if it is new."""
+        await self.backends.volumes.provide(self.id, spec, content, writes=self.will_start and not volume.read_only)
+
+    async def write_secrets(self) -> None:  # noqa: B027 – only tasks have any
+        """Writes secrets and configs to `paths.files`."""
+
+
+# ----------------------------------------------------------------------------------------------------------- the steps
+
+
+async def delete_previous_run(launch: Launch) -> None:
+    """An earlier agent process may have left one."""
+    if await launch.backends.runtime.state(launch.id) is not None:
+        await launch.backends.runtime.delete(launch.id)
+
+
+async def begin_network(launch: Launch) -> None:
+    namespace = await launch.namespace()
+    launch.paths = replace(launch.paths, network_namespace=namespace)
+    launch.connecting = launch.background.create_task(launch.connect())
+
+
+async def mount_rootfs(launch: Launch) -> None:
+    async with launch.hold_image() as launch.image, launch.slot:
+        rootfs = await launch.backends.images.mount(launch.id, launch.image, owner=launch.owner, brief=launch.is_brief)
+    launch.paths = replace(launch.paths, rootfs=rootfs)
+
+
+async def resolve_settings(launch: Launch) -> None:
+    launch.settings = await launch.settings_for(launch.image)
+
+
+async def provide_mounts(launch: Launch) -> None:
+    """Refuses mounts whose source is missing or does not respond. This may take minutes, so it holds no slot."""
+    container, advice, timeout = launch.spec.container, launch.missing_source, launch.backends.mount_timeout
+    for mount in container.mounts:
+        if mount.type in (types.MOUNT_TYPE_BIND, types.MOUNT_TYPE_UNSPECIFIED):
+            source = Path(mount.source)
+            if mount.create_source:
+                await asyncio.to_thread(host_files.create_source, source)
+            await host_files.check_source(f"the bind mount {mount.source}", source, advice, timeout)
+    for volume in settings.volumes_of(launch.id, container, launch.image.config):
+        spec = types.VolumeSpec()
+        spec.CopyFrom(volume.options.spec)
+        spec.name = volume.name
+        content = None if volume.options.no_copy else host_files.within(launch.paths.rootfs, volume.target)
+        await launch.provide_volume(volume, spec, content)
+        source = launch.paths.volumes / volume.name
+        await host_files.check_source(f"the volume {volume.name}", source, advice, timeout)
+
+
+async def provide_etc_and_secrets(launch: Launch) -> None:
+    await launch.write_secrets()
+    await asyncio.to_thread(host_files.reserve_etc, launch.paths.etc)
+
+
+async def create_process(launch: Launch) -> None:
+    wanted, backends = launch.settings, launch.backends
+    async with launch.slot:
+        with pinned_subpaths(wanted.mounts, launch.paths.volumes, backends.volumes.subpaths(launch.id)) as mounts:
+            launch.notices = await backends.runtime.create(replace(wanted, mounts=mounts))
+
+
+async def finish_network(launch: Launch) -> None:
+    if (network := await launch.connecting) is not None:
+        await asyncio.to_thread(host_files.write_etc, launch.paths.etc, launch.settings.hostname, network)
+
+
+Step = Callable[[Launch], Awaitable[None]]
+FILE_STEPS: tuple[Step, ...] = (mount_rootfs, resolve_settings, provide_mounts, provide_etc_and_secrets)
+STEPS: tuple[Step, ...] = (delete_previous_run, begin_network, *FILE_STEPS, create_process, finish_network)

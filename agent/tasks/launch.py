@@ -1,0 +1,151 @@
+"""What a task adds to the engine's start sequence: its image pull, the swarm's networks, declared volumes and secrets."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from swarm.errors import InUse, SwarmError
+from swarm.names import HOST_GATEWAY, STACK_LABEL
+from swarm.specs import devices
+from swarm.specs.networks import partner_of
+from swarm.specs.ports import port_key
+from swarm.specs.templates import expand_container, has_placeholders, values_of
+from swarm.specs.volumes import binds
+from swarm.v1 import types_pb2 as types
+
+from agent.containers import settings
+from agent.containers.launch import Launch
+from agent.host.layout import Owner
+from agent.images.interface import Image
+from agent.network.dns.host_files import on_host
+from agent.network.interface import ContainerNetwork
+from agent.runtime.interface import ContainerSettings
+from agent.tasks import files, sidecars
+from agent.tasks.host import TaskHost
+from agent.volumes.replication.generations import take_up
+
+NETWORK_TIMEOUT = 20.0  # seconds to wait for the node's networks
+OBJECT_TIMEOUT = 20.0  # seconds to wait for an object from the managers
+
+
+class TaskLaunch(Launch):
+    """`progress` gets the current step and what delays it ("" for nothing). `find_partner` is for sidecars."""
+
+    owner = Owner.TASK
+    missing_source = "create it there or constrain the placement"
+    missing_device = "constrain the service to nodes that have it"
+
+    def __init__(
+        self,
+        task: types.Task,
+        service: types.ServiceSpec,
+        host: TaskHost,
+        progress: Callable[[str, str], None],
+        find_partner: Callable[[str], sidecars.Partner | None],
+    ) -> None:
+        self._service = _filled_in(task, service, host)
+        super().__init__(task.id, self._service.task, host.backends)
+        self._task, self._host, self._progress, self._find_partner = task, host, progress, find_partner
+        self._partner: sidecars.Partner | None = None
+        self.slot = host.starts
+
+    @asynccontextmanager
+    async def hold_image(self) -> AsyncIterator[Image]:
+        container, images = self.spec.container, self.backends.images
+
+        async def credentials() -> Iterable[types.LoginSpec]:
+            found = await self._host.objects.find(types.ServiceLogins, self._task.service_id, OBJECT_TIMEOUT)
+            return found.logins if found is not None else ()
+
+        message = f"preparing image {container.image}"
+        self._progress(message, "")
+        async with images.holding():
+            try:
+                image = await images.ensure(
+                    container.image, container.image_digest, credentials, lambda delay: self._progress(message, delay)
+                )
+            except SwarmError:
+                self._host.counters.images["failed"] += 1
+                raise
+            self._host.counters.images["ok"] += 1
+            yield image
+
+    async def namespace(self) -> Path | None:
+        if settings.uses_host_network(self.spec):
+            return None
+        if name := partner_of(self.spec):
+            async with self.hold_image():  # first, because the partner may exit during a long pull
+                self._partner = await sidecars.join(self.id, name, self._find_partner, self.backends, self._progress)
+            return self._partner.namespace
+        return await self._host.data_plane.reserve(self.id)
+
+    async def connect(self) -> ContainerNetwork:
+        task, container, host = self._task, self.spec.container, self._host
+        if self._partner is not None:
+            return sidecars.network_of(self._partner, self.backends.directories)
+        hostname = settings.hostname_of(task.id, container)
+        extra_hosts = tuple(re.sub(rf"^{HOST_GATEWAY}\b", host.node().address, line) for line in container.hosts)
+        if settings.uses_host_network(self.spec):
+            return await asyncio.to_thread(on_host, hostname, extra_hosts, container.dns)
+        await host.networks.holds(frozenset(each.network_id for each in task.attachments), NETWORK_TIMEOUT)
+        if task.host_ports:
+            conflicts = await host.data_plane.port_conflicts({port_key(port) for port in task.host_ports})
+            for (protocol, number), process in conflicts.items():
+                raise InUse(f"port {number}/{protocol} of this node is used by {process}; publish another port")
+        return await host.data_plane.attach(
+            task.id,
+            tuple(task.attachments),
+            hostname=hostname,
+            stack=container.labels.get(STACK_LABEL, ""),
+            extra_hosts=extra_hosts,
+            dns=container.dns if container.HasField("dns") else None,
+            sysctls=dict(container.sysctls) or None,
+        )
+
+    def completed(self, common: ContainerSettings) -> ContainerSettings:
+        task = self._task
+        labels = {
+            "swarm.task": task.id,
+            "swarm.service": task.service_name,
+            "swarm.slot": str(task.slot),
+            "swarm.node": task.node_id,
+        }
+        environment = (*common.environment, *devices.environment(task.resources))
+        return replace(common, environment=environment, labels=common.labels | labels)
+
+    async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
+        """Also applies what the managers know: the declaration, and the current generation."""
+        objects, volumes = self._host.objects, self.backends.volumes
+        if volume.declared:
+            spec.CopyFrom((await objects.get(types.Volume, volume.declared, OBJECT_TIMEOUT)).spec)
+            spec.name = volume.name
+        if (known := objects.volume_named(volume.name)) is not None:  # it may have been declared after the service
+            await take_up(volumes, known, self._task.node_id, self.backends.clock)
+        if not binds(volume.options.spec):  # the mount may say that a declared volume is a cache
+            volumes.expected.discard(volume.name)
+        await super().provide_volume(volume, spec, content)
+        if terms := [each.version.term for each in self._task.supersedes if each.name == volume.name]:
+            await asyncio.to_thread(volumes.history.supersede, volume.name, terms)
+            volumes.changed()
+
+    async def write_secrets(self) -> None:
+        values = values_of(self._task, self._service, self._host.node())
+        await files.provide(self.paths.files, self.spec.container, values, self._host.objects)
+
+
+def _filled_in(task: types.Task, spec: types.ServiceSpec, host: TaskHost) -> types.ServiceSpec:
+    """The spec with its placeholders filled in for this task. With the host's network, it also gets the host's name."""
+    needs_name = settings.uses_host_network(spec.task) and not spec.task.container.hostname
+    if not has_placeholders(spec.task.container) and not needs_name:
+        return spec
+    filled = types.ServiceSpec()
+    filled.CopyFrom(spec)
+    filled.task.container.CopyFrom(expand_container(spec.task.container, values_of(task, spec, host.node())))
+    if needs_name:
+        filled.task.container.hostname = host.node().hostname
+    return filled
