@@ -232,15 +232,14 @@ def mounts_of(
     return tuple(sorted(mounts, key=lambda mount: mount.target.rstrip("/").count("/")))
 
 
-def mount_points(container_id: str, container: types.ContainerSpec, volumes: Path) -> Iterator[MountPoint]:
-    """The spec's mounts as `inspect` shows them. `volumes` is the directory of the node's volumes."""
-    for position, mount in enumerate(container.mounts):
+def mount_points(container: types.ContainerSpec, volumes: Path) -> Iterator[MountPoint]:
+    """The spec's mounts as `inspect` shows them. All volumes have names by now; `volumes` is their directory."""
+    for mount in container.mounts:
         is_volume = mount.type == types.MOUNT_TYPE_VOLUME
-        name = (mount.source or anonymous_volume(container_id, position)) if is_volume else ""
         yield MountPoint(
             type=mount.type or types.MOUNT_TYPE_BIND,
-            name=name,
-            source=str(volumes / name / mount.volume.subpath) if is_volume else mount.source,
+            name=mount.source if is_volume else "",
+            source=str(volumes / mount.source / mount.volume.subpath) if is_volume else mount.source,
             target=mount.target,
             read_only=mount.read_only,
             driver="local" if is_volume else "",

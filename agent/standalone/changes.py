@@ -18,7 +18,7 @@ from agent.containers.events import RUNNING
 from agent.containers.host_files import write_own_addresses
 from agent.network.bridge.allocation import check_mac
 from agent.network.bridge.networks import wanted_endpoints
-from agent.network.bridge.store import NONE
+from agent.network.bridge.store import DEFAULT, NONE
 from agent.standalone.controller import StandaloneController
 from agent.standalone.launch import SHARED
 from agent.standalone.validation import check_cpus, check_startable
@@ -193,7 +193,8 @@ def _save_networks(controller: StandaloneController, endpoints: list[containers.
 
 def _own_mac(spec: containers.LocalContainerSpec, network: Collection[str]) -> str:
     """The `MacAddress` of the request that created the container, if `network` (id and name) was its first network."""
-    if (spec.network_mode if spec.network_mode not in ("", "default") else "bridge") not in network:
+    request = json.loads(spec.document or "{}", object_hook=lambda keys: {key.lower(): keys[key] for key in keys})
+    mode = (request.get("hostconfig") or {}).get("networkmode") or "default"  # that of `spec` changes with a disconnect
+    if (DEFAULT if mode == "default" else mode) not in network:
         return ""
-    request = {key.lower(): value for key, value in json.loads(spec.document or "{}").items()}
     return str(request.get("macaddress") or "")

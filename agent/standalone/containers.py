@@ -229,7 +229,7 @@ class StandaloneContainers:
         launch = self._launch(record)
         made = await launch.settings_for(launch.image)
         check_startable(spec, made)
-        record.mounts.extend(settings.mount_points(record.id, container, launch.paths.volumes))
+        record.mounts.extend(settings.mount_points(container, launch.paths.volumes))
         record.command.extend(made.arguments)
         record.environment.extend(made.environment)
         record.directory, record.user, record.hostname = made.directory, made.user, made.hostname

@@ -3,7 +3,7 @@
 * `machine` decides, from the events and with the commands of `events`. It is pure.
 * `worker` carries out the commands for one task, and `supervisor` keeps one worker for each assigned task.
 * `launch`: what a task adds to the engine's start sequence, with `files` (secrets) and `sidecars`.
-* `records`: what a restarted agent must know. `view`: how clients see a task's container. `host`: the dependencies.
+* `records`: what a restarted agent must know. `host`: the dependencies.
 
 It reaches the runtime only through `agent.containers`, and does not import `agent.standalone`.
 """

@@ -21,6 +21,7 @@ from swarm.names import STACK_LABEL, task_name
 from swarm.rpc.retry import Backoff
 from swarm.specs.networks import partner_of
 from swarm.specs.templates import Values, values_of
+from swarm.task_containers import as_container
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
 
@@ -37,12 +38,12 @@ from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
 from agent.tasks.records import TaskRecord, next_status
-from agent.tasks.view import view_of
 
 log = logging.getLogger(__name__)
 
 WITHDRAWAL_TIMEOUT = 2.0  # seconds that a stop waits until all nodes have removed the task from DNS and virtual IPs
 DRAIN_POLLS = Backoff(first=0.05, maximum=0.5)
+_EXITED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_SHUTDOWN)
 _FOUND = {
     ContainerPhase.CREATED: Found.CREATED,
     ContainerPhase.RUNNING: Found.RUNNING,
@@ -128,7 +129,14 @@ class TaskWorker:
         return settings.grace_period((self.spec or types.ServiceSpec()).task.container)
 
     def _view(self) -> LocalContainer:
-        return view_of(self.task, self.spec, self.status, self._networks, self._backends.directories.volumes)
+        """The container is listed once it has started, and until the task is forgotten."""
+        task = types.Task()
+        task.CopyFrom(self.task)
+        task.status.CopyFrom(self.status)  # newer than what the managers know
+        view = as_container(task, self.spec or types.ServiceSpec(), self._networks)
+        if self.spec is None or not (self.status.container.pid or self.status.state in _EXITED):
+            view.ClearField("state")
+        return view
 
     def _placeholders(self) -> Values:
         return values_of(self.task, self.spec or types.ServiceSpec(), self._host.node())

@@ -31,6 +31,7 @@ def as_container(
         name=f"{task_name(task.service_name, task.slot, task.node_id)}.{task.id}",
         spec=containers.LocalContainerSpec(task=spec.task),
         created_at=task.meta.created_at,
+        image=box.image,
         image_id=image_id,
         image_config=image_config,
         state=containers.LOCAL_CONTAINER_STATE_CREATED,

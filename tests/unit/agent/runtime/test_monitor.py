@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
-from swarm.errors import CommandNotFound, FailedPrecondition, InternalError, ResourceExhausted, SwarmError
+from swarm.errors import CommandNotExecutable, CommandNotFound, FailedPrecondition, InternalError, ResourceExhausted, SwarmError
 
 from agent.runtime import monitor
 
@@ -31,7 +31,7 @@ from agent.runtime import monitor
             'time="2026" level=warning msg="odd"\n'
             'time="2026" level=error msg="runc create failed: unable to start container process: '
             'exec: \\"/x\\": permission denied',
-            FailedPrecondition,
+            CommandNotExecutable,
             'the command cannot be executed: exec: "/x": permission denied',
         ),
         (
@@ -48,7 +48,7 @@ from agent.runtime import monitor
         *(
             (
                 f"{message}: Operation not permitted",
-                FailedPrecondition,
+                CommandNotExecutable,
                 'the command cannot be executed: exec: "/x": permission denied',
             )
             for message in ("the path `/x` exists but it is not executable", "the path `/x` is not a regular file")
@@ -56,7 +56,7 @@ from agent.runtime import monitor
         ("open /x: no space left on device", ResourceExhausted, "the disk is full: open /x: no space left on device"),
         (
             'unable to start container process: exec: "/data": permission denied',
-            FailedPrecondition,
+            CommandNotExecutable,
             'the command cannot be executed: exec: "/data": permission denied',
         ),
         (

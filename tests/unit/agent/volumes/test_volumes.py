@@ -34,7 +34,7 @@ def host(tmp_path: Path) -> FakeHost:
     for name, content in FILES.items():
         (root / "data" / name).write_text(content)
 
-    async def mount(container_id: str, image: Image) -> Path:
+    async def mount(container_id: str, image: Image, **_: object) -> Path:
         return root
 
     host.images.mount = mount  # type: ignore[method-assign]
@@ -324,6 +324,7 @@ async def test_use_by_hand_does_not_count_as_use_by_a_task(host: FakeHost) -> No
         await host.volumes.release(container_id)
         return host.volumes.used()[0]
 
+    (host.state / "engine/containers" / ("a" * 64)).mkdir(parents=True)
     made = await use("a" * 64)
     assert made.by_hand and made.empty
     (host.volumes.path("data") / "rows").touch()
