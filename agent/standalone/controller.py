@@ -31,7 +31,7 @@ from swarm.v1.containers_pb2 import LocalContainer
 
 from agent.containers import settings
 from agent.containers.engine import Engine
-from agent.containers.events import CREATED, EXITED, PAUSED, REMOVING, RESTARTING, RUNNING
+from agent.containers.events import CREATED, EXITED, PAUSED, REMOVING, RESTARTING, RUNNING, UP
 from agent.containers.states import State
 from agent.exec.files import FileView
 from agent.host.layout import Owner
@@ -164,14 +164,16 @@ class StandaloneController:
         is_recorded = self.container.state is State.EXITED and record.state in (CREATED, EXITED)
         if record.state == REMOVING:
             work = self.remove(force=True, volumes=record.spec.auto_remove)
+        elif record.state in UP and not record.pid and seconds_of(record.finished_at) >= seconds_of(record.started_at):
+            work = self._supervise(self._recorded_exit(before_boot=booted))  # it was killed during the clean-up
         elif found is not None and has_started and not is_recorded:
             if not self.container.is_running:  # the agent was killed between the start and its record
                 self.save(state=RUNNING, pid=found.pid, started_at=timestamp(self.backends.clock.wall()))
             self._watch_health()
             work = self._supervise()
-        elif record.state in (RUNNING, PAUSED, RESTARTING):
+        elif record.state in (*UP, RESTARTING):
             lost = ContainerState(self.id, ContainerPhase.EXITED, before_boot=booted)
-            work = self._supervise(lost if record.pid else self._recorded_exit(before_boot=booted))
+            work = self._supervise(lost if record.state in UP else self._recorded_exit(before_boot=booted))
         else:
             work = self._finish_clean_up(starts=booted and restarts.starts_after_boot(record))
         self.supervising = asyncio.create_task(work)

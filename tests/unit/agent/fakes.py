@@ -107,7 +107,7 @@ class FakeRuntime:
             raise NotFound(container_id)
         container.signals.append(signal_number)
         self.log.append(f"signal {container_id} {signal_number}")
-        if self.obeys or signal_number == 9:
+        if (self.obeys or signal_number == 9) and container.phase is not ContainerPhase.EXITED:
             self.end(container_id, 128 + signal_number)
 
     def end(self, container_id: str, exit_code: int) -> None:

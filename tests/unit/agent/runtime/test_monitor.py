@@ -7,7 +7,14 @@ import os
 from pathlib import Path
 
 import pytest
-from swarm.errors import CommandNotExecutable, CommandNotFound, FailedPrecondition, InternalError, ResourceExhausted, SwarmError
+from swarm.errors import (
+    CommandNotExecutable,
+    CommandNotFound,
+    FailedPrecondition,
+    InternalError,
+    ResourceExhausted,
+    SwarmError,
+)
 
 from agent.runtime import monitor
 
