@@ -133,10 +133,11 @@ def processes(host: LabHost) -> HostProcesses:
     }
     found: set[int] = set()
     daemon = manager = None
+    run_directory = str(host.run_directory)
     for pid in _pids():
-        command = _read(Path(f"/proc/{pid}/cmdline")).split("\0")
-        mine = str(host.run_directory) in command or pid in in_cgroup
-        if not mine and _inode(Path(f"/proc/{pid}/ns/net")) not in namespaces:
+        command = _read(f"/proc/{pid}/cmdline").split("\0")
+        mine = run_directory in command or pid in in_cgroup
+        if not mine and _inode(f"/proc/{pid}/ns/net") not in namespaces:
             continue
         found.add(pid)
         if "agent.main" in command and "nsenter" not in command[0]:
@@ -180,18 +181,19 @@ def last_lines(log: Path, count: int = 3) -> str:
 
 
 def _pids() -> list[int]:
-    return [int(entry.name) for entry in Path("/proc").iterdir() if entry.name.isdigit()]
+    return [int(entry.name) for entry in os.scandir("/proc") if entry.name.isdigit()]
 
 
-def _inode(path: Path) -> int | None:
+def _inode(path: Path | str) -> int | None:
     try:
-        return path.stat().st_ino
+        return os.stat(path).st_ino  # noqa: PTH116 - called for every process, and pathlib is slow
     except OSError:
         return None
 
 
-def _read(path: Path) -> str:
+def _read(path: Path | str) -> str:
     try:
-        return path.read_text(errors="replace")
+        with open(path, "rb", buffering=0) as file:  # noqa: PTH123 - as in `_inode`
+            return file.read().decode(errors="replace")
     except OSError:
         return ""

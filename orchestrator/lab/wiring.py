@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import ipaddress
+import os
 import re
 import socket
 import threading
@@ -297,7 +298,7 @@ def _tops(path: str) -> list[Path]:
 
 def _with_children(top: Path) -> list[Path]:
     try:
-        entries = [entry for entry in top.iterdir() if entry.is_dir()]
+        entries = [Path(entry) for entry in os.scandir(top) if entry.is_dir()]
     except FileNotFoundError:  # the container's cgroup was just removed
         return []
     return [*(child for entry in entries for child in _with_children(entry)), top]

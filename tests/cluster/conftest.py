@@ -1,5 +1,8 @@
 """Labs for the cluster tests. Most tests share one lab with 3 managers and 2 workers, which is built on first use.
 
+`./dev test` runs two pytest workers, and each has its own shared lab. So whatever a test creates on the machine needs a
+name that is unique to its process. A test that needs all CPUs has the marker `exclusive`, and runs alone.
+
 Before and after each test, a fixture lists what the lab has created on the machine. It removes the test's services,
 networks and volumes, and fails if anything else is left.
 """
@@ -11,25 +14,31 @@ import os
 import shutil
 import subprocess
 from collections.abc import Callable, Generator, Iterator
-from itertools import count
 from pathlib import Path
 
 import pytest
 
 from orchestrator.lab import lab as labs
 from tests.support import inventory
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab, eventually, temporary_lab
 
 LOG_LINES = 40  # for each daemon of each host
-_numbers = count()
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks all tests in tests/cluster."""
+@pytest.hookimpl(tryfirst=True)  # before `-m` and xdist read the markers
+def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
+    """Marks the tests in tests/cluster, and arranges them for several workers.
+
+    A worker gets whole files, and all tests that need the slow fixture `examples`. Files that do not use the shared lab
+    come first: the longest tests are among them, and one that started last would keep the other worker idle.
+    """
     here = Path(__file__).parent
-    for item in items:
-        if Path(item.path).is_relative_to(here):
-            item.add_marker(pytest.mark.cluster)
+    ours = [item for item in items if item.path.is_relative_to(here)]
+    for item in ours:
+        item.add_marker(pytest.mark.cluster)
+        item.add_marker(pytest.mark.xdist_group("examples" if "examples" in item.fixturenames else item.path.stem))
+    sharing = {item.path for item in ours if "session_lab" in item.fixturenames}
+    items.sort(key=lambda item: item.path in sharing)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -64,7 +73,6 @@ def give_web(tmp_path_factory: pytest.TempPathFactory) -> Callable[[TestLab], No
 @pytest.fixture(scope="session")
 def session_lab(request: pytest.FixtureRequest, give_web: Callable[[TestLab], None]) -> Iterator[TestLab]:
     name = f"t{os.getpid()}"
-    before = inventory.take(name)
     try:
         layout = asyncio.run(labs.up(name, 3, 2, print))
         running = TestLab(layout)
@@ -78,8 +86,7 @@ def session_lab(request: pytest.FixtureRequest, give_web: Callable[[TestLab], No
     if kept:
         print(f"lab {name} is kept; remove it with `swarmctl lab down --name {name}`")
         return
-    left = inventory.take(name).added_since(before)
-    assert not left, f"`lab down` left behind: {left}"
+    inventory.assert_gone(name)
 
 
 @pytest.fixture
@@ -93,16 +100,7 @@ def lab(session_lab: TestLab) -> Iterator[TestLab]:
         session_lab.heal(host.name)
     session_lab.wait_ready()
     eventually(session_lab.managers_answer, timeout=60)
-    session_lab.remove_services()
-    for network in session_lab.json("network", "ls"):
-        if network["spec"]["name"] not in ("default", "ingress"):
-            session_lab.swarmctl("network", "rm", network["spec"]["name"])
-    session_lab.swarmctl("volume", "prune", "--all", "--force")
-    if kept_aside := session_lab.swarmctl("volume", "ls", "--quiet", "--filter", "name=.before-").split():
-        session_lab.swarmctl("volume", "rm", *kept_aside)
-    for name, node in session_lab.nodes().items():
-        if node["spec"]["availability"] not in (None, "active"):
-            session_lab.swarmctl("node", "update", "--availability", "active", name)
+    session_lab.reset()
 
     def clean() -> bool:
         left = inventory.take(session_lab.name).added_since(before)
@@ -115,16 +113,9 @@ def lab(session_lab: TestLab) -> Iterator[TestLab]:
 @pytest.fixture
 def own_lab(give_web: Callable[[TestLab], None]) -> Iterator[TestLab]:
     """A lab with three managers and a worker for a single test, which may destroy them."""
-    name = f"m{os.getpid()}-{next(_numbers)}"
-    before = inventory.take(name)
-    try:
-        lab = TestLab(asyncio.run(labs.up(name, 3, 1, print)))
+    with temporary_lab(3, 1) as lab:
         give_web(lab)
         yield lab
-    finally:
-        asyncio.run(labs.down(name, print))
-    left = inventory.take(name).added_since(before)
-    assert not left, f"`lab down` left behind: {left}"
 
 
 @pytest.fixture(scope="session")

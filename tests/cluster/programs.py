@@ -19,7 +19,7 @@ def program(directory: Path, name: str, package: str = "") -> Path:
         return _installed[name]
     if not shutil.which("micromamba"):
         pytest.skip(f"needs `{name}` in PATH, or micromamba to get it from conda-forge")
-    command = [
+    create = [
         "micromamba",
         "create",
         "--yes",
@@ -29,5 +29,5 @@ def program(directory: Path, name: str, package: str = "") -> Path:
         "conda-forge",
         package or name,
     ]
-    subprocess.run(command, check=True, timeout=300)
+    subprocess.run(["flock", __file__, *create], check=True, timeout=300)  # pytest's workers share the package cache
     return _installed.setdefault(name, directory / name / "bin" / name)

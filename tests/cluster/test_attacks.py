@@ -305,6 +305,7 @@ asyncio.run(join("{wrong}", ["{address}"], files=files, hostname="x", advertise_
     assert "the join token is of this cluster but not valid" in answer
 
 
+@pytest.mark.exclusive
 def test_a_node_that_floods_a_manager_delays_no_other_nodes_heartbeat(lab: TestLab, intruder: Intruder) -> None:
     leader = lab.leader()
     states = {name: node["status"] for name, node in lab.nodes().items()}

@@ -6,7 +6,6 @@ follows another. Each fault lasts until the clients have made progress despite i
 
 from __future__ import annotations
 
-import asyncio
 import os
 import random
 import time
@@ -16,9 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.lab import lab as labs
-from tests.support import faults, inventory
-from tests.support.lab import TestLab, eventually
+from tests.support import faults
+from tests.support.lab import TestLab, eventually, temporary_lab
 from tests.support.linearizability import violations
 from tests.support.registers import Registers
 
@@ -36,16 +34,8 @@ Fault = Callable[[], AbstractContextManager[object]]
 @pytest.fixture
 def managers() -> Iterator[TestLab]:
     """Three managers and no worker. The state of the last manager is on a small disk."""
-    name = f"c{os.getpid()}"
-    before = inventory.take(name)
-    try:
-        lab = TestLab(asyncio.run(labs.up(name, 3, 0, print)))
-        with lab.small_disk(SMALL, DISK_BYTES):
-            yield lab
-    finally:
-        asyncio.run(labs.down(name, print))
-    left = inventory.take(name).added_since(before)
-    assert not left, f"`lab down` left behind: {left}"
+    with temporary_lab(3, 0) as lab, lab.small_disk(SMALL, DISK_BYTES):
+        yield lab
 
 
 def schedule(lab: TestLab, certificates: faults.Certificates, rng: random.Random) -> Iterator[tuple[str, Fault]]:

@@ -7,6 +7,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.cluster.programs import program
 from tests.support.lab import SWARMCTL, TestLab, eventually
 
@@ -15,7 +17,7 @@ def prepare_ssh(here: Path, docker_socket: Path) -> None:
     """Writes here/bin/ssh. At its far end, `docker` is only a link to `swarmctl`."""
     sshd = program(here, "sshd", "openssh")
     ssh = Path(shutil.which("ssh") or sshd.with_name("ssh"))
-    for directory in ("bin", "far", "tmp"):
+    for directory in ("bin", "far"):
         (here / directory).mkdir()
     (here / "far/docker").symlink_to(SWARMCTL)
     subprocess.run([ssh.with_name("ssh-keygen"), "-q", "-t", "ed25519", "-N", "", "-f", here / "key"], check=True)
@@ -35,9 +37,10 @@ def prepare_ssh(here: Path, docker_socket: Path) -> None:
         (here / name).chmod(0o755)
 
 
-def test_contexts_lead_through_ssh(lab: TestLab, tmp_path: Path) -> None:
+def test_contexts_lead_through_ssh(lab: TestLab, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
+    sockets = tmp_path_factory.mktemp("ssh")  # below `tmp_path`, their paths would be too long
     prepare_ssh(tmp_path, lab.host("m1").docker_socket)
-    environment = {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}", "HOME": str(tmp_path), "TMPDIR": f"{tmp_path}/tmp"}
+    environment = {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}", "HOME": str(tmp_path), "TMPDIR": str(sockets)}
 
     def run(command: Path | str, line: str, typed: str = "") -> str:
         done = subprocess.run(
@@ -61,4 +64,4 @@ def test_contexts_lead_through_ssh(lab: TestLab, tmp_path: Path) -> None:
     assert "is a worker" in run(SWARMCTL, f"-H ssh://shop{lab.host('w1').run_directory} node ls")
     assert "nothing answers in /nowhere" in run(SWARMCTL, "-H ssh://shop/nowhere node ls")
     assert "Permission denied" in run(SWARMCTL, "-H ssh://ann@shop/nowhere node ls")
-    eventually(lambda: not list((tmp_path / "tmp").iterdir()))
+    eventually(lambda: not list(sockets.iterdir()))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 import signal
@@ -12,9 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.lab import lab as labs
 from tests.support import inventory
-from tests.support.lab import TestLab, eventually, fill
+from tests.support.lab import TestLab, eventually, fill, temporary_lab
 
 ENDS_WITH_7 = ("web", "sh", "-c", "while [ ! -e /dev/shm/end ]; do sleep 0.2; done; exit 7")
 AS_USUAL, KILLED_AT_ONCE, KILLED_AT_THE_END = 'exec $CRUN "$@"', "kill -9 $$", '$CRUN "$@"; kill -9 $$'
@@ -23,16 +21,12 @@ AS_USUAL, KILLED_AT_ONCE, KILLED_AT_THE_END = 'exec $CRUN "$@"', "kill -9 $$", '
 @pytest.fixture(scope="module")
 def lone(give_web: Callable[[TestLab], None]) -> Iterator[TestLab]:
     """One host in no swarm: nothing here needs a manager."""
-    name = f"e{os.getpid()}"
-    try:
-        lab = TestLab(asyncio.run(labs.up(name, 1, 0, print)))
+    with temporary_lab(1, 0) as lab:
         give_web(lab)
         lab.swarmctl("image", "pull", "--quiet", "web")
         docker(lab, "swarm", "leave", "--force")
         docker(lab, "tag", f"{lab.layout.registry}/web", "web")
         yield lab
-    finally:
-        asyncio.run(labs.down(name, print))
 
 
 def docker(lab: TestLab, *words: str, fails: bool = False) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,9 +14,8 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS
 from orchestrator.dispatcher.assignments.large_services import VARIABLE
-from orchestrator.lab import lab as labs
 from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, run
-from tests.support.lab import MONITOR, TestLab, eventually
+from tests.support.lab import MONITOR, TestLab, eventually, temporary_lab
 
 VIP = "10.0.16.2"
 WEB = f"{BACKEND.id}/web"
@@ -120,13 +118,9 @@ async def test_a_host_finds_out_what_its_containers_use() -> None:
 @pytest.fixture
 def sampling_lab(give_web: Callable[[TestLab], None], monkeypatch: pytest.MonkeyPatch) -> Iterator[TestLab]:
     monkeypatch.setenv(VARIABLE, "0,4")
-    name = f"l{os.getpid()}"
-    try:
-        lab = TestLab(asyncio.run(labs.up(name, 1, 1, print)))
+    with temporary_lab(1, 1) as lab:
         give_web(lab)
         yield lab
-    finally:
-        asyncio.run(labs.down(name, print))
 
 
 def test_a_host_gets_the_tasks_that_it_uses_and_an_update_loses_no_request(sampling_lab: TestLab) -> None:

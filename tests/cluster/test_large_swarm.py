@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from orchestrator.api.nodes.diagnosis import GROUP
 from tests.bench.scale.swarm import large_swarm
 from tests.bench.scale.table import Meter
@@ -24,6 +26,7 @@ def check_commands_that_ask_all_nodes(swarm):
     assert meter.count("probes") == HOSTS * (GROUP - 1)
 
 
+@pytest.mark.exclusive
 def test_changes_cost_messages_bytes_and_log_entries_for_what_they_touch():
     with large_swarm(HOSTS) as swarm:
         swarm.connect()

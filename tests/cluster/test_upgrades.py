@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 import shutil
 import signal
 import subprocess
@@ -18,12 +16,10 @@ import pytest
 from swarm.version import VERSION
 
 from orchestrator.lab import hosts
-from orchestrator.lab import lab as labs
 from orchestrator.lab.layout import load
 from orchestrator.lab.quickstart import BUSYBOX
 from orchestrator.store import features
-from tests.support import inventory
-from tests.support.lab import TestLab, eventually
+from tests.support.lab import TestLab, eventually, lab_name
 from tests.support.releases import RELEASES, Program
 
 NEW = Program()
@@ -69,18 +65,12 @@ def older(request: pytest.FixtureRequest, tmp_path: Path) -> tuple[int, Program]
 @pytest.fixture
 def older_lab(older: tuple[int, Program]) -> Iterator[TestLab]:
     """A lab of three managers and a worker that runs the release."""
-    level, program = older
-    name = f"u{os.getpid()}-{level}"
-    before = inventory.take(name)
-    try:
+    _, program = older
+    with lab_name() as name:
         program.swarmctl(name, "lab", "up", "--name", name, "--managers", "3", "--workers", "1", timeout=300)
         layout = load(name)
         assert layout is not None
         yield TestLab(layout)
-    finally:
-        asyncio.run(labs.down(name, print))
-    left = inventory.take(name).added_since(before)
-    assert not left, f"`lab down` left behind: {left}"
 
 
 def restart(lab: TestLab, program: Program, *names: str) -> None:

@@ -22,8 +22,12 @@ from orchestrator.cli import commands
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(
     [
+        __name__,
+        "orchestrator.swarmctl",
         "orchestrator.cli.main",
-        *(f"{commands.__name__}.{module.name}" for module in pkgutil.iter_modules(commands.__path__)),
+        *(module.name for module in pkgutil.walk_packages(commands.__path__, f"{commands.__name__}.")),
+        "swarm.v1.control_pb2_grpc",  # nearly every command imports these late
+        "grpc._channel",
     ]
 )
 # `start` and `join` collect the exit codes of all processes that have ended. No two threads may collect the same one.

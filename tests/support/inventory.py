@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import subprocess
 from collections import Counter
-from dataclasses import dataclass, fields
+from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 
 from orchestrator.lab import wiring
@@ -70,6 +70,11 @@ def take(lab: str) -> Inventory:
         tuple(namespaces), tuple(sorted(mounts)), tuple(sorted(rules)), tuple(sorted(links)), tuple(sorted(cgroups)),
         tuple(sorted(running)), tuple(sorted(volumes)),
     )  # fmt: skip
+
+
+def assert_gone(lab: str) -> None:
+    left = {kind: lines for kind, lines in asdict(take(lab)).items() if lines}
+    assert not left, f"`lab down` left behind: {left}"
 
 
 def _hosts(lab: str) -> list[str]:

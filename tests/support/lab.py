@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import http.client
+import itertools
 import json
 import os
 import re
@@ -21,15 +22,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
+from swarm.v1 import control_pb2, types_pb2
+
 from orchestrator.lab import hosts, lab
+from orchestrator.lab.formation import CALL_TIMEOUT, ask_managers
 from orchestrator.lab.layout import LabHost, LabLayout
 from orchestrator.lab.quickstart import BUSYBOX, EXAMPLE
-from tests.support import commands
+from tests.support import commands, inventory
 
 T = TypeVar("T")
 SWARMCTL = Path(sys.executable).parent / "swarmctl"
 # How long commands watch new tasks for failures. The default of 5 s would be a third of the time of all tests.
 MONITOR = ("--update-monitor", "500ms", "--rollback-monitor", "500ms")
+_numbers = itertools.count()
 
 
 class CommandFailed(AssertionError):
@@ -409,12 +414,50 @@ class TestLab:
             for log in logs
         }
 
+    # ------------------------------------------------------------------------------------------------- cleanup
+
+    def reset(self) -> None:
+        """Removes all services, networks and volumes, and activates all nodes."""
+        self.remove_services()
+        while added := {one.spec.name for one in self._list("ListNetworks").networks} - {"default", "ingress"}:
+            self.swarmctl("network", "rm", *added)  # one page of the list at a time
+        self.swarmctl("volume", "prune", "--all", "--force")
+        if set_aside := {path.name for path in self.layout.state_directory.glob("*/volumes/[!.]*.before-*")}:
+            self.swarmctl("volume", "rm", *set_aside)
+        for node in self._list("ListNodes").nodes:
+            if node.spec.availability in (types_pb2.AVAILABILITY_PAUSE, types_pb2.AVAILABILITY_DRAIN):
+                self.swarmctl("node", "update", "--availability", "active", node.id)
+
     def remove_services(self) -> None:
         """Removes every service and waits until all are gone."""
-        names = list(self.services())
-        if names:
+        if names := [summary.service.spec.name for summary in self._list("ListServices").services]:
             self.swarmctl("service", "rm", *names)
-        eventually(lambda: not self.services(), timeout=60)
+            eventually(lambda: not self._list("ListServices").services, timeout=60)
+
+    def _list(self, method: str) -> Any:
+        """The first page of a list call of the control API. A command for this would cost 0.1 s."""
+        request = control_pb2.ListRequest()
+        return asyncio.run(
+            ask_managers(self.layout, lambda stub: getattr(stub, method)(request, timeout=CALL_TIMEOUT), 60)
+        )
+
+
+@contextlib.contextmanager
+def lab_name() -> Iterator[str]:
+    """A lab name that no other test process uses. Afterwards the lab is removed, and must leave nothing behind."""
+    name = f"t{os.getpid()}-{next(_numbers)}"
+    try:
+        yield name
+    finally:
+        asyncio.run(lab.down(name, print))
+    inventory.assert_gone(name)
+
+
+@contextlib.contextmanager
+def temporary_lab(managers: int, workers: int) -> Iterator[TestLab]:
+    """A new lab for the block."""
+    with lab_name() as name:
+        yield TestLab(asyncio.run(lab.up(name, managers, workers, print)))
 
 
 def _comm(pid: int) -> str:

@@ -52,6 +52,8 @@ class Program:
             version.write_text(f'VERSION = "0.{level}.0"\n')
         program = cls(root)
         program._run([sys.executable, "proto/build_stubs.py"], 120)
+        # With PYTHONDONTWRITEBYTECODE, every command and daemon would compile what it imports.
+        program._run([sys.executable, "-m", "compileall", "-q", "."], 120)
         return program
 
     def swarmctl(self, lab: str, *arguments: str, timeout: float = 90) -> str:
