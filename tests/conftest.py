@@ -1,4 +1,4 @@
-"""Options of the whole test suite, and what its summary tells of the simulations."""
+"""Options of the whole test suite, and the summary of the simulations."""
 
 from __future__ import annotations
 
@@ -9,15 +9,32 @@ from collections import Counter
 import pytest
 from _pytest.terminal import TerminalReporter
 
+QUICK_SEEDS = 2
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--quick", action="store_true", help="leave out slow tests, and all but the first seeds of a test")
     parser.addoption("--keep-lab", action="store_true", help="do not remove the lab after a failed cluster test")
 
 
 def pytest_configure() -> None:
-    """A script's background commands ignore SIGINT, and so would every program that the tests start."""
+    """A script's background commands ignore SIGINT, and so would every process that the tests start."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     os.environ["SWARM_CONTEXT"] = "default"  # no test may reach the swarm that the developer uses
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    """`--quick` leaves out tests with the marker `slow`, and the later cases of tests with a parameter `seed`."""
+    if not config.getoption("--quick"):
+        return
+    seeds: Counter[object] = Counter()
+    kept, left_out = [], []
+    for item in items:
+        seeds[item.function] += "seed" in item.fixturenames
+        slow = item.get_closest_marker("slow") or seeds[item.function] > QUICK_SEEDS
+        (left_out if slow else kept).append(item)
+    config.hook.pytest_deselected(items=left_out)
+    items[:] = kept
 
 
 def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
