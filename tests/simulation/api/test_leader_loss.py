@@ -188,6 +188,7 @@ async def _write_many(api: Any, count: int) -> list[str]:
     return [(await create(api, f"web{number}", f"request{number}")).id for number in range(count)]
 
 
+@pytest.mark.slow
 async def test_without_a_quorum_the_numbers_are_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orchestrator.api.forwarding.forwarder.ELECTION_TIMEOUT", 3.0)
     async with (

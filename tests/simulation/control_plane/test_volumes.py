@@ -58,6 +58,7 @@ def live(seed: int) -> None:
     world.rules.at_rest(world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_no_service_names_a_removed_volume_and_nodes_hold_what_their_tasks_need(seed: int) -> None:
     live(seed)

@@ -13,6 +13,8 @@ from orchestrator.dispatcher.relay import server
 from tests.simulation.large.loop import VirtualLoop
 from tests.simulation.large.swarm import CALLER, Swarm
 
+pytestmark = pytest.mark.slow
+
 HOSTS, TASKS = 1000, 2000
 
 

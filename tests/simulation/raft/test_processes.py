@@ -19,6 +19,8 @@ from tests.support.json_lines import LineProcess, ProcessEnded
 from tests.support.linearizability import Operation, violations
 from tests.unit.orchestrator.raft.conftest import Lab, free_port
 
+pytestmark = pytest.mark.slow
+
 KEYS = ("a", "b", "c")
 
 

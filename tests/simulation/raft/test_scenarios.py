@@ -192,6 +192,7 @@ def test_writes_do_not_wait_long_for_a_successor_that_stopped() -> None:
     assert isinstance(told[0], Unavailable)
 
 
+@pytest.mark.slow
 def test_a_leader_that_did_not_run_does_not_take_old_answers_for_later_ones() -> None:
     """It led on alone for as long as it had stood still, and called everybody reachable."""
     made, leader, *others = settled()

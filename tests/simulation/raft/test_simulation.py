@@ -14,6 +14,8 @@ import pytest
 
 from tests.simulation.raft import world
 
+pytestmark = pytest.mark.slow
+
 SEEDS = int(os.environ.get("SWARM_RAFT_SEEDS", "150" if os.environ.get("CI") else "45"))
 GROUP = 5
 STEPS = 3000

@@ -10,6 +10,8 @@ from tests.simulation.raft import world
 from tests.simulation.raft.hosts import TIMINGS, Host
 from tests.simulation.raft.test_scenarios import settled
 
+pytestmark = pytest.mark.slow
+
 SLOW_TICK = 0.1  # seconds, at most; messages are up to 0.6 s late
 LONGEST_ELECTION = (
     3 * TIMINGS.election_max * adaptive_timeouts.MAXIMUM_FACTOR

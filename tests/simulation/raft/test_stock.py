@@ -17,6 +17,8 @@ from tests.simulation.raft import world
 from tests.simulation.raft.stock_host import Registers, StockHost
 from tests.support.linearizability import violations
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 30
 STEPS = 1500
 # Links as TCP's, disks that lose nothing, callers that behave, nobody hostile: partitions, pauses, slow and full disks, and

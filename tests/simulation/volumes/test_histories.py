@@ -15,11 +15,13 @@ from tests.simulation.volumes.histories import Operator, live
 from tests.simulation.volumes.world import VolumeWorld
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(32), 80, 406])
 def test_no_history_loses_a_write_silently(seed: int) -> None:
     assert live(seed).starts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_the_same_while_agents_are_upgraded(seed: int) -> None:
     assert live(seed, old_agents=3).starts

@@ -105,6 +105,7 @@ async def first_answer(channel: grpc.aio.Channel, method: str, request: bytes) -
     return grpc.StatusCode.OK, b""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", CERTIFIED)
 async def test_grpc(world: World, role: Role) -> None:
     tls, served, marked = world.certificate(role).read(), set(), set()
@@ -156,6 +157,7 @@ async def docker_requests(world: World) -> list[tuple[str, str, str]]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", CERTIFIED)
 async def test_dockers_port(world: World, role: Role) -> None:
     client, marked = world.certificate(role), set()
@@ -218,6 +220,7 @@ async def test_a_revoked_certificate_gets_no_further_answer_on_its_connection(wo
         assert not await answers_ping(*ann) and await answers_ping(*bob)
 
 
+@pytest.mark.slow
 async def test_a_revoked_certificate_loses_its_streams(world: World) -> None:
     streams = [await world.connect(world.certificate(Role.ADMIN, name)) for name in ("ann", "bob")]
     with closing(streams[0][1]), closing(streams[1][1]):
@@ -247,6 +250,7 @@ async def test_a_certificate_of_a_replaced_ca_gets_no_further_answer(world: Worl
 # ------------------------------------------------------------------------------------------------------------- the dashboard
 
 
+@pytest.mark.slow
 async def test_the_dashboard_of_a_viewer(world: World) -> None:
     """It has only the gRPC calls of its user, so it needs no rules of its own."""
     target = Target(host=f"127.0.0.1:{world.ports['manager']}", tls=str(world.certificate(Role.VIEWER).directory))

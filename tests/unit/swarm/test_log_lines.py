@@ -59,6 +59,7 @@ async def test_logs_are_merged_by_time(logs: list[list[list[int]]]) -> None:
     assert [line.at for line in merged] == sorted(at for one in logs for batch in one for at in batch)
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.lists(st.integers(1, 50))), max_size=5))
 async def test_no_line_is_lost_or_doubled_if_clocks_go_back(logs: list[list[list[int]]]) -> None:
     async def log(batches: list[list[int]]) -> AsyncIterator[list[Line]]:

@@ -75,6 +75,7 @@ def test_a_missing_backup_is_a_finding() -> None:
     assert found.problem == "was last backed up at 1970-01-02 00:00 UTC: it is on w1, which is down"
 
 
+@pytest.mark.slow
 async def test_retention_removes_only_old_backups_of_this_swarm(tmp_path: Path) -> None:
     def restic(cluster_id: str, secret: bytes = b"RESTIC_PASSWORD=a") -> Restic:
         plan = types.BackupPlan(target=str(tmp_path), keep_last=1)

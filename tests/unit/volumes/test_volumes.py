@@ -153,6 +153,7 @@ def test_nodes_that_do_not_answer_are_named(swarm: Swarm) -> None:
     assert not (swarm._directory / "w1" / "volumes" / "data").exists()
 
 
+@pytest.mark.slow
 def test_prune_names_what_it_removes_and_says_how_much_space_came_back(swarm: Swarm) -> None:
     (swarm.make("m1", "old") / "file").write_bytes(bytes(3_000_000))
     (swarm.make("w1", "old") / "file").write_bytes(bytes(2_000_000))
@@ -188,6 +189,7 @@ def test_prune_leaves_an_anonymous_volume_to_its_task(swarm: Swarm) -> None:
     assert swarm.names() == ["anonymous.t9.0"]
 
 
+@pytest.mark.slow
 def test_a_backup_restores_a_volume_onto_another_node(swarm: Swarm) -> None:
     source = swarm.make("m1", "data")
     (source / "large").write_bytes(bytes(range(256)) * 20_000)
@@ -214,6 +216,7 @@ def cut(archive: bytes) -> bytes:
         return archive[: opened.getmembers()[-1].offset]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [cut, lambda archive: archive[:700], lambda _: b"no archive at all" * 100])
 def test_a_broken_archive_leaves_the_old_content(swarm: Swarm, damage: Callable[[bytes], bytes]) -> None:
     path = swarm.make("w1", "data")

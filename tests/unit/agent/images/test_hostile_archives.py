@@ -50,6 +50,7 @@ def deep() -> bytes:
     return tar([("a/" * 2000 + "file", tarfile.REGTYPE, "")])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("made", "read"), [(long_name, "context"), (long_name, "images"), (long_name, "root")])
 async def test_an_archive_that_stalls_its_reader_is_given_up(
     made: Callable[[], bytes], read: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

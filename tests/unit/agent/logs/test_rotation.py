@@ -60,6 +60,7 @@ async def read(log: Path, *, tail: int | None = None, since_ns: int | None = Non
 plain_and_compressed = pytest.mark.parametrize("compress", [False, True])
 
 
+@pytest.mark.slow
 @plain_and_compressed
 @pytest.mark.parametrize("seed", range(5))
 async def test_the_newest_lines_stay_within_the_limit_and_a_follower_gets_all(
@@ -105,6 +106,7 @@ def bytes_read() -> int:
     return int(Path("/proc/thread-self/io").read_text().split()[1])
 
 
+@pytest.mark.slow
 @plain_and_compressed
 async def test_since_reads_little_more_than_it_returns(tmp_path: Path, compress: bool) -> None:
     monitor = Monitor(tmp_path, 1 << 30, 8, compress=compress)
@@ -182,6 +184,7 @@ async def test_a_log_of_an_older_monitor_is_followed_and_shipped(tmp_path: Path)
     assert (numbers(followed), numbers(server.lines)) == (list(range(30)), list(range(20, 30)))
 
 
+@pytest.mark.slow
 async def test_rotated_files_are_gzip_files_and_count_with_their_size_on_disk(tmp_path: Path) -> None:
     monitor = Monitor(tmp_path, 1 << 30, 4, compress=True)
     monitor.write(10_000)
@@ -222,6 +225,7 @@ async def test_a_damaged_file_does_not_hide_the_later_ones(tmp_path: Path) -> No
         assert numbers(await read(monitor.log, tail=150)) == list(range(100, 200))
 
 
+@pytest.mark.slow
 @plain_and_compressed
 async def test_files_that_start_while_another_is_rewritten_are_kept(tmp_path: Path, compress: bool) -> None:
     monitor = Monitor(tmp_path, 4 << 20, 4, compress=compress)

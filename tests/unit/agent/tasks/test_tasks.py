@@ -521,6 +521,7 @@ async def test_a_task_whose_files_cannot_be_removed_is_forgotten_all_the_same(
             await asyncio.sleep(0.001)
 
 
+@pytest.mark.slow
 async def test_an_anonymous_volume_of_directories_however_deep_goes_with_its_task(agents: Agents) -> None:
     """A program nested a thousand directories in it: the task's worker failed, and the task was never forgotten."""
     host, tasks = agents.host, await agents.start()

@@ -111,6 +111,7 @@ async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, mo
     assert process.wait() == -9
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="creates a cgroup")
 async def test_after_signals_the_guard_stays_until_it_has_killed_the_container(tmp_path: Path) -> None:
     host, parent = cgroups.hierarchies(), f"/test-guard-{os.getpid()}"

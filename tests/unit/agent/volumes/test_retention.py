@@ -32,6 +32,7 @@ def notes(copying: Copying) -> list[tuple[float, str]]:
     ]
 
 
+@pytest.mark.slow
 async def test_the_last_writes_before_a_deletion_stay_for_an_hour(copying: Copying) -> None:
     table = copying.write("table", "rows")
     for at, day in enumerate(("monday", "tuesday", "wednesday")):

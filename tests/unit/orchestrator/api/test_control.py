@@ -463,6 +463,7 @@ async def test_lists_are_filtered_and_paged(api: Api) -> None:
         await names("!!")
 
 
+@pytest.mark.slow
 async def test_watching_shows_each_change_and_ends_with_the_service(api: Api) -> None:
     service = (await create(api, web(replicas=1))).service
     answers = api.service.WatchService(control_pb2.WatchServiceRequest(reference="web"), CONTEXT)

@@ -16,7 +16,9 @@ import typer
 from orchestrator.cli.main import app
 from tests import ROOT, command_reference
 
-DOCUMENTS = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("compose-examples/*/README.md"))]
+DOCUMENTS = [
+    path for pattern in ("*.md", "docs/*.md", "compose-examples/*/README.md") for path in sorted(ROOT.glob(pattern))
+]
 BLOCK = re.compile(r"^ *```.*?\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 COMMENT = re.compile(r"(^|\s)#.*")
 COMMAND = re.compile(r"(?<!\S)swarmctl\s.+")
@@ -95,6 +97,7 @@ def test_links_lead_to_pages_and_headings(document: Path) -> None:
             assert not anchor or anchor in anchors(target), f"{name}#{anchor}"
 
 
+@pytest.mark.slow
 def test_the_code_names_pages_that_exist() -> None:
     sources = [
         file for folder in ("agent", "orchestrator", "proto", "tests") for file in ROOT.glob(f"{folder}/**/*.py")

@@ -260,6 +260,7 @@ def completions(words: str, host: str) -> list[str]:
     return spawn(env=environment).stdout.split()
 
 
+@pytest.mark.slow
 def test_completion_of_commands_flags_and_names(script: Script, serve: Callable[..., Served]) -> None:
     host = f"unix://{serve(script).control_socket}"
     script.answers["ListServices"] = many_services(1)
@@ -277,6 +278,7 @@ def test_completion_of_commands_flags_and_names(script: Script, serve: Callable[
     assert "node.role==manager" in completions("swarmctl service create --constraint node.r", host)
 
 
+@pytest.mark.slow
 def test_completion_of_words_that_a_flag_takes() -> None:
     assert completions("swarmctl node update --availability d", "") == ["drain"]
     assert completions("swarmctl service create --restart-condition ", "") == ["none", "on-failure", "any"]
@@ -367,6 +369,7 @@ def test_a_caller_may_have_closed_the_streams(closed: str) -> None:
     assert bool(done.stdout) == ("1>&-" not in closed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["login -u ann --password-stdin", "swarm unlock", "system prune"])
 def test_too_much_input_is_refused(script: Script, serve: Callable[..., Served], words: str) -> None:
     served = serve(script)

@@ -68,6 +68,7 @@ def loads(leader):
     return Counter(task.node_id for task in leader.snapshot.tasks if is_serving(task))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("hosts", "replicas"), [(2, 20), (3, 31), (10, 95), (50, 500)])
 @pytest.mark.parametrize("crashes", [1, 2, 4, 6])
 def test_a_service_that_failed_everywhere_is_spread_as_before(hosts, replicas, crashes):
@@ -138,12 +139,14 @@ def costs(hosts):
     return found
 
 
+@pytest.mark.slow
 def test_a_change_costs_as_much_with_200_hosts_as_with_20():
     small, large = costs(20), costs(200)
     assert min(small.values()) > 100
     assert {what: (small[what], lines) for what, lines in large.items() if lines > 1.25 * small[what]} == {}
 
 
+@pytest.mark.slow
 def test_a_new_service_costs_as_much_beside_500_others_as_beside_5():
     def cost(services):
         leader = Leader(10)
@@ -155,6 +158,7 @@ def test_a_new_service_costs_as_much_beside_500_others_as_beside_5():
     assert cost(500) < 1.25 * cost(5)
 
 
+@pytest.mark.slow
 def test_the_loss_of_many_nodes_looks_at_the_services_once():
     def cost(nodes):
         leader = Leader(100)
@@ -165,6 +169,7 @@ def test_the_loss_of_many_nodes_looks_at_the_services_once():
     assert (cost(100) - cost(1)) / 99 < cost(1) / 4
 
 
+@pytest.mark.slow
 def test_services_share_a_round_and_a_small_one_does_not_wait_for_large_ones():
     leader, together = Leader(5), []
     with mock.patch.object(leader, "commit", together.extend):

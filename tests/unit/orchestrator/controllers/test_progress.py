@@ -282,6 +282,7 @@ def test_a_watcher_is_shown_the_newest_task_of_each_slot() -> None:
     assert (list(answer.arrived), answer.arrived_count) == ([True, False], 1)
 
 
+@pytest.mark.slow
 def test_what_a_watcher_is_shown_fits_into_a_message() -> None:
     """`service create` of a large service whose tasks all failed with long errors ended with "Sent message larger than max",
     and so did every later look at its progress."""

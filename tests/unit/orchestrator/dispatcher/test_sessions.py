@@ -169,6 +169,7 @@ async def test_a_leader_that_leads_again_at_once_keeps_the_sessions_of_its_follo
         assert task_state(swarm, "t1") == types.TASK_STATE_RUNNING
 
 
+@pytest.mark.slow
 async def test_a_silent_node_is_down_and_one_that_comes_back_is_ready() -> None:
     world = await founded()
     async with swarm_of(world.store, "m1") as swarm:
@@ -181,6 +182,7 @@ async def test_a_silent_node_is_down_and_one_that_comes_back_is_ready() -> None:
         assert swarm.store.snapshot().nodes["n1"].status.message == ""
 
 
+@pytest.mark.slow
 async def test_a_lost_node_of_a_follower_is_down_also_after_the_heartbeat_period_rose(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -243,6 +245,7 @@ async def test_a_cloned_state_directory_is_reported() -> None:
                     assert clone.ended is None
 
 
+@pytest.mark.slow
 async def test_sessions_end_where_no_leader_is_known_for_too_long() -> None:
     world = await founded()
     async with swarm_of(world.store, "m1", "m2") as swarm:
@@ -258,6 +261,7 @@ async def test_sessions_end_where_no_leader_is_known_for_too_long() -> None:
             assert again.ended.reason == dispatcher.SESSION_END_REASON_NO_LEADER
 
 
+@pytest.mark.slow
 async def test_a_manager_that_is_catching_up_tells_agents_nothing() -> None:
     """An agent that is told an old role deletes the locked keys of its manager."""
     world = await founded()
@@ -289,6 +293,7 @@ async def test_a_demoted_manager_sends_its_agents_away_at_once(monkeypatch: pyte
             assert agent.settings is None
 
 
+@pytest.mark.slow
 async def test_an_agent_that_has_seen_more_is_sent_elsewhere() -> None:
     world = await founded()
     async with swarm_of(world.store, "m1") as swarm:
@@ -300,6 +305,7 @@ async def test_an_agent_that_has_seen_more_is_sent_elsewhere() -> None:
             assert agent.ended.reason == dispatcher.SESSION_END_REASON_STALE
 
 
+@pytest.mark.slow
 async def test_a_removed_node_is_told_so() -> None:
     world = await founded()
     async with swarm_of(world.store, "m1") as swarm:

@@ -251,6 +251,7 @@ async def test_hosts_that_join_at_once_get_different_numbers(tmp_path: Path) -> 
         assert sorted(node.number for node in cluster.store.snapshot().nodes) == list(range(1, 10))
 
 
+@pytest.mark.slow
 async def test_hosts_may_join_faster_than_the_log_commits(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as (cluster, manager):
         propose = cluster.log.propose
@@ -264,6 +265,7 @@ async def test_hosts_may_join_faster_than_the_log_commits(monkeypatch: pytest.Mo
         assert len(cluster.store.snapshot().nodes) == 31
 
 
+@pytest.mark.slow
 async def test_a_host_waits_for_a_busy_manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of 200 hosts that were set up together, half were refused and stayed outside."""
     refusals = [Busy("too many calls")] * 3  # as many as a host's attempts with an unreachable manager

@@ -61,6 +61,7 @@ async def test_a_container_that_was_replaced_meanwhile_does_not_count() -> None:
     assert [answer.container for answer in answers] == ["a", "b", "c"]
 
 
+@pytest.mark.slow
 async def test_two_containers_on_one_node_are_one_answer_and_the_end_is_bounded() -> None:
     crowded = {"a": Place("web.1", "m1"), "b": Place("web.2", "m1"), "c": Place("web.3", "w1")}
     with pytest.raises(DeadlineExceeded, match=r"only containers on 2 of 3 nodes answered.*connection refused"):

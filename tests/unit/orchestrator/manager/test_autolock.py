@@ -28,6 +28,8 @@ from orchestrator.manager.keys import ManagerKeys
 from orchestrator.manager.options import ManagerPaths
 from tests.unit.orchestrator.manager.processes import DEADLINE, MODULE, Host
 
+pytestmark = pytest.mark.slow
+
 
 def files(host: Host) -> TlsFiles:
     return TlsFiles(host.state / "certificates")

@@ -18,6 +18,8 @@ from orchestrator.manager.options import ManagerPaths
 from orchestrator.raft.admission import supported_level
 from tests.unit.orchestrator.manager.processes import DEADLINE, Host
 
+pytestmark = pytest.mark.slow
+
 
 def authority_of(host: Host) -> RootAuthority:
     """Before the cluster's first transaction is committed."""

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from swarm.errors import HistoryCut
 from swarm.identity.peers import TlsFiles
 from swarm.names import MANAGER_TLS_NAME
@@ -18,6 +19,8 @@ from swarm.v1.control_pb2_grpc import ControlStub
 from orchestrator.manager.__main__ import EXIT_DAMAGED
 from orchestrator.manager.pidfile import running
 from tests.unit.orchestrator.manager.processes import DEADLINE, Host
+
+pytestmark = pytest.mark.slow
 
 
 async def test_a_manager_serves_although_its_agent_was_killed_while_it_started(tmp_path: Path) -> None:

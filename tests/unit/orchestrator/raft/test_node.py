@@ -31,6 +31,8 @@ from orchestrator.raft.config import MAX_COMMAND_BYTES, CompactionPolicy
 from orchestrator.raft.disk import DiskFull
 from tests.unit.orchestrator.raft.conftest import Lab, Manager, until
 
+pytestmark = pytest.mark.slow
+
 
 async def write(manager: Manager, command: bytes) -> bytes:
     return (await manager.node.propose(command, timeout=10)).result

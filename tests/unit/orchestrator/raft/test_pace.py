@@ -39,6 +39,7 @@ def _parts(operations: list[str]) -> Iterator[list[str]]:
             part.append(operation)
 
 
+@pytest.mark.slow
 async def test_the_news_of_a_commit_travels_with_the_next_entries(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """Writers that follow one another cost each follower one message a write, and a heartbeat now and then; the last commit is
     told all the same. However slow the machine: the news waits for as long as it takes."""

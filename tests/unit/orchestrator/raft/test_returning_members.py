@@ -9,10 +9,13 @@ import asyncio
 import contextlib
 import shutil
 
+import pytest
 from swarm.errors import FailedPrecondition
 
 from orchestrator.raft.admission import join_cluster
 from tests.unit.orchestrator.raft.conftest import Lab, Manager, until
+
+pytestmark = pytest.mark.slow
 
 
 async def remove(leader: Manager, gone: Manager) -> None:

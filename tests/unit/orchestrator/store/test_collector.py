@@ -29,6 +29,7 @@ def with_tasks(count: int) -> Snapshot:
     return Snapshot().with_changes(map(Create, tasks))
 
 
+@pytest.mark.slow
 def test_the_work_of_the_collector_does_not_grow_with_the_store() -> None:
     exempt_store()
     snapshot = with_tasks(20_000)

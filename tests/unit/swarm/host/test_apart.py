@@ -22,6 +22,7 @@ async def call(operation: str, **values: object) -> operations.Values:
     return await operations.call("swarm.host.apart", operation, values)
 
 
+@pytest.mark.slow
 async def test_a_key_is_made_and_a_certificate_for_it_checked() -> None:
     made = await call("new-key", common_name="n1")
     authority = RootAuthority.create("c", time.time())

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "program",
     ["agent.main", "agent.network.resolver", "orchestrator.manager.__main__", "orchestrator.docker_api.__main__"],
@@ -35,6 +36,7 @@ asyncio.run(greet())
 HEAVY = "prometheus_client yaml typer pyroute2 httpcore"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("start", "unwanted"),
     [

@@ -42,6 +42,7 @@ def test_python_ignores_the_current_directory(marker: Path, arguments: tuple[str
     assert not marker.exists()
 
 
+@pytest.mark.slow
 def test_inspecting_a_snapshot_ignores_the_current_directory(marker: Path) -> None:
     Path("some.snapshot").write_text("x")
     with pytest.raises(InvalidArgument, match="snapshot"):

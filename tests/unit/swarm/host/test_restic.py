@@ -17,6 +17,8 @@ from swarm.host.restic import Restic
 from swarm.v1.control_pb2 import BackupRepository
 from swarm.v1.types_pb2 import BackupPlan
 
+pytestmark = pytest.mark.slow
+
 SECRET = b"RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=made-up\nAWS_SECRET_ACCESS_KEY=made-up\nAWS_DEFAULT_REGION=us-east-1"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs mounts or namespaces")
 

@@ -94,6 +94,7 @@ async def test_an_upload_flows_and_waits_for_the_go_ahead() -> None:
         writer.close()
 
 
+@pytest.mark.slow
 async def test_a_refused_upload_is_not_sent() -> None:
     async def refuse(_: Request) -> Document:
         return Document(b"no", status="403 Forbidden")

@@ -16,10 +16,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
 from swarm.identity.peers import TlsMaterial
 from swarm.rpc.servers import RpcServer
 
 from tests.unit.orchestrator.identity.certificates import TestAuthority
+
+pytestmark = pytest.mark.slow
 
 THREADS = 8
 HANDSHAKES = 300  # by each thread

@@ -365,6 +365,7 @@ async def unfinished(channel: grpc.aio.Channel, method: str, number: int) -> lis
     return [channel.stream_unary(method)(never()) for _ in range(number)]
 
 
+@pytest.mark.slow
 async def test_a_stranger_who_leaves_calls_unfinished_gets_few_and_not_for_long(
     authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -400,6 +401,7 @@ async def test_a_node_that_leaves_calls_unfinished_keeps_out_nobody_else(authori
         assert answer.certificate_pem == b"w2"
 
 
+@pytest.mark.slow
 async def test_a_viewer_who_opens_calls_without_end_keeps_out_nobody_else(authority: TestAuthority) -> None:
     tls = authority.node("m1")
     async with (

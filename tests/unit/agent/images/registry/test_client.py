@@ -102,6 +102,7 @@ async def ask(text: str, credentials: tuple[str, str] | None = None) -> str:
         return (await Registries().look_up([Source(parse(text))], find_login)).digest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["free:1", "bare", "token", "token@" + DIGEST])
 async def test_the_digest_of_a_manifest(registry: str, path: str) -> None:
     assert await ask(f"{registry}/{path}") == DIGEST

@@ -69,6 +69,7 @@ async def test_chosen_ports_go_in_turn_and_taken_ones_are_refused(tmp_path: Path
         await host.start(LocalPort(container_port=80, host_port=8001))
 
 
+@pytest.mark.slow
 async def test_a_container_holds_a_long_range_but_no_port_twice(tmp_path: Path) -> None:
     host, numbers = Host(tmp_path), list(range(10_000, 65_536))
     assert await host.start(*(LocalPort(container_port=number, host_port=number) for number in numbers)) == numbers
@@ -101,6 +102,7 @@ async def test_containers_that_start_together_get_different_ports(tmp_path: Path
     assert sorted(first + second) == [32769, 32770, 32772, 32773, 32774, 32775]
 
 
+@pytest.mark.slow
 async def test_the_search_ends_if_programs_use_the_last_ports(tmp_path: Path) -> None:
     with pytest.raises(ResourceExhausted, match="all ports of this host are in use"):
         await Host(tmp_path, used={40_000}).start(*exposed(len(CHOSEN_PORTS)))

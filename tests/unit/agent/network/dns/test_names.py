@@ -180,6 +180,7 @@ def test_a_query_stuffed_with_records_is_not_even_read() -> None:
     assert is_plain_question(query) and not is_plain_question(query + bytes(MAX_QUERY_BYTES))
 
 
+@pytest.mark.slow
 @settings(max_examples=1000)
 @given(data=st.data())
 def test_a_damaged_query_breaks_nothing(data: st.DataObject) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -98,6 +99,7 @@ def tables(draw: st.DrawFn) -> Table:
     return Table("ip", "swarm", sets, chains)
 
 
+@pytest.mark.slow
 @given(tables(), tables())
 def test_a_difference_leads_from_one_table_to_the_other(old: Table, new: Table) -> None:
     model = Model()

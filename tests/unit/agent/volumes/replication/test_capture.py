@@ -25,7 +25,7 @@ from agent.volumes.replication import capture, rounds, transfer
 from tests.unit.agent.volumes.replication.test_copies import LONG_AGO, Copying, copying
 
 __all__ = ["copying"]
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="mounts file systems")]
 TICK = 0.02  # seconds; longer than a tick of the kernel
 
 

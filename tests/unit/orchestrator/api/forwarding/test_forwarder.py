@@ -406,6 +406,7 @@ async def test_a_call_leaves_a_leader_that_is_cut_off_as_soon_as_there_is_anothe
         assert await asking == "m2"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("successor", ["", "m2"])
 async def test_a_call_does_not_wait_for_a_leader_that_hangs(successor: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Followers wait for some seconds before they replace a leader that hangs: longer than a call searches for a leader."""
@@ -423,6 +424,7 @@ async def test_a_call_does_not_wait_for_a_leader_that_hangs(successor: str, monk
             assert isinstance(error, OutcomeUnknown) and "no leader: " in str(error)
 
 
+@pytest.mark.slow
 async def test_a_quiet_stream_goes_on_with_the_next_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarder, "ELECTION_TIMEOUT", SEARCH)
     async with three_managers() as cluster, cluster.stub("m2") as stub:
@@ -433,6 +435,7 @@ async def test_a_quiet_stream_goes_on_with_the_next_leader(monkeypatch: pytest.M
         assert (await watching.read()).summary.service.id == "m3"
 
 
+@pytest.mark.slow
 async def test_a_long_call_survives_the_leaders_death(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarder, "ELECTION_TIMEOUT", SEARCH)
     async with three_managers() as cluster, cluster.stub("m2") as stub:

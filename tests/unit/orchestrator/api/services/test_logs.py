@@ -291,6 +291,7 @@ async def test_a_connection_that_we_replace_is_taken_up_where_it_was(tmp_path: P
         await stream.aclose()  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 async def test_a_reader_that_is_slow_holds_the_agent_back(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1") as made:
         made.agents["w1"].lines = {"a": [b"x" * 1000] * 5000}

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from tests.support.lab import SWARMCTL, eventually
 from tests.unit.orchestrator.api.support import ServedApi
 
@@ -26,6 +28,7 @@ def started(host: str, home: Path, browser: Path) -> Iterator[str]:
         process.send_signal(signal.SIGINT)
 
 
+@pytest.mark.slow
 def test_the_browsers_arguments_name_only_a_private_file(tmp_path: Path) -> None:
     """Every user of the machine can read them. The file leads to the link, and goes when the link was used."""
     said, browser = tmp_path / "said", tmp_path / "browser"

@@ -103,6 +103,7 @@ def random_change(world: World, rng: random.Random, step: int) -> Change:
     return Remove(kinds.TASK, task_id) if rng.random() < 0.4 else rng.choice(changes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) -> None:
     rng = random.Random(seed)
@@ -128,6 +129,7 @@ async def test_nodes_hold_true_and_sufficient_samples_in_any_history(seed: int) 
             check(reader, held, plain)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", [BACK, INGRESS])
 @pytest.mark.parametrize("one_by_one", [False, True])
 async def test_a_task_of_a_large_service_reaches_few_nodes(network: str, one_by_one: bool) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
+import pytest
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -260,6 +261,7 @@ async def test_lost_events_and_a_new_ingress_network_make_all_mirrors_anew() -> 
     assert complete(mirrors, "n1").names(NETWORK) == {INGRESS}
 
 
+@pytest.mark.slow
 async def test_differences_lead_to_the_same_mirror_as_a_complete_one() -> None:
     """Random histories, random batches: every node's mirror stays what a fresh one would be."""
     with widget.declared():

@@ -63,6 +63,7 @@ async def test_each_request_is_answered_after_a_check_that_began_later(monkeypat
     await asyncio.gather(running, return_exceptions=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("manager", ["m1", "m2"])
 async def test_an_agent_gets_its_leases_from_the_leader_and_through_a_follower(manager: str) -> None:
     world = World()

@@ -389,6 +389,7 @@ def test_any_name_of_an_override_fits_any_name_of_a_file(name: str) -> None:
 # ---------------------------------------------------------------------------------------------------------------- limits
 
 
+@pytest.mark.slow
 def test_a_long_env_file_is_read_in_one_go() -> None:
     lines = [f"V{number}=${{V{number - 1}:-x}}" for number in range(1, 20_000)]
     files = {"a.yaml": "services: {a: {image: 'i:$V19999'}}", ".env": "\n".join(lines)}

@@ -145,6 +145,7 @@ def test_what_is_not_there_has_the_exit_code_of_shells(cluster: Cluster) -> None
     assert done.returncode == 127 and done.stderr.startswith(b"Error: ") and b"no-such-program" in done.stderr
 
 
+@pytest.mark.slow
 def test_much_goes_through_both_ways_at_once(cluster: Cluster) -> None:
     data = os.urandom(1 << 20) * 20
     done = cluster.run("exec", "-i", "web", "cat", stdin=data)
@@ -319,6 +320,7 @@ def test_a_program_may_close_a_forwarded_connection_before_it_has_read_everythin
     assert not forwarding.is_alive() and capsys.readouterr().err == ""
 
 
+@pytest.mark.slow
 def test_forwarded_connections_leave_nothing_open(cluster: Cluster, here: None) -> None:
     """Each left two descriptors, so `port-forward` ended after about 500 connections."""
     with (

@@ -143,6 +143,7 @@ def test_a_stopped_service_has_no_tasks_until_it_is_started(managers: ServedApi,
     assert len(_wanted(managers)) == 4
 
 
+@pytest.mark.slow
 def test_a_service_waits_for_those_that_it_depends_on(managers: ServedApi, swarmctl: Run) -> None:
     def create(name: str, *words: str) -> None:
         swarmctl("service", "create", "--detach", "--no-resolve-image", "--name", name, *words, "nginx:1")

@@ -195,6 +195,7 @@ def test_create_without_flags_sets_nothing_else(created: Callable[..., dict[str,
     assert difference(PLAIN, created("nginx:1")) == {}
 
 
+@pytest.mark.slow
 def test_each_flag_of_create_sets_its_own_words(created: Callable[..., dict[str, Any]]) -> None:
     for words, expected in CREATE:
         found = difference(PLAIN, created(*words, "nginx:1"))
@@ -380,6 +381,7 @@ UPDATE: list[tuple[list[str], dict[str, Any]]] = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_each_flag_of_update_changes_its_own_words(script: Script, swarmctl: Run) -> None:
     before = existing()
     summary = control.ServiceSummary(service=types.Service(id="x", spec=before))
@@ -401,6 +403,7 @@ def test_every_own_flag_of_update_has_a_case() -> None:
         assert flag.name in created or f"--{flag.name}" in tested or flag.name == "network-rm", flag.name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [["--publish-rm", "81"], ["--publish-rm", "8080"], ["--publish-rm", "127.0.0.1:8080:80"], ["--network-rm", "net"]],

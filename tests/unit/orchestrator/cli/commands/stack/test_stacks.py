@@ -174,6 +174,7 @@ def updates(script: Script) -> list[types.ServiceSpec]:
     return [request.spec for method, request in script.requests if method == "UpdateService"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["ingress", "host"])
 def test_two_services_exchange_their_ports(swarmctl: Run, script: Script, compose: Path, mode: str) -> None:
     port = f"{{published: 81, target: 80, mode: {mode}}}"

@@ -49,6 +49,7 @@ def test_the_exit_code_says_whether_the_swarm_is_well(managers: ServedApi, run: 
     assert code == 1 and json.loads(out)["findings"][0]["name"] == "host1"
 
 
+@pytest.mark.slow
 def test_without_a_leader_any_manager_says_what_it_knows(managers: ServedApi, run: Run) -> None:
     managers.api.log.lose_leadership()
     code, out = run("status")

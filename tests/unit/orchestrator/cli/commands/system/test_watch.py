@@ -21,6 +21,8 @@ from orchestrator.client.target import Target
 from orchestrator.store import Create
 from tests.unit.orchestrator.api.support import ServedApi, web
 
+pytestmark = pytest.mark.slow
+
 PAUSE = 0.05
 
 
