@@ -19,14 +19,14 @@ def test_a_group_that_vanishes_meanwhile_is_left_out(tmp_path: Path, monkeypatch
     """Found by the benchmark: a container's group went between two looks."""
     for name in ("stays", "goes"):
         (tmp_path / name / "inner").mkdir(parents=True)
-    listed = Path.iterdir
+    listed = os.scandir
 
-    def vanishing(self: Path) -> Iterator[Path]:
-        if self.name == "goes":
-            raise FileNotFoundError(self)
-        return listed(self)
+    def vanishing(path: Path) -> Iterator[os.DirEntry[str]]:
+        if path.name == "goes":
+            raise FileNotFoundError(path)
+        return listed(path)
 
-    monkeypatch.setattr(Path, "iterdir", vanishing)
+    monkeypatch.setattr(os, "scandir", vanishing)
     assert wiring._with_children(tmp_path) == [tmp_path / "stays" / "inner", tmp_path / "stays", tmp_path]
 
 
