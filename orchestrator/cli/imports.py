@@ -15,21 +15,6 @@ if TYPE_CHECKING:
 
 
 @contextlib.contextmanager
-def without(*modules: str) -> Iterator[None]:
-    """Hides these modules from imports inside the context, unless they are already loaded. Libraries then do without
-    these optional dependencies. Later imports find them again."""
-    hidden = [name for name in modules if name not in sys.modules]
-    for name in hidden:
-        sys.modules[name] = None  # type: ignore[assignment]
-    try:
-        yield
-    finally:
-        for name in hidden:
-            if sys.modules.get(name, ...) is None:
-                del sys.modules[name]
-
-
-@contextlib.contextmanager
 def postponed(*modules: str) -> Iterator[None]:
     """Delays the loading of modules that are imported inside the context until something uses their content. Use it for
     modules that a library imports but that we do not need. It works only for modules that are files, and only for

@@ -18,7 +18,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from orchestrator.cli import RARELY_USED, completion
-from orchestrator.cli.imports import postponed, without
+from orchestrator.cli.imports import postponed
 
 if TYPE_CHECKING:
     from swarm.specs.setting import Flag
@@ -66,8 +66,7 @@ def plain_group(help_: str, module: str, noun: str, *, prefix: str = "", update:
 def load(name: str, entry: Entry) -> Any:
     """Imports a command and prepares it to run."""
     module, _, attribute = entry.target.partition(":")
-    # Some commands import asyncio, which would import OpenSSL. Avoiding this saves 8 ms; gRPC has its own TLS.
-    with without("ssl"), postponed(*RARELY_USED):
+    with postponed(*RARELY_USED):
         found = getattr(importlib.import_module(module, "orchestrator.cli.commands"), attribute)
     if isinstance(found, typer.Typer):
         group = typer.main.get_group(found)  # get_command would add flags to install completion

@@ -96,3 +96,9 @@ def test_a_postponed_package_loads_whole_from_another_thread_and_with_imports_of
         _ = found.nothing
     for name in [name for name in sys.modules if name.startswith(package.name)]:
         del sys.modules[name]
+
+
+def test_a_command_that_needs_tls_starts_in_a_fresh_process() -> None:
+    """The other tests load commands into a process that has imported `ssl` already."""
+    code = "from orchestrator.cli.main import main; main()"
+    subprocess.run([sys.executable, "-c", code, "import", "--help"], capture_output=True, timeout=60, check=True)
