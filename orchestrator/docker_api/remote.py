@@ -16,10 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 from google.protobuf.message import Message
-from swarm.errors import (
-    InvalidArgument,
-    NotManager,
-)
+from swarm.errors import InvalidArgument, NotManager
 from swarm.feature_levels import FIRST, check_managers, needed_level
 from swarm.identity.authorization import Target, authorize
 from swarm.identity.peers import LOCAL_PEER, Peer
@@ -37,7 +34,6 @@ if TYPE_CHECKING:
     from swarm.v1.node_pb2 import LocalState
     from swarm.v1.node_pb2_grpc import ImagesAsyncStub, LocalNodeAsyncStub, NodeAgentAsyncStub, NodeVolumesAsyncStub
     from swarm.v1.overview_pb2_grpc import OverviewAsyncStub
-    from swarm.v1.system_pb2_grpc import NodeSystemAsyncStub
 
 
 class Service:
@@ -88,8 +84,8 @@ class Service:
                 yield redacted(acting.get(), self._prefix + name, response)
 
 
-# The client whose request is being answered. The local sockets let this process do everything, so `Service` applies the
-# client's rights to each call and to its answers.
+# The client whose request is being handled. The local sockets let this process do everything, so `Service` applies the
+# client's rights to each call and to its responses.
 acting: ContextVar[Peer] = ContextVar("acting", default=LOCAL_PEER)
 
 
@@ -108,9 +104,7 @@ class Node:
         """Containers and local networks, and the creation of volumes."""
         from swarm.v1.containers_pb2_grpc import NodeContainersStub
 
-        from orchestrator.docker_api.node_tasks import ContainersWithTasks
-
-        return cast("NodeContainersAsyncStub", ContainersWithTasks(self._service(NodeContainersStub), self.membership))
+        return cast("NodeContainersAsyncStub", self._service(NodeContainersStub))
 
     @cached_property
     def images(self) -> ImagesAsyncStub:
@@ -136,13 +130,6 @@ class Node:
         from swarm.v1.node_pb2_grpc import NodeAgentStub
 
         return cast("NodeAgentAsyncStub", self._service(NodeAgentStub))
-
-    @cached_property
-    def system(self) -> NodeSystemAsyncStub:
-        """The use of disks, and cleaning up."""
-        from swarm.v1.system_pb2_grpc import NodeSystemStub
-
-        return cast("NodeSystemAsyncStub", self._service(NodeSystemStub))
 
     @cached_property
     def membership(self) -> LocalNodeAsyncStub:
@@ -206,7 +193,7 @@ class Managers:
 
 
 class ManagersHere(Managers):
-    """The manager on this host, which passes on what only the leader can do. There may be none."""
+    """The manager on this host, which forwards what only the leader can do. There may be none."""
 
     def __init__(self, socket: Path, node: Node) -> None:
         super().__init__(lambda: [Endpoint(THIS_HOST, str(socket))])
@@ -219,7 +206,7 @@ class ManagersHere(Managers):
         await super().check(request)
 
 
-# Clients know these sentences.
+# Clients match these messages.
 _WORKER = (
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this command on "
     "a manager node or promote the current node to a manager."

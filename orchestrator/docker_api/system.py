@@ -10,6 +10,7 @@ from swarm.http.messages import Document
 from swarm.specs.registries import PUBLIC_REGISTRY
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
+from swarm.v1.node_pb2 import ListImagesRequest
 from swarm.version import VERSION
 
 from orchestrator.docker import swarm_objects
@@ -18,6 +19,7 @@ from orchestrator.docker.credentials import read_credentials
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text
 from orchestrator.docker_api.node import host_info
+from orchestrator.docker_api.node.lookup import all_containers
 from orchestrator.docker_api.remote import state_of
 from orchestrator.docker_api.router import ENGINE_VERSION, Routes, error_response
 from orchestrator.docker_api.swarm import lookup
@@ -90,12 +92,9 @@ async def info(call: Call) -> Json:
 
 async def _counts(call: Call) -> Json:
     """If images or containers cannot be listed, `docker info` still shows the rest."""
-    from swarm.v1.containers_pb2 import ListContainersRequest
-    from swarm.v1.node_pb2 import ListImagesRequest
-
     try:
         images = (await call.node.images.List(ListImagesRequest(nameless=True))).images
-        containers = (await call.node.containers.List(ListContainersRequest())).containers
+        containers = await all_containers(call)
     except SwarmError as error:
         return {**counted(()), "Images": 0, "Warnings": [str(error)]}
     return {**counted(containers), "Images": len(images)}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Any
 
 from swarm.errors import InvalidArgument, NotFound
@@ -16,6 +17,7 @@ from orchestrator.docker.files import path_stat
 from orchestrator.docker.images import tagged
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.node.images import TAR
 from orchestrator.docker_api.node.pipes import Pipe
 from orchestrator.docker_api.router import Routes, streamed
@@ -30,17 +32,12 @@ def _path(call: Call) -> str:
     return call.query["path"]
 
 
-async def _id(call: Call) -> str:
-    """The node knows a task only by its id."""
-    return (await call.node.containers.Get(containers.ContainerRequest(reference=call.name))).id
-
-
 @routes.add("HEAD", "/containers/{name}/archive")
 @routes.add("GET", "/containers/{name}/archive")
 async def read(call: Call) -> Document:
     """Responds with a tar archive of the path, and its status in a header."""
     request = containers.FilesRequest(
-        path=_path(call), reference=await _id(call), only_status=call.request.method == "HEAD"
+        path=_path(call), reference=await lookup.reference(call), only_status=call.request.method == "HEAD"
     )
     headers: dict[str, str] = {}
 
@@ -69,7 +66,7 @@ async def read(call: Call) -> Document:
 async def write(call: Call) -> None:
     options = containers.WriteFilesRequest.Options(
         path=_path(call),
-        reference=await _id(call),
+        reference=await lookup.reference(call),
         keep_kinds=call.flag("noOverwriteDirNonDir"),
         keep_owner=call.flag("copyUIDGID"),
     )
@@ -92,8 +89,10 @@ async def write(call: Call) -> None:
 
 @routes.add("GET", "/containers/{name}/export")
 async def export(call: Call) -> Document:
+    request = containers.ContainerRequest(reference=await lookup.reference(call))
+
     async def parts() -> AsyncGenerator[bytes, None]:
-        async for chunk in call.node.containers.Export(containers.ContainerRequest(reference=call.name)):
+        async for chunk in call.node.containers.Export(request):
             yield chunk.data
 
     return await streamed(parts(), TAR)
@@ -104,7 +103,7 @@ async def commit(call: Call) -> Json:
     repository = call.query.get("repo", "")
     body = await call.request.content()
     request = containers.CommitRequest(
-        reference=call.query.get("container", ""),
+        reference=await lookup.reference(replace(call, name=call.query.get("container", ""))),
         image=tagged(repository, call.query.get("tag", "")) if repository else "",
         changes=[line for text in call.query.every("changes") for line in text.splitlines() if line.strip()],
         message=call.query.get("comment", ""),

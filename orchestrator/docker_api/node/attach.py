@@ -22,6 +22,7 @@ from orchestrator.client import detach_keys
 from orchestrator.client.detach_keys import DetachKeys
 from orchestrator.docker.containers import is_up
 from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.node.logs import lines_before
 from orchestrator.docker_api.node.monitor import Attachment, connect, resize_terminal
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream
@@ -138,7 +139,7 @@ async def resize(call: Call) -> None:
     rows, columns = call.number("h"), call.number("w")
     if not 0 < rows < 1 << 16 or not 0 < columns < 1 << 16:
         raise InvalidArgument("the size of a terminal is h rows and w columns")
-    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
+    found = await lookup.container(call)
     if not is_up(found):
         raise FailedPrecondition(f"container {found.id} is not running")
 

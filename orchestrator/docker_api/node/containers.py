@@ -20,6 +20,7 @@ from orchestrator.docker.loose import Loose
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.exec import exec_routes
+from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.router import Routes, error_response, streamed
 
 routes = Routes()
@@ -38,9 +39,9 @@ _PRUNED = ("label", "label!", "until")
 @routes.add("GET", "/containers/json")
 async def list_containers(call: Call) -> list[Json]:
     sizes, now = call.flag("size"), time.time()
-    found = await call.node.containers.List(containers.ListContainersRequest(sizes=sizes))
+    found = await lookup.all_containers(call, sizes=sizes)
     filters = call.filters(FILTERS)
-    wanted = chosen(found.containers, filters, all_=call.flag("all"), limit=call.number("limit"), now=now)
+    wanted = chosen(found, filters, all_=call.flag("all"), limit=call.number("limit"), now=now)
     return [listed(each, now, sizes=sizes) for each in wanted]
 
 
@@ -68,17 +69,20 @@ async def create(call: Call) -> Json:
 @routes.add("GET", "/containers/{name}/json")
 async def inspect(call: Call) -> Json:
     sizes = call.flag("size")
-    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name, sizes=sizes))
-    return inspected(found, sizes=sizes)
+    return inspected(await lookup.container(call, sizes=sizes), sizes=sizes)
 
 
 # ------------------------------------------------------------------------------------------------------------ changes
 
 
+async def _request(call: Call) -> containers.ContainerRequest:
+    return containers.ContainerRequest(reference=await lookup.reference(call))
+
+
 @routes.add("POST", "/containers/{name}/start", status=204)
 async def start(call: Call) -> Document | None:
     began = time.time()
-    found = await call.node.containers.Start(containers.ContainerRequest(reference=call.name), timeout=CREATE_TIMEOUT)
+    found = await call.node.containers.Start(await _request(call), timeout=CREATE_TIMEOUT)
     return error_response(304, "") if seconds_of(found.started_at) < began else None
 
 
@@ -86,17 +90,19 @@ async def start(call: Call) -> Document | None:
 async def stop(call: Call) -> Document | None:
     """A container that is being started is stopped when it runs."""
     began = time.time()
-    found = await call.node.containers.Stop(_stopping(call), timeout=STOP_TIMEOUT)
+    found = await call.node.containers.Stop(await _stop_request(call), timeout=STOP_TIMEOUT)
     return error_response(304, "") if seconds_of(found.finished_at) < began else None
 
 
 @routes.add("POST", "/containers/{name}/restart", status=204)
 async def restart(call: Call) -> None:
-    await call.node.containers.Restart(_stopping(call), timeout=STOP_TIMEOUT)
+    await call.node.containers.Restart(await _stop_request(call), timeout=STOP_TIMEOUT)
 
 
-def _stopping(call: Call) -> containers.StopContainerRequest:
-    request = containers.StopContainerRequest(reference=call.name, signal=call.query.get("signal", ""))
+async def _stop_request(call: Call) -> containers.StopContainerRequest:
+    request = containers.StopContainerRequest(
+        reference=await lookup.reference(call), signal=call.query.get("signal", "")
+    )
     if call.query.get("t"):
         request.timeout.CopyFrom(Duration(seconds=call.number("t")))
     return request
@@ -104,18 +110,20 @@ def _stopping(call: Call) -> containers.StopContainerRequest:
 
 @routes.add("POST", "/containers/{name}/kill", status=204)
 async def kill(call: Call) -> None:
-    request = containers.SignalContainerRequest(reference=call.name, signal=call.query.get("signal", ""))
+    request = containers.SignalContainerRequest(
+        reference=await lookup.reference(call), signal=call.query.get("signal", "")
+    )
     await call.node.containers.Signal(request)
 
 
 @routes.add("POST", "/containers/{name}/pause", status=204)
 async def pause(call: Call) -> None:
-    await call.node.containers.Pause(containers.ContainerRequest(reference=call.name))
+    await call.node.containers.Pause(await _request(call))
 
 
 @routes.add("POST", "/containers/{name}/unpause", status=204)
 async def unpause(call: Call) -> None:
-    await call.node.containers.Unpause(containers.ContainerRequest(reference=call.name))
+    await call.node.containers.Unpause(await _request(call))
 
 
 @routes.add("POST", "/containers/{name}/rename", status=204)
@@ -123,12 +131,14 @@ async def rename(call: Call) -> None:
     name = call.query.get("name", "")
     if not name.strip("/"):
         raise InvalidArgument("Neither old nor new names may be empty")
-    await call.node.containers.Rename(containers.RenameContainerRequest(reference=call.name, name=name))
+    await call.node.containers.Rename(
+        containers.RenameContainerRequest(reference=await lookup.reference(call), name=name)
+    )
 
 
 @routes.add("POST", "/containers/{name}/update")
 async def update(call: Call) -> Json:
-    before = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
+    before = await lookup.container(call)
     changes = await call.json()
     with parsing("the changes"):
         request = containers.UpdateContainerRequest(reference=before.id, spec=changed_container(before.spec, changes))
@@ -137,8 +147,9 @@ async def update(call: Call) -> Json:
 
 @routes.add("DELETE", "/containers/{image}", status=204)  # names of links have slashes, too
 async def remove(call: Call) -> None:
+    reference = call.name if call.flag("link") else await lookup.reference(call)
     request = containers.RemoveContainerRequest(
-        reference=call.name, force=call.flag("force"), volumes=call.flag("v"), link=call.flag("link")
+        reference=reference, force=call.flag("force"), volumes=call.flag("v"), link=call.flag("link")
     )
     await call.node.containers.Remove(request, timeout=CREATE_TIMEOUT)
 
@@ -168,7 +179,7 @@ async def wait(call: Call) -> Document:
     condition = call.query.get("condition", "")
     if condition not in _CONDITIONS:
         raise InvalidArgument(f"invalid condition: {condition[:80]!r}")
-    request = containers.WaitContainerRequest(reference=call.name, condition=_CONDITIONS[condition])
+    request = containers.WaitContainerRequest(reference=await lookup.reference(call), condition=_CONDITIONS[condition])
 
     return await streamed(_waited(call, request))
 
@@ -191,7 +202,7 @@ async def _waited(call: Call, request: containers.WaitContainerRequest) -> Async
 
 
 async def _prepare(call: Call, opening: inside.Opening) -> containers.LocalContainer:
-    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
+    found = await lookup.container(call)
     if state_of(found) == "paused":
         raise FailedPrecondition(f"Container {found.name} is paused, unpause the container before exec")
     if not is_up(found):

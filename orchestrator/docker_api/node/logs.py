@@ -15,6 +15,7 @@ from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker.containers import labels_of
 from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, stream_type
 
 routes = Routes()
@@ -26,7 +27,7 @@ async def logs(call: Call) -> Document:
     wanted = {number for number, name in ((1, "stdout"), (2, "stderr")) if call.flag(name)}
     if not wanted:
         raise InvalidArgument("Bad parameters: you must choose at least one stream")
-    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
+    found = await lookup.container(call)
     terminal, times = found.spec.task.container.tty, call.flag("timestamps")
     details = _details(found) if call.flag("details") else ""
     request = node.TaskLogsRequest(

@@ -22,10 +22,12 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1.control_pb2 import RemoveRequest
 
 from orchestrator.docker.container_spec import read_endpoint
+from orchestrator.docker.containers import is_up
 from orchestrator.docker.loose import Loose, read_body
 from orchestrator.docker.networks import FILTERS, is_wanted, read_network, shown_network
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.node.lookup import all_containers
 from orchestrator.docker_api.router import Routes
 from orchestrator.docker_api.swarm import lookup, networks
 
@@ -67,7 +69,7 @@ async def _found(call: Call) -> Json:
         except NotFound:
             pass
         else:
-            known = (await call.node.containers.List(containers.ListContainersRequest())).containers
+            known = await all_containers(call)
             shown = shown_network(found, {each.id: each for each in known})
             with suppress(NotFound):  # a manager has more details of the swarm's networks
                 return (
@@ -154,7 +156,8 @@ async def prune(call: Call) -> Json:
     found = (await call.node.containers.ListNetworks(containers.ListLocalNetworksRequest())).networks
     used = {
         name
-        for each in (await call.node.containers.List(containers.ListContainersRequest())).containers
+        for each in await all_containers(call)
+        if is_up(each) or not each.task_id  # an exited task never starts again
         for name in (each.spec.network_mode, *(one.network for one in each.endpoints))
     }
     removed = []

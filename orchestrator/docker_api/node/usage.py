@@ -20,6 +20,7 @@ from orchestrator.docker.containers import chosen, is_up, listed
 from orchestrator.docker.images import line_of
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import Call
+from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.node.images import default_registry
 from orchestrator.docker_api.remote import acting
 from orchestrator.docker_api.router import JSON, Routes
@@ -37,7 +38,7 @@ async def top(call: Call) -> Json:
     options = call.query.get("ps_args") or PS_OPTIONS
     if options != PS_OPTIONS:
         authorize(acting.get(), Action.SEE_SENSITIVE)
-    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
+    found = await lookup.container(call)
     if not is_up(found):
         raise FailedPrecondition(f"container {found.id} is not running")
     looked = await call.node.inside.Look(inside.LookRequest(references=[found.id], processes=True))
@@ -55,7 +56,7 @@ async def top(call: Call) -> Json:
 
 @routes.add("GET", "/containers/{name}/changes")
 async def changes(call: Call) -> list[Json]:
-    found = await call.node.containers.Changes(containers.ContainerRequest(reference=call.name))
+    found = await call.node.containers.Changes(containers.ContainerRequest(reference=await lookup.reference(call)))
     return [{"Path": each.path, "Kind": each.kind} for each in found.changes]
 
 
@@ -64,7 +65,7 @@ async def changes(call: Call) -> list[Json]:
 
 @routes.add("GET", "/containers/{name}/stats")
 async def stats(call: Call) -> Document | Json:
-    found = await call.node.containers.Get(containers.ContainerRequest(reference=call.name))
+    found = await lookup.container(call)
     streams, one_shot = call.flag("stream", default=True), call.flag("one-shot")
     request = inside.LookRequest(references=[found.id], hosts=True)
 
@@ -102,8 +103,8 @@ async def disk_usage(call: Call) -> Json:
         response["LayersSize"] = sum(each.size_bytes for each in found)
     if "container" in wanted:
         now = time.time()
-        known = await call.node.containers.List(containers.ListContainersRequest(sizes=True))
-        response["Containers"] = [listed(each, now, sizes=True) for each in chosen(known.containers, {}, all_=True)]
+        known = await lookup.all_containers(call, sizes=True)
+        response["Containers"] = [listed(each, now, sizes=True) for each in chosen(known, {}, all_=True)]
     if "volume" in wanted:
         stored = (await call.node.volumes.List(node.ListNodeVolumesRequest(sizes=True))).volumes
         response["Volumes"] = [volumes.shown_volume(each) for each in stored]

@@ -188,6 +188,7 @@ async def test_wait_gets_the_exit_code_after_a_restart_of_swarmd(api: Any, host:
             raise Unavailable("the connection broke")
         yield containers.WaitContainerResponse(ended=True, exit_code=3)
 
+    await created(api)
     host.containers.Wait = wait
     assert await streamed(api, "POST", "/containers/web/wait", condition="next-exit") == [{"StatusCode": 3}]
     assert conditions == [containers.WAIT_CONDITION_NEXT_EXIT, containers.WAIT_CONDITION_NOT_RUNNING]

@@ -1,0 +1,26 @@
+"""Finds the containers of a node. Docker's clients expect those of tasks among them.
+
+An older `swarmd` ignores `tasks`. So during an upgrade, clients see only standalone containers until it has restarted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.v1.containers_pb2 import ContainerRequest, ListContainersRequest, LocalContainer
+
+from orchestrator.docker_api.call import Call
+
+
+async def all_containers(call: Call, *, sizes: bool = False) -> Sequence[LocalContainer]:
+    return (await call.node.containers.List(ListContainersRequest(sizes=sizes, tasks=True))).containers
+
+
+async def container(call: Call, *, sizes: bool = False) -> LocalContainer:
+    """The container that the request's path names. Raises NotFound."""
+    return await call.node.containers.Get(ContainerRequest(reference=call.name, sizes=sizes, tasks=True))
+
+
+async def reference(call: Call) -> str:
+    """That container's reference for calls other than `Get`, which know a task only by its id. Raises NotFound."""
+    return (await container(call)).task_id or call.name
