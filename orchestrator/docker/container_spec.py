@@ -12,6 +12,7 @@ from swarm.names import NO_NETWORK, PREDEFINED_NETWORKS
 from swarm.specs.fields import capability
 from swarm.specs.log_drivers import OPTIONS
 from swarm.specs.references import is_bare_id
+from swarm.specs.restart_rules import check_restart_rule
 from swarm.specs.services import settings
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -24,7 +25,6 @@ from orchestrator.docker.table import CONTAINER_FIELDS, assign, value_at
 BRIDGE = "bridge"
 NO_NEW_PRIVILEGES = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")
 UNCONFINED_PATHS = "systempaths=unconfined"
-RESTARTS = ("", "no", "on-failure", "always", "unless-stopped")
 # Fields without effect, by their paths in lower case. Clients always send some of them.
 _IGNORED = (
     *("attachstdin", "attachstdout", "attachstderr", "argsescaped", "onbuild", "shell"),
@@ -204,15 +204,7 @@ def _check(spec: containers.LocalContainerSpec) -> None:
             setting.check(checked)
     except InvalidArgument as error:
         raise InvalidArgument(_with_dockers_name(str(error))) from None
-    rule = spec.restart
-    if rule.name not in RESTARTS:
-        raise InvalidArgument(
-            f"invalid restart policy: unknown policy '{rule.name}'; use one of {', '.join(RESTARTS[1:])}"
-        )
-    if rule.maximum and rule.name != "on-failure":
-        raise InvalidArgument("invalid restart policy: maximum retry count can only be used with 'on-failure'")
-    if spec.auto_remove and rule.name not in ("", "no"):
-        raise InvalidArgument("can't create 'AutoRemove' container with restart policy")
+    check_restart_rule(spec)
 
 
 def _with_dockers_name(message: str) -> str:

@@ -19,6 +19,7 @@ from swarm.specs.checks import refuse
 from swarm.specs.containers import CONTAINER
 from swarm.specs.log_drivers import LogDriver
 from swarm.specs.ports import MAX_CONTAINER_PORTS, at_most, published
+from swarm.specs.restart_rules import check_restart_rule
 from swarm.specs.services import settings
 from swarm.specs.setting import Field, Flag, Given, Many, One, Setting, Surroundings, Switch
 from swarm.specs.values import Count, Memory, Text
@@ -38,7 +39,6 @@ _SHORT = {"hostname": "h", "label": "l", "memory": "m"}
 _NOT_INHERITED = ("image", "args", "stop-grace-period", "no-new-privileges", "secret", "config")
 _TASK = re.compile(r"(a|the) (tasks?|containers)\b")  # in the help of services' flags
 _ONE_OF_A_RANGE = re.compile(r"(?P<address>.*:)?(?P<range>[0-9]+-[0-9]+):(?P<target>[0-9]+(/\w+)?)")
-_RESTARTS = ("no", "on-failure", "always", "unless-stopped")
 
 
 class Size(Memory):
@@ -121,12 +121,9 @@ class Restart(Setting):
         if "restart" not in given:
             return
         name, colon, maximum = given["restart"].partition(":")
-        if name not in _RESTARTS or (colon and name != "on-failure"):
-            raise InvalidArgument(
-                f"--restart {given['restart']!r} is not known; write {', '.join(_RESTARTS)} or on-failure:3"
-            )
         count = quantities.count(maximum, "--restart", 2**31) if colon else 0
         spec.restart.CopyFrom(containers.RestartRule(name=name, maximum=count))
+        check_restart_rule(spec)
 
 
 class Networks(Setting):

@@ -92,7 +92,7 @@ def test_a_relative_path_is_below_the_users_directory() -> None:
     ("given", "sentence"),
     [
         ({"restart": "sometimes"}, "sometimes"),
-        ({"restart": "always:3"}, "always:3"),
+        ({"restart": "always:3"}, "only be used with 'on-failure'"),
         ({"network": ["host", "front"]}, "goes with no other network"),
         ({"network": ["none"], "network-alias": ["x"]}, "goes with no other network"),
         ({"memory": "64m", "memory-swap": "32m"}, "less than --memory"),
