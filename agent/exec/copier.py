@@ -1,15 +1,21 @@
-"""Reads or writes files of a container that people run by hand, whether it runs or not: `copier ORDERS`.
+"""Reads or writes the files of a container, whether it runs or not: `copier ORDERS`, with the orders as JSON.
 
-This program makes mounts of its own: the container's root filesystem, with its volumes and bind mounts. The directory that
-it sees as `/` is the container's, so links cannot lead out. It runs no program from there.
+This process makes the container's files its own `/`, so it sees the volumes, and links cannot lead out. It works with any image,
+because it runs nothing from there. After entering, it must not import modules, and libraries must not look up users or groups.
+Both would read the container's files.
 
-It answers with a line of JSON. When it reads files, a tar archive follows. When it writes files, the archive comes on its
-standard input. The orders may name a pipe for the archive instead.
+The tar archive is on standard input or output, unless the orders name a pipe. The action selects the rules:
+
+* `status`, `read` and `write` follow Docker's API. The response is a line of JSON, which precedes the archive.
+* `pack`, `follow`, `unpack` and `extract` follow `cp -r`, for `swarmctl cp`. `follow` packs the target of a link, and `extract`
+  keeps the owners. Errors go to standard error.
 """
 
 from __future__ import annotations
 
 import bz2  # noqa: F401 – tarfile imports these when it needs them, and then the container's files would come first
+import ctypes
+import errno
 import gzip  # noqa: F401
 import json
 import lzma  # noqa: F401
@@ -22,11 +28,12 @@ from typing import IO, Any
 
 from swarm.errors import InternalError, InvalidArgument, NotFound, PermissionDenied, ResourceExhausted, SwarmError
 from swarm.host import copying, footprint
-from swarm.host.unpacking import EXACT, Unpacker
+from swarm.host.unpacking import EXACT, SHARED, Unpacker
 
-from agent.exec import archiver
 from agent.host import mount_calls
 
+_CLONE_NEWNS = 0x00020000  # setns(2)
+_CP_ACTIONS = ("pack", "follow", "unpack", "extract")
 _KINDS: dict[type[OSError], type[SwarmError]] = {
     FileNotFoundError: NotFound,
     NotADirectoryError: InvalidArgument,
@@ -34,9 +41,23 @@ _KINDS: dict[type[OSError], type[SwarmError]] = {
 }
 
 
-def enter(rootfs: str, mounts: list[tuple[str, str, bool]], volumes: str, *, read_only: bool) -> None:
-    """Makes the container's files this process's `/`. `mounts` are (source, target, whether it is read-only)."""
-    copying.without_names()
+def enter_process(pid: int, cgroup: str) -> None:
+    """Enters the mount namespace and root directory of a running container. `cgroup` shows whether the pid was reused."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    namespace = os.open(f"/proc/{pid}/ns/mnt", os.O_RDONLY)
+    root = os.open(f"/proc/{pid}/root", os.O_RDONLY | os.O_DIRECTORY)
+    with open(f"/proc/{pid}/cgroup") as file:  # noqa: PTH123
+        if cgroup not in file.read():
+            raise ProcessLookupError(errno.ESRCH, "the container has exited")
+    sys.meta_path.clear()
+    if libc.setns(namespace, _CLONE_NEWNS) != 0:
+        raise OSError(ctypes.get_errno(), "the container's files cannot be entered")
+    os.fchdir(root)
+    os.chroot(".")
+
+
+def enter_rootfs(rootfs: str, mounts: list[tuple[str, str, bool]], volumes: str, *, read_only: bool) -> None:
+    """Mounts the files of a container that need not run, and enters them. `mounts` are (source, target, read-only)."""
     mount_calls.enter_private_mounts()
     trees = [
         (mount_calls.clone_tree(_opened(source, volumes), read_only=only), os.path.isdir(source), target)  # noqa: PTH112
@@ -48,7 +69,7 @@ def enter(rootfs: str, mounts: list[tuple[str, str, bool]], volumes: str, *, rea
     os.chdir("/")
     sys.meta_path.clear()
     for tree, is_directory, target in trees:
-        _make_place(target, is_directory)
+        _create_mount_point(target, is_directory)
         mount_calls.attach_tree(tree, target)
     if read_only:
         mount_calls.mount(None, "/", "", mount_calls.MS_REMOUNT | mount_calls.MS_BIND | mount_calls.MS_RDONLY)
@@ -65,7 +86,7 @@ def _opened(source: str, volumes: str) -> int:
     return here
 
 
-def _make_place(target: str, is_directory: bool) -> None:
+def _create_mount_point(target: str, is_directory: bool) -> None:
     """Creates what the runtime would create at the container's first start."""
     if os.path.exists(target):  # noqa: PTH110
         return
@@ -75,7 +96,7 @@ def _make_place(target: str, is_directory: bool) -> None:
 
 
 def examine(path: str) -> tuple[str, dict[str, Any]]:
-    """Returns the place of a file, and its status. Docker's rules: a slash at the end follows a link, and a dot means only
+    """Returns the normalized path of a file, and its status. Docker's rules: a slash at the end follows a link, and a dot means only
     the content of a directory. Raises OSError."""
     follow = path.endswith(("/", "/.")) or path == "."
     place = os.path.normpath(f"/{path.lstrip('/')}")
@@ -92,91 +113,83 @@ def examine(path: str) -> tuple[str, dict[str, Any]]:
     return f"{place}/." if follow else place, status
 
 
-def pack(place: str, name: str, stream: IO[bytes]) -> None:
-    """Writes an archive of a file, or of a directory with its content. `name` is what the place has as name there."""
-
-    def renamed(member: tarfile.TarInfo) -> tarfile.TarInfo:
-        if name == "/":  # tarfile removes this slash, but Docker's clients expect it
-            member.name = f"/{member.name}"
-            member.linkname = f"/{member.linkname}" if member.islnk() else member.linkname
-        return member
-
-    with copying.writing(stream) as tar:
-        tar.add(place, arcname="" if name == "/" else name, filter=renamed)
-
-
 def unpack(stream: IO[bytes], path: str, owner: tuple[int, int] | None, *, replace: bool) -> None:
     """Extracts an archive into an existing directory. Raises OSError, TarError."""
     place, status = examine(f"{path}/")
     if not stat.S_ISDIR(status["mode"]):
-        raise NotADirectoryError(20, "extraction point is not a directory", path)
+        raise NotADirectoryError(errno.ENOTDIR, "extraction point is not a directory", path)
     target = os.path.realpath(place).strip("/")
-    with (
-        Unpacker("/", owner, EXACT, replace=replace) as unpacker,
-        tarfile.open(fileobj=stream, mode="r|*", bufsize=copying.PIECE) as tar,
-    ):
-        while (member := copying.next_member(tar)) is not None:
-            member.name = _below(target, member.name)
-            member.linkname = _below(target, member.linkname) if member.islnk() else member.linkname
-            unpacker.add(member, tar.extractfile(member) if member.isreg() else None)
-    while stream.read(1 << 16):  # read the padding too, so that the writer does not get a broken pipe
-        pass
+    with Unpacker("/", owner, EXACT, replace=replace) as unpacker:
+        copying.extract(stream, unpacker, lambda name: _below(target, name), compressed=True)
 
 
 def _below(target: str, name: str) -> str:
     return f"{target}{os.path.normpath(f'/{name}')}".strip("/")
 
 
-def serve(orders: dict[str, Any], requests: IO[bytes], answers: IO[bytes]) -> None:
-    path = orders["path"]
-    writes = orders["action"] == "write"
-    archive = requests if writes else answers
+def serve(orders: dict[str, Any]) -> None:
+    action, path = orders["action"], orders["path"]
+    writes = action in ("write", "unpack", "extract")
+    archive: IO[bytes] = sys.stdin.buffer if writes else sys.stdout.buffer
     if pipe := orders.get("pipe"):
         if not os.readlink(pipe).startswith("pipe:"):  # noqa: PTH115
-            raise NotADirectoryError(20, "this is no pipe", pipe)
-        archive = open(pipe, "rb" if writes else "wb")  # noqa: PTH123, SIM115 - until this process ends
+            raise NotADirectoryError(errno.ENOTDIR, "this is not a pipe", pipe)
+        archive = open(pipe, "rb" if writes else "wb")  # noqa: PTH123, SIM115 - until this process exits
+    copying.without_names()
     if "pid" in orders:
-        archiver.enter(orders["pid"], orders["group"])
+        enter_process(orders["pid"], orders["group"])
     else:
-        enter(orders["rootfs"], orders["mounts"], orders["volumes"], read_only=orders["read_only"])
-    if writes:
+        enter_rootfs(orders["rootfs"], orders["mounts"], orders["volumes"], read_only=orders["read_only"])
+    if action in ("pack", "follow"):
+        copying.pack(path, archive, follow_link=action == "follow")
+    elif action == "unpack":
+        copying.unpack(archive, path, (0, 0), SHARED)
+    elif action == "extract":
+        copying.unpack(archive, path, None, EXACT)
+    elif action == "write":
         unpack(archive, path, orders["owner"] and tuple(orders["owner"]), replace=orders["replace"])
-        answers.write(b"{}\n")
-        return
-    place, status = examine(path)
-    answers.write(json.dumps(status).encode() + b"\n")
-    if orders["action"] == "read":
-        answers.flush()
-        pack(place, status["name"], archive)
+        _respond({})
+    else:
+        place, status = examine(path)
+        _respond(status)
+        if action == "read":
+            copying.write_archive(place, status["name"], archive)
+    if not writes:
         archive.flush()
+
+
+def _respond(response: dict[str, Any]) -> None:
+    sys.stdout.buffer.write(json.dumps(response).encode() + b"\n")
+    sys.stdout.buffer.flush()
 
 
 def explained(error: Exception, path: str) -> SwarmError:
     if not isinstance(error, OSError):
         return InvalidArgument(str(error))
     reason = f"{error.filename or path}: {error.strerror}"
-    if error.errno == 30:  # EROFS
+    if error.errno == errno.EROFS:
         return PermissionDenied(f"{reason}; the container or the mount there is read-only")
-    if error.errno in (28, 122):  # ENOSPC, EDQUOT
+    if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return ResourceExhausted(reason)
     return _KINDS.get(type(error), InternalError)(reason)
 
 
-def main() -> None:
-    orders = json.loads(sys.argv[1])
+def main(orders: dict[str, Any]) -> None:
     footprint.bound_heaps(8 << 20)  # else each piece of a large file gets fresh pages
     try:
-        serve(orders, sys.stdin.buffer, sys.stdout.buffer)
-        sys.stdout.buffer.flush()
+        serve(orders)
     except BrokenPipeError:
         os._exit(1)  # the client has gone
     except (OSError, tarfile.TarError) as error:
         found = explained(error, orders["path"])
-        sys.stdout.buffer.write(json.dumps({"error": found.kind, "message": str(found)}).encode() + b"\n")
-        sys.stdout.buffer.flush()
+        if orders["action"] in _CP_ACTIONS:
+            sys.stderr.write(f"Error: in the container: {found}\n")
+            sys.stderr.flush()
+        else:
+            _respond({"error": found.kind, "message": str(found)})
         os._exit(1)
     os._exit(0)  # a normal exit could import modules from the container
 
 
 if __name__ == "__main__":
-    main()
+    main(json.loads(sys.argv[1]))

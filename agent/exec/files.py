@@ -1,4 +1,4 @@
-"""Files of containers that people run by hand, in any state: `docker cp`. `copier` does the work in its own process."""
+"""Copies files from and to containers in any state. `copier` does the work in its own process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarm.escaping import as_text
 from swarm.host.process import kill_group
 from swarm.v1 import containers_pb2 as containers
 
-from agent.runtime.interface import BindMount, TmpfsMount, own_program
+from agent.runtime.interface import BindMount, Program, TmpfsMount, own_program
 
 _PIECE = 1 << 18
 _FIRST_ANSWER = 60.0  # seconds
@@ -32,7 +32,7 @@ class FileView:
     read_only: bool = False
 
     def places(self) -> dict[str, object]:
-        """For `copier.enter`."""
+        """For `copier.enter_rootfs`."""
         mounts = [
             (str(mount.source), mount.target, mount.read_only) for mount in self.mounts if isinstance(mount, BindMount)
         ]
@@ -52,19 +52,20 @@ class ProcessView:
     container_id: str
 
     def places(self) -> dict[str, object]:
-        """For `archiver.enter`."""
+        """For `copier.enter_process`."""
         return {"pid": self.pid, "group": self.container_id}
 
 
-def _orders(view: FileView | ProcessView, action: str, path: str, **further: object) -> str:
-    return json.dumps({"action": action, "path": path, **view.places(), **further})
+def copier(view: FileView | ProcessView, action: str, path: str, **options: object) -> Program:
+    """The command line of `agent.exec.copier`, which lists the actions."""
+    return own_program("agent.exec.copier", json.dumps({"action": action, "path": path, **view.places(), **options}))
 
 
 async def read(
     view: FileView | ProcessView, path: str, *, only_status: bool, pipe: str = ""
 ) -> AsyncGenerator[containers.FileChunk, None]:
     """Yields the status of a file, then a tar archive of it, unless `pipe` gets that. Raises NotFound, InvalidArgument."""
-    async with _copier(_orders(view, "status" if only_status else "read", path, pipe=pipe)) as process:
+    async with _running(copier(view, "status" if only_status else "read", path, pipe=pipe)) as process:
         assert process.stdout is not None
         found = await _answer(process.stdout)
         status = containers.FileStatus(
@@ -94,7 +95,7 @@ async def write(
 
     `replace`: files may replace directories, and the reverse. `owner` gets all files, else they keep the owners in the
     archive. Raises NotFound, InvalidArgument, PermissionDenied (read-only) or ResourceExhausted."""
-    async with _copier(_orders(view, "write", path, replace=replace, owner=owner, pipe=pipe)) as process:
+    async with _running(copier(view, "write", path, replace=replace, owner=owner, pipe=pipe)) as process:
         assert process.stdin is not None and process.stdout is not None
         try:
             async for piece in pieces:
@@ -118,9 +119,9 @@ async def _answer(stream: asyncio.StreamReader, timeout: float | None = _FIRST_A
 
 
 @asynccontextmanager
-async def _copier(orders: str) -> AsyncIterator[asyncio.subprocess.Process]:
+async def _running(program: Program) -> AsyncIterator[asyncio.subprocess.Process]:
     process = await asyncio.create_subprocess_exec(
-        *own_program("agent.exec.copier", orders).arguments,
+        *program.arguments,
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         limit=4 * _PIECE,

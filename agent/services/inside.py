@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import time
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -17,6 +16,7 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer
 
 from agent.containers.engine import Engine
+from agent.exec.files import ProcessView, copier
 from agent.exec.sessions import Sessions, no_session
 from agent.node.host_usage import host_usage
 from agent.runtime.interface import ContainerPhase, ExecSettings, Program, Terminal, own_program
@@ -129,10 +129,8 @@ class InsideService(NodeInsideServicer):
                     action = "follow" if opening.copy.follow_link else "pack"
                 controller = self._standalone(task_id)
                 if controller is not None and not controller.container.is_running:
-                    places = json.dumps((await controller.files()).places())
-                    return own_program("agent.exec.archiver", action, places, "", opening.copy.path)
-                pid = await self._pid(task_id)
-                return own_program("agent.exec.archiver", action, str(pid), task_id, opening.copy.path)
+                    return copier(await controller.files(), action, opening.copy.path)
+                return copier(ProcessView(await self._pid(task_id), task_id), action, opening.copy.path)
             case "attach":
                 return self._runtime.attachment(task_id)
             case "forward":

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import tarfile
+from collections.abc import Callable
 from typing import IO
 
 from swarm.host.unpacking import PLAIN, Owner, Unpacker, UnsafeArchive, check_name
@@ -26,10 +27,17 @@ def archived_name(source: str) -> str:
     return CONTENT if source.endswith("/.") else os.path.basename(os.path.normpath(source)) or CONTENT
 
 
-def writing(stream: IO[bytes]) -> tarfile.TarFile:
-    tar = tarfile.open(fileobj=stream, mode="w|", format=tarfile.PAX_FORMAT, bufsize=PIECE)  # noqa: SIM115
-    vars(tar).update(copybufsize=PIECE)
-    return tar
+def write_archive(path: str, name: str, stream: IO[bytes]) -> None:
+    """Writes an archive of a file, or of a directory with its content, under the name `name`. Raises OSError."""
+
+    def absolute(member: tarfile.TarInfo) -> tarfile.TarInfo:
+        """tarfile removes the leading slash, but Docker's clients expect it in an archive of `/`."""
+        _rename(member, "/{}".format)
+        return member
+
+    with tarfile.open(fileobj=stream, mode="w|", format=tarfile.PAX_FORMAT, bufsize=PIECE) as tar:
+        vars(tar).update(copybufsize=PIECE)
+        tar.add(path, arcname=name.lstrip("/"), filter=absolute if name == "/" else None)
 
 
 def pack(source: str, stream: IO[bytes], *, follow_link: bool = False) -> None:
@@ -37,8 +45,7 @@ def pack(source: str, stream: IO[bytes], *, follow_link: bool = False) -> None:
     is about `source` itself; links below it stay links. Raises OSError."""
     place = os.path.realpath(source) if follow_link else source
     os.lstat(place)  # fails before anything is written
-    with writing(stream) as tar:
-        tar.add(place, arcname=archived_name(source))
+    write_archive(place, archived_name(source), stream)
 
 
 def unpack(
@@ -53,23 +60,41 @@ def unpack(
     directory = directory or "."
     if not os.path.isdir(directory):
         raise NotADirectoryError(20, "there is no such directory", directory)
-    with (
-        Unpacker(directory, owner, permissions) as unpacker,
-        tarfile.open(fileobj=stream, mode="r|", bufsize=PIECE) as tar,
-    ):
-        while (member := next_member(tar)) is not None:
-            check_name(member)
-            if expected not in (CONTENT, member.name.partition("/")[0]):
-                raise UnsafeArchive(f"the archive contains {member.name!r}, but only {expected!r} was to be copied")
-            if name:
-                member.name = _with_top(name, member.name)
-                member.linkname = _with_top(name, member.linkname) if member.islnk() else member.linkname
+
+    def check(member: tarfile.TarInfo) -> None:
+        check_name(member)
+        if expected not in (CONTENT, member.name.partition("/")[0]):
+            raise UnsafeArchive(f"the archive contains {member.name!r}, but only {expected!r} was to be copied")
+
+    with Unpacker(directory, owner, permissions) as unpacker:
+        extract(stream, unpacker, lambda path: _with_top(name, path) if name else path, check=check)
+
+
+def extract(
+    stream: IO[bytes],
+    unpacker: Unpacker,
+    renamed: Callable[[str], str],
+    *,
+    check: Callable[[tarfile.TarInfo], None] = lambda _: None,
+    compressed: bool = False,
+) -> None:
+    """Passes each member of an archive to `check`, and then under its new name to `unpacker`. Raises OSError, TarError."""
+    with tarfile.open(fileobj=stream, mode="r|*" if compressed else "r|", bufsize=PIECE) as tar:
+        while (member := _next_member(tar)) is not None:
+            check(member)
+            _rename(member, renamed)
             unpacker.add(member, tar.extractfile(member) if member.isreg() else None)
     while stream.read(1 << 16):  # read the padding too, so that the writer does not get a broken pipe
         pass
 
 
-def next_member(tar: tarfile.TarFile) -> tarfile.TarInfo | None:
+def _rename(member: tarfile.TarInfo, renamed: Callable[[str], str]) -> None:
+    member.name = renamed(member.name)
+    if member.islnk():
+        member.linkname = renamed(member.linkname)
+
+
+def _next_member(tar: tarfile.TarFile) -> tarfile.TarInfo | None:
     """Returns the next member of an archive that is read once. Raises TarError."""
     tar.members.clear()  # type: ignore[attr-defined]  # otherwise it would keep all members in memory
     try:
