@@ -19,13 +19,15 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import lru_cache
 
 from swarm import names
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
 from agent.network.interface import NetworkView
-from agent.network.kernel.ruleset import Chain, ElementSet, Table, balanced
+from agent.network.kernel import nft_messages
+from agent.network.kernel.ruleset import Chain, Dnat, ElementSet, Table, balanced
 from agent.network.layout import (
     MARK_MASK,
     MARK_PREFIX,
@@ -37,6 +39,7 @@ from agent.network.layout import (
 from agent.network.wiring import Interface, Wiring
 
 Backends = Mapping[str, tuple[str, ...]]  # virtual IP → addresses of the serving tasks
+_Entries = tuple[tuple[str, Dnat | None], ...]  # the argument of `_balancers`, hashable
 
 NUMBERS_AHEAD = 32  # containers know node numbers in blocks of this size, so most nodes that join change no container
 
@@ -60,8 +63,38 @@ class Rules:
         return same_nodes and self.wiring is other.wiring
 
 
-def chain_of(virtual_ip: str) -> str:
-    return f"vip_{socket.inet_aton(virtual_ip).hex()}"
+def _dnat(backends: tuple[str, ...], start: int) -> Dnat | None:
+    return balanced(backends, start) if backends else None
+
+
+def _balancers(virtual_ips: Mapping[str, Dnat | None]) -> Table:
+    """The part of a container's table that implements these virtual IPs. None stands for one without backends."""
+    chains, verdicts = {}, {}
+    for address, dnat in virtual_ips.items():
+        if dnat is not None:
+            name = f"vip_{socket.inet_aton(address).hex()}"
+            chains[name], verdicts[address] = Chain((dnat,)), f"goto {name}"
+    sets = {
+        "vips": ElementSet("map", "ipv4_addr : verdict", verdicts),
+        "addresses": ElementSet("set", "ipv4_addr", dict.fromkeys(virtual_ips, "")),
+    }
+    return Table("ip", TABLE, sets, chains)
+
+
+def rebalancing(old: Backends, new: Backends, start: int) -> bytes:
+    """The netlink transaction that turns `old` into `new`; empty if they are equal. `start`: see `balanced`."""
+
+    def entries(virtual_ips: Backends, address: str) -> _Entries:
+        return ((address, _dnat(virtual_ips[address], start)),) if address in virtual_ips else ()
+
+    changed = sorted({address for address, _ in old.items() ^ new.items()})
+    return nft_messages.transaction(_change(one, entries(old, one), entries(new, one)) for one in changed)
+
+
+@lru_cache(maxsize=64)  # the containers of a host get the same changes
+def _change(address: str, old: _Entries, new: _Entries) -> bytes:
+    map_id = int.from_bytes(socket.inet_aton(address), "big")
+    return nft_messages.difference(_balancers(dict(old)), _balancers(dict(new)), map_id)
 
 
 def _backends(wiring: Wiring, virtual_ips: Mapping[str, Backends]) -> Backends:
@@ -114,16 +147,11 @@ def bridge_macs(view: NetworkView) -> dict[int, str]:
 
 def task_tables(wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mapping[int, str]) -> tuple[Table, ...]:
     """All tables of one container's namespace."""
-    chains: dict[str, Chain] = {}
-    leading: dict[str, str] = {}
-    addresses: dict[str, str] = {}
     start = rotation(wiring.task_id)
-    for address, backends in _backends(wiring, virtual_ips).items():  # `balancers` must write the same
-        addresses[address] = ""
-        if backends:
-            name = chain_of(address)
-            chains[name] = Chain((f"dnat to {balanced(backends, start)}",))
-            leading[address] = f"goto {name}"
+    balancers = _balancers(
+        {address: _dnat(backends, start) for address, backends in _backends(wiring, virtual_ips).items()}
+    )
+    chains = dict(balancers.chains)
     chains["output_nat"] = Chain(
         (
             *(
@@ -142,15 +170,7 @@ def task_tables(wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mappi
         refusals.append(f'oifname "{ingress.name}" ct direction original ct state new reject')
         chains |= _arrival(ingress, wiring.primary, macs)
     chains["output_filter"] = Chain(tuple(refusals), "type filter hook output priority 0; policy accept;")
-    table = Table(
-        "ip",
-        TABLE,
-        sets={
-            "vips": ElementSet("map", "ipv4_addr : verdict", leading),
-            "addresses": ElementSet("set", "ipv4_addr", addresses),
-        },
-        chains=chains,
-    )
+    table = replace(balancers, chains=chains)
     return (table,) if ingress is None else (table, _departure(ingress, macs))
 
 

@@ -16,10 +16,9 @@ from pathlib import Path
 from swarm.errors import InternalError
 
 from agent.host.layout import Owner
-from agent.network.container import balancers
 from agent.network.container import interfaces as task_kernel
 from agent.network.container.interfaces import Tools
-from agent.network.container.rules import Rules
+from agent.network.container.rules import Rules, rebalancing
 from agent.network.host import devices, verification
 from agent.network.kernel import conntrack, namespaces
 from agent.network.kernel.conntrack import TcpSocket
@@ -190,7 +189,7 @@ class Containers:
                 old, new = attached.rules, rules_of(attached.wiring)
                 if old is None or not old.same_but_for_backends(new):
                     rest.append(container_id)
-                elif messages := balancers.transaction(old.backends(), new.backends(), rotation(container_id)):
+                elif messages := rebalancing(old.backends(), new.backends(), rotation(container_id)):
                     path = self.namespace(container_id)
                     transactions[path], changing[path], attached.rules = messages, (attached, new), None
                 else:

@@ -145,10 +145,10 @@ def host_table(
     targets: dict[PublishedPort, str] = {}
     for port in ports:
         if port.backends:
-            backend = balanced(port.backends, rotation(f"{node_id} {port.key}"))
+            dnat = balanced(port.backends, rotation(f"{node_id} {port.key}"))
             # Every host has the addresses of our gateways. A subnet must not open the port there.
             condition = "ip daddr != @gateways " if port.address else ""
-            targets[port] = f"{condition}meta l4proto {port.protocol} dnat to {backend}:{port.target}"
+            targets[port] = f"{condition}meta l4proto {port.protocol} {dnat}:{port.target}"
         else:
             targets[port] = ""
     opened = openings(targets)

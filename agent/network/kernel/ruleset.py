@@ -6,17 +6,31 @@ result of either as one transaction. Open connections keep their address transla
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 ELEMENTS_PER_COMMAND = 500
+
+
+@dataclass(frozen=True)
+class Dnat:
+    """The statement that sends new connections to the backends, round-robin."""
+
+    backends: tuple[str, ...]
+
+    def __str__(self) -> str:
+        if len(self.backends) == 1:
+            return f"dnat to {self.backends[0]}"
+        choices = ", ".join(f"{index} : {address}" for index, address in enumerate(self.backends))
+        return f"dnat to numgen inc mod {len(self.backends)} map {{ {choices} }}"
 
 
 @dataclass(frozen=True)
 class Chain:
     """A plain chain, or a base chain if `hook` is set ("type nat hook output priority -100; policy accept;")."""
 
-    rules: tuple[str, ...] = ()
+    rules: tuple[str | Dnat, ...] = ()
     hook: str = ""
 
 
@@ -31,6 +45,16 @@ class ElementSet:
 
 
 @dataclass(frozen=True)
+class Elements:
+    """Keys of a set, each with its value if the set is a map."""
+
+    pairs: Sequence[tuple[str, str]]
+
+    def __str__(self) -> str:
+        return "{ " + ", ".join(f"{key} : {value}" if value else key for key, value in self.pairs) + " }"
+
+
+@dataclass(frozen=True)
 class Table:
     family: str
     name: str
@@ -42,10 +66,17 @@ class Table:
         return f"{self.family} {self.name}"
 
 
+class Command(NamedTuple):
+    """One step of a change, such as ("add rule", CHAIN, RULE). `str` writes its argument as nftables reads it."""
+
+    action: str
+    name: str
+    argument: str | Dnat | Elements = ""
+
+
 def replacement(table: Table) -> str:
     """Commands that install the table, whatever exists now."""
-    head = [f"add table {table.identity}", f"delete table {table.identity}"]
-    return "\n".join([*head, *_differing(Table(table.family, table.name), table)]) + "\n"
+    return removal(table) + _text(Table(table.family, table.name), table)
 
 
 def removal(table: Table) -> str:
@@ -59,7 +90,7 @@ def difference(old: Table | None, new: Table) -> str:
         return replacement(new)
     if old == new:
         return ""
-    return "\n".join(_differing(old, new)) + "\n"
+    return _text(old, new)
 
 
 def _structure_changed(old: Table, new: Table) -> bool:
@@ -73,60 +104,43 @@ def _structure_changed(old: Table, new: Table) -> bool:
     )
 
 
-def _differing(old: Table, new: Table) -> Iterable[str]:
-    # The order matters: add an object before the rules that refer to it, and delete it after them.
+def _text(old: Table, new: Table) -> str:
     table = new.identity
-    yield f"add table {table}"
+    lines = (f"{action} {table} {name} {argument}".rstrip() for action, name, argument in commands(old, new))
+    return "\n".join((f"add table {table}", *lines, ""))
+
+
+def commands(old: Table, new: Table) -> Iterator[Command]:
+    """The steps from `old` to `new`. They add an object before the rules that refer to it, and delete it after them."""
     for name, chain in new.chains.items():
         if name not in old.chains:
-            yield f"add chain {table} {name}" + (f" {{ {chain.hook} }}" if chain.hook else "")
+            yield Command("add chain", name, f"{{ {chain.hook} }}" if chain.hook else "")
     for name, wanted in new.sets.items():
         if name not in old.sets:
-            yield f"add {wanted.kind} {table} {name} {{ type {wanted.type}; }}"
+            yield Command(f"add {wanted.kind}", name, f"{{ type {wanted.type}; }}")
     for name, chain in new.chains.items():
         before = old.chains.get(name)
         if before is not None and before.rules == chain.rules:
             continue
         if before is not None:
-            yield f"flush chain {table} {name}"
+            yield Command("flush chain", name)
         for rule in chain.rules:
-            yield f"add rule {table} {name} {rule}"
+            yield Command("add rule", name, rule)
     for name, wanted in new.sets.items():
         present = old.sets[name].elements if name in old.sets else {}
-        gone = [key for key, value in present.items() if wanted.elements.get(key) != value]
-        come = [
-            f"{key} : {value}" if value else key
-            for key, value in wanted.elements.items()
-            if key not in present or present[key] != value
-        ]
-        yield from _elements("delete", table, name, gone)
-        yield from _elements("add", table, name, come)
+        removed = [(key, "") for key, value in present.items() if wanted.elements.get(key) != value]
+        added = [(key, value) for key, value in wanted.elements.items() if present.get(key) != value]
+        for action, pairs in (("delete element", removed), ("add element", added)):
+            for start in range(0, len(pairs), ELEMENTS_PER_COMMAND):
+                yield Command(action, name, Elements(pairs[start : start + ELEMENTS_PER_COMMAND]))
     removed_chains = [name for name in old.chains if name not in new.chains]
-    removed_sets = [name for name in old.sets if name not in new.sets]
-    for name in removed_chains:
-        yield f"flush chain {table} {name}"
-    for name in removed_sets:
-        yield f"delete {old.sets[name].kind} {table} {name}"
-    for name in removed_chains:
-        yield f"delete chain {table} {name}"
+    yield from (Command("flush chain", name) for name in removed_chains)
+    yield from (Command(f"delete {gone.kind}", name) for name, gone in old.sets.items() if name not in new.sets)
+    yield from (Command("delete chain", name) for name in removed_chains)
 
 
-def _elements(verb: str, table: str, name: str, elements: list[str]) -> Iterable[str]:
-    for start in range(0, len(elements), ELEMENTS_PER_COMMAND):
-        yield f"{verb} element {table} {name} {{ {', '.join(elements[start : start + ELEMENTS_PER_COMMAND])} }}"
-
-
-def turned(backends: Iterable[str], rotation: int) -> tuple[str, ...]:
-    """The backends in their order. `rotation` selects the first, so that not every load balancer starts with the same."""
+def balanced(backends: Iterable[str], rotation: int) -> Dnat:
+    """`rotation` selects the first backend, so that not every load balancer starts with the same."""
     ordered = sorted(backends)
-    start = rotation % len(ordered) if ordered else 0
-    return (*ordered[start:], *ordered[:start])
-
-
-def balanced(backends: Iterable[str], rotation: int) -> str:
-    """The target of a `dnat to` rule: the backends in turn."""
-    ordered = turned(backends, rotation)
-    if len(ordered) == 1:
-        return ordered[0]
-    choices = ", ".join(f"{index} : {address}" for index, address in enumerate(ordered))
-    return f"numgen inc mod {len(ordered)} map {{ {choices} }}"
+    start = rotation % len(ordered)
+    return Dnat((*ordered[start:], *ordered[:start]))

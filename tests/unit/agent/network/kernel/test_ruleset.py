@@ -127,6 +127,6 @@ def test_what_is_not_known_is_replaced() -> None:
 
 
 def test_balancing_begins_where_the_rotation_says() -> None:
-    assert balanced(["10.0.0.2"], 7) == "10.0.0.2"
-    assert balanced(["b", "a"], 0) == "numgen inc mod 2 map { 0 : a, 1 : b }"
-    assert balanced(["a", "b"], 3) == "numgen inc mod 2 map { 0 : b, 1 : a }"
+    assert str(balanced(["10.0.0.2"], 7)) == "dnat to 10.0.0.2"
+    assert str(balanced(["b", "a"], 0)) == "dnat to numgen inc mod 2 map { 0 : a, 1 : b }"
+    assert str(balanced(["a", "b"], 3)) == "dnat to numgen inc mod 2 map { 0 : b, 1 : a }"
