@@ -1,8 +1,8 @@
 """Reads or writes the files of a container, whether it runs or not: `copier ORDERS`, with the orders as JSON.
 
-This process makes the container's files its own `/`, so it sees the volumes, and links cannot lead out. It works with any image,
-because it runs nothing from there. After entering, it must not import modules, and libraries must not look up users or groups.
-Both would read the container's files.
+This process makes the container's files its own `/`, so it sees the volumes, and links cannot lead out. It runs no binary
+from there, so any image works. After entering, it must not import modules, and libraries must not look up users or
+groups. Both would read the container's files.
 
 The tar archive is on standard input or output, unless the orders name a pipe. The action selects the rules:
 
@@ -96,8 +96,8 @@ def _create_mount_point(target: str, is_directory: bool) -> None:
 
 
 def examine(path: str) -> tuple[str, dict[str, Any]]:
-    """Returns the normalized path of a file, and its status. Docker's rules: a slash at the end follows a link, and a dot means only
-    the content of a directory. Raises OSError."""
+    """Returns the normalized path of a file, and its status. Docker's rules: a trailing slash follows a link, and a dot
+    means only the content of a directory. Raises OSError."""
     follow = path.endswith(("/", "/.")) or path == "."
     place = os.path.normpath(f"/{path.lstrip('/')}")
     name = "." if path.endswith("/.") or path == "." else place.rpartition("/")[2] or "/"

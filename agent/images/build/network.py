@@ -27,8 +27,7 @@ from agent.network.container.rules import task_tables
 from agent.network.dns.protocol import RESOLVER_ADDRESS
 from agent.network.host import devices
 from agent.network.host.forwarding import IPV4, Forwarding
-from agent.network.kernel import namespaces, rtnetlink
-from agent.network.kernel.netlink import NetlinkSocket
+from agent.network.kernel import namespaces
 from agent.network.kernel.nft import NftContexts
 from agent.network.kernel.ruleset import Chain, Table, removal, replacement
 from agent.network.layout import ALIAS, BUILD_BRIDGE_PREFIX, DEFAULT_MTU
@@ -174,21 +173,13 @@ def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int) -> None
     devices.unfilter_our_bridges()
     wired = wiring(number)
     interface = wired.interfaces[0]
-    bridge = bridge_name(number)
-    with NetlinkSocket() as netlink:
-        mac = names.endpoint_mac(interface.gateway)
-        netlink.execute(
-            [rtnetlink.add_bridge(bridge, mac, interface.mtu), rtnetlink.set_alias(bridge, f"{ALIAS}build {number}")]
-        )
-        index = socket.if_nametoindex(bridge)
-        netlink.execute(
-            [
-                rtnetlink.set_link(index, f"start the bridge {bridge}", up=True),
-                rtnetlink.add_address(index, f"{interface.gateway}/30", bridge),
-            ]
-        )
-    with contextlib.suppress(FileNotFoundError):  # a kernel without IPv6
-        namespaces.write_sysctl(f"net.ipv6.conf.{bridge}.disable_ipv6", "1")
+    devices.provide_bridge(
+        interface.bridge,
+        alias=f"{ALIAS}build {number}",
+        mac=names.endpoint_mac(interface.gateway),
+        mtu=interface.mtu,
+        cidr=f"{interface.gateway}/30",
+    )
     task_kernel.program_host(tools, replacement(host_table(number)))
     task_kernel.build(tools, path, wired, {}, "".join(replacement(table) for table in task_tables(wired, {}, {})))
 

@@ -132,11 +132,11 @@ def _join(tools: Tools, path: Path, interfaces: Iterable[Interface], alias: str)
 
 
 def _inner_requests(wiring: Wiring, links: Mapping[str, int]) -> Iterable[Request]:
-    yield rtnetlink.set_link(links["lo"], "start the loopback interface", up=True)
+    yield rtnetlink.set_up(links["lo"], "lo")
     for interface in wiring.interfaces:
         index = links[interface.name]
         if interface.ingress and wiring.primary is not None:
-            yield rtnetlink.set_link(index, f"start {interface.name}", up=True)
+            yield rtnetlink.set_up(index, interface.name)
             # task_rules redirects packets that arrive here to the primary address, so replies must also come from it.
             yield rtnetlink.add_address(index, interface.cidr, interface.name, route=False)
             yield rtnetlink.add_route(interface.cidr, index=index, source=wiring.primary.address)
@@ -174,7 +174,7 @@ def rewire(tools: Tools, path: Path, old: Wiring, new: Wiring) -> None:
 
 
 def _address_requests(interface: Interface, index: int) -> Iterable[Request]:
-    yield rtnetlink.set_link(index, f"start {interface.name}", up=True)
+    yield rtnetlink.set_up(index, interface.name)
     for cidr in filter(None, (interface.cidr, interface.cidr6, *interface.link_local)):
         yield rtnetlink.add_address(index, cidr, interface.name)
     if interface.gateway6:  # each network has a default route, and the oldest interface wins
@@ -188,7 +188,7 @@ def program(tools: Tools, path: Path, commands: str) -> None:
 
 
 def rebalance(tools: Tools, transactions: Mapping[Path, bytes]) -> set[Path]:
-    """Runs a transaction of `balancers` in each namespace. Returns the namespaces in which it failed."""
+    """Runs a transaction of `nft_messages` in each namespace. Returns the namespaces in which it failed."""
     failed = set()
     with contextlib.ExitStack() as sockets:  # closing waits for the kernel, but only once for all
         for path, messages in transactions.items():

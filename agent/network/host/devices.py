@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from agent.network.kernel import rtnetlink
+from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.namespaces import write_sysctl
 from agent.network.kernel.netlink import NetlinkSocket, Request
 from agent.network.kernel.rtnetlink import NTF_SELF, NUD_NOARP, NUD_PERMANENT, Link
@@ -71,8 +71,8 @@ def unfilter_our_bridges() -> None:
 
 def _filter_other_bridges() -> None:
     with NetlinkSocket() as netlink:
-        others = [link for link in rtnetlink.list_links(netlink) if link.kind == "bridge" and not ours(link.alias)]
-        netlink.execute([rtnetlink.filter_bridge(link.index, link.name) for link in others])
+        links = rtnetlink.list_links(netlink)
+    iproute.filter_bridges(link.index for link in links if link.kind == "bridge" and not ours(link.alias))
 
 
 def read(expected: Iterable[Overlay]) -> HostState:
@@ -154,6 +154,8 @@ def carry_out(changes: HostChanges) -> None:
         remove_links(netlink, removed)
         for overlay in (*changes.changed_overlays, *changes.added_overlays):
             _realise(netlink, overlay, links)
+        for vni, learning in changes.learning:
+            iproute.set_tunnel_learning(tunnel_name(vni), learning, LEARNED_SECONDS)
         netlink.execute(_entry_requests(changes, {name: index for index, name in socket.if_nameindex()}))
 
 
@@ -162,10 +164,7 @@ def remove_links(netlink: NetlinkSocket, indexes: Iterable[int]) -> None:
     chosen = list(indexes)
     if chosen:
         netlink.execute(
-            [
-                *(rtnetlink.set_link(index, "mark an interface for removal", group=REMOVAL_GROUP) for index in chosen),
-                rtnetlink.delete_group(REMOVAL_GROUP),
-            ]
+            [*(rtnetlink.set_group(index, REMOVAL_GROUP) for index in chosen), rtnetlink.delete_group(REMOVAL_GROUP)]
         )
 
 
@@ -175,34 +174,29 @@ def _realise(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, Link]) -
     # Replace the tunnel device, because its address may have changed. This interrupts the network for a moment.
     if tunnel in links:
         remove_links(netlink, [links[tunnel].index])
-    netlink.execute([rtnetlink.add_bridge(bridge, overlay.mac, overlay.mtu), rtnetlink.set_alias(bridge, alias)])
-    index = socket.if_nametoindex(bridge)
-    set_where_present(f"net.ipv6.conf.{bridge}.disable_ipv6", "1")
-    if overlay.gateway:
-        # Lets clients on the host reach published ports at 127.0.0.1. host_rules blocks containers from using this.
-        set_where_present(f"net.ipv4.conf.{bridge}.route_localnet", "1")
-    requests: list[Request] = [
-        *(
-            rtnetlink.delete_address(index, cidr, bridge)
-            for owner, cidr in rtnetlink.list_addresses(netlink)
-            if owner == index and cidr != overlay.gateway
-        ),
-        rtnetlink.set_link(index, f"start the bridge {bridge}", up=True, mtu=overlay.mtu, mac=overlay.mac),
-        rtnetlink.add_vxlan(
-            tunnel,
-            vni=overlay.vni,
-            local=overlay.local,
-            port=overlay.port,
-            mtu=overlay.mtu,
-            master=index,
-        ),
-        rtnetlink.set_alias(tunnel, alias),
-    ]
-    if overlay.gateway:
-        requests.append(rtnetlink.add_address(index, overlay.gateway, bridge))
-    netlink.execute(requests)
+    provide_bridge(
+        bridge, alias=alias, mac=overlay.mac, mtu=overlay.mtu, cidr=overlay.gateway, localnet=bool(overlay.gateway)
+    )
+    iproute.add_vxlan(
+        tunnel, alias=alias, vni=overlay.vni, local=overlay.local, port=overlay.port, mtu=overlay.mtu, bridge=bridge
+    )
     set_where_present(f"net.ipv6.conf.{tunnel}.disable_ipv6", "1")
-    netlink.execute([rtnetlink.set_learning(socket.if_nametoindex(tunnel), tunnel, False)])
+
+
+def provide_bridge(
+    name: str, *, alias: str, mac: str, mtu: int, cidr: str, cidr6: str = "", localnet: bool = False
+) -> None:
+    """Creates or updates a bridge, and brings it up. Either address may be empty.
+
+    `localnet` lets clients on the host reach published ports at 127.0.0.1. Firewall rules must deny this to containers."""
+    iproute.add_bridge(name, alias=alias, mac=mac, mtu=mtu)
+    if cidr6:
+        enable_ipv6(name)
+    else:
+        set_where_present(f"net.ipv6.conf.{name}.disable_ipv6", "1")
+    if localnet:
+        set_where_present(f"net.ipv4.conf.{name}.route_localnet", "1")
+    iproute.start_bridge(name, [one for one in (cidr, cidr6) if one])
 
 
 def enable_ipv6(interface: str) -> None:
@@ -217,8 +211,6 @@ def set_where_present(name: str, value: str) -> None:
 
 
 def _entry_requests(changes: HostChanges, indexes: dict[str, int]) -> Iterable[Request]:
-    for vni, learning in changes.learning:
-        yield rtnetlink.set_tunnel_learning(_index(indexes, vni), tunnel_name(vni), learning, LEARNED_SECONDS)
     for vni, mac, end in changes.released_forwards:
         what = f"release the entry of {mac} on {tunnel_name(vni)}"
         yield rtnetlink.add_tunnel_entry(_index(indexes, vni), mac, end, what, static=False)

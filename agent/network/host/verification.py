@@ -15,12 +15,10 @@ from dataclasses import replace
 
 from swarm.errors import InternalError
 
-from agent.network.host.devices import BRIDGE_FILTER, filters_all_bridges
-from agent.network.kernel import rtnetlink
-from agent.network.kernel.netlink import NetlinkSocket
+from agent.network.host.devices import BRIDGE_FILTER, filters_all_bridges, our_links
+from agent.network.kernel import iproute
 from agent.network.kernel.nft import Nft
 from agent.network.kernel.ruleset import Table, removal, replacement
-from agent.network.layout import ours
 from agent.network.overlay_plan import HostChanges, Overlay
 from agent.network.wiring import Interface
 
@@ -84,8 +82,7 @@ def wrong_sysctls() -> Iterator[str]:
 
 def loose_ports(interfaces: Iterable[Interface]) -> Iterator[str]:
     """Describes containers' interfaces that are gone or not connected to the bridge of their network."""
-    with NetlinkSocket() as netlink:
-        links = {link.name: link for link in rtnetlink.list_links(netlink) if ours(link.alias)}
+    links = {link.name: link for link in our_links()}
     for interface in interfaces:
         port, bridge = links.get(interface.port), links.get(interface.bridge)
         if port is None:
@@ -96,10 +93,8 @@ def loose_ports(interfaces: Iterable[Interface]) -> Iterator[str]:
 
 def connect_ports(interfaces: Iterable[Interface]) -> None:
     """Connects containers' interfaces to their bridges again."""
-    with NetlinkSocket() as netlink:
-        links = {link.name: link for link in rtnetlink.list_links(netlink) if ours(link.alias)}
-        for interface in interfaces:
-            port, bridge = links.get(interface.port), links.get(interface.bridge)
-            if port is not None and bridge is not None and port.master != bridge.index:
-                what = f"connect {interface.port} to {interface.bridge}"
-                netlink.execute([rtnetlink.set_link(port.index, what, up=True, master=bridge.index)])
+    links = {link.name: link for link in our_links()}
+    for interface in interfaces:
+        port, bridge = links.get(interface.port), links.get(interface.bridge)
+        if port is not None and bridge is not None and port.master != bridge.index:
+            iproute.connect_port(port.name, bridge.name)

@@ -1,13 +1,10 @@
-"""Finds the programs of this host that use ports. Run it on a thread in the host's namespace.
-
-Message layout: linux/inet_diag.h.
-"""
+"""Finds the programs of this host that use ports. Run it on a thread in the host's namespace."""
 
 from __future__ import annotations
 
 import errno
+import itertools
 import socket
-import struct
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -15,27 +12,27 @@ from pathlib import Path
 
 from swarm.specs.ports import PortKey
 
-from agent.network.kernel.conntrack import LISTEN, SOCK_DIAG_BY_FAMILY
-from agent.network.kernel.netlink import NETLINK_SOCK_DIAG, NetlinkSocket
+from agent.network.kernel.conntrack import LISTEN
+from agent.network.kernel.iproute import as_os_error
 
 _PROTOCOLS = {"tcp": (socket.IPPROTO_TCP, LISTEN), "udp": (socket.IPPROTO_UDP, 7)}  # 7: UDP sockets without a peer
-_INODE_OFFSET = 68  # idiag_inode in struct inet_diag_msg
+_FAMILIES = (socket.AF_INET, socket.AF_INET6)
 
 
 def find_programs(ports: Collection[PortKey]) -> dict[PortKey, str]:
     """Maps those of the ports that are in use to the programs that use them, as in `sshd (pid 812)`."""
+    from pyroute2 import DiagSocket
+
     inodes: dict[int, PortKey] = {}
     found: dict[PortKey, str] = {}
-    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
-        for protocol in sorted({protocol for protocol, _ in ports}):
+    with as_os_error("list the listening sockets"), DiagSocket() as diag:
+        for protocol, family in itertools.product({protocol for protocol, _ in ports}, _FAMILIES):
             number, state = _PROTOCOLS[protocol]
-            for family in (socket.AF_INET, socket.AF_INET6):
-                request = struct.pack("=BBBxI48x", family, number, 0, 1 << state)
-                for body in netlink.dump(SOCK_DIAG_BY_FAMILY, request):
-                    port = protocol, struct.unpack_from(">H", body, 4)[0]
-                    if port in ports:
-                        found[port] = "another program"
-                        inodes[struct.unpack_from("=I", body, _INODE_OFFSET)[0]] = port
+            for listener in diag.get_sock_stats(family=family, protocol=number, states=1 << state):
+                port = protocol, listener["idiag_sport"]
+                if port in ports:
+                    found[port] = "another program"
+                    inodes[listener["idiag_inode"]] = port
     return {**found, **_owners(frozenset(inodes.items()))}
 
 

@@ -1,8 +1,8 @@
 """A small netlink client: messages, attributes, batches of requests, and dumps.
 
 One batch carries many requests with a few system calls. Each request describes its action for error messages and lists
-the errors that mean "already done". A general netlink library would cost 20 MB and a third of a second at every agent
-start, and the agent needs only twelve messages.
+the errors that mean "already done". It serves only the paths on which pyroute2 is too slow: those that run for each
+container, endpoint or connection (docs/performance.md, "Netlink").
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ class KernelRefused(OSError):
     """The kernel refused a request. `what` describes the request."""
 
     def __init__(self, number: int, what: str, detail: str) -> None:
-        super().__init__(number, f"cannot {what}: {os.strerror(number)}{f' ({detail})' if detail else ''}")
+        reason = os.strerror(number)
+        super().__init__(number, f"cannot {what}: {reason}" + ("" if detail in ("", reason) else f" ({detail})"))
 
 
 @dataclass(frozen=True)
@@ -79,10 +80,6 @@ def attribute(kind: int, value: bytes) -> bytes:
 
 def text(kind: int, value: str) -> bytes:
     return attribute(kind, value.encode() + b"\0")
-
-
-def u8(kind: int, value: int) -> bytes:
-    return attribute(kind, struct.pack("=B", value))
 
 
 def u32(kind: int, value: int) -> bytes:

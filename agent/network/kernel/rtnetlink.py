@@ -1,4 +1,4 @@
-"""Netlink messages for interfaces, addresses, routes, neighbours and forwarding entries.
+"""Netlink messages for the interfaces, addresses and routes of containers, and for the tables of tunnel devices.
 
 Pure: one encoder per message, each returning a `Request`, and decoders for dumps. The constants come from
 linux/rtnetlink.h, if_link.h, neighbour.h and fib_rules.h.
@@ -23,24 +23,20 @@ from agent.network.kernel.netlink import (
     attributes,
     nested,
     text,
-    u8,
     u32,
 )
 
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK = 16, 17, 18, 19
-RTM_NEWADDR, RTM_DELADDR, RTM_GETADDR = 20, 21, 22
+RTM_NEWADDR, RTM_GETADDR = 20, 22
 RTM_NEWROUTE, RTM_GETROUTE = 24, 26
 RTM_NEWNEIGH, RTM_DELNEIGH, RTM_GETNEIGH = 28, 29, 30
 RTM_NEWRULE = 32
 
-IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_MASTER, IFLA_PROTINFO = 1, 3, 4, 10, 12
+IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_MASTER = 1, 3, 4, 10
 IFLA_LINKINFO, IFLA_IFALIAS, IFLA_GROUP, IFLA_NET_NS_FD = 18, 20, 27, 28
 IFLA_INFO_KIND, IFLA_INFO_DATA = 1, 2
-IFLA_BRPORT_LEARNING = 8
-IFLA_BR_NF_CALL_IPTABLES = 36
 VETH_INFO_PEER = 1
-IFLA_VXLAN_ID, IFLA_VXLAN_LOCAL, IFLA_VXLAN_LEARNING, IFLA_VXLAN_AGEING = 1, 4, 7, 8
-IFLA_VXLAN_PROXY, IFLA_VXLAN_PORT, IFLA_VXLAN_UDP_CSUM = 11, 15, 18
+IFLA_VXLAN_LOCAL, IFLA_VXLAN_LEARNING = 4, 7
 IFF_UP = 1
 
 NDA_DST, NDA_LLADDR = 1, 2
@@ -95,44 +91,9 @@ def _mac_text(data: bytes) -> str:
     return data.hex(":")
 
 
-def _link(index: int = 0, *, up: bool | None = None, family: int = 0) -> bytes:
-    return _IFINFO.pack(family, 0, index, IFF_UP if up else 0, 0 if up is None else IFF_UP)
-
-
-def add_bridge(name: str, mac: str, mtu: int) -> Request:
-    info = nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "bridge"))
-    payload = _link() + text(IFLA_IFNAME, name) + attribute(IFLA_ADDRESS, mac_bytes(mac)) + u32(IFLA_MTU, mtu) + info
-    return Request(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, payload, f"create the bridge {name}", EXISTS)
-
-
-def filter_bridge(index: int, name: str) -> Request:
-    """Makes the IPv4 firewall filter the frames of one bridge, whatever `bridge-nf-call-iptables` says."""
-    data = nested(IFLA_INFO_DATA, u8(IFLA_BR_NF_CALL_IPTABLES, 1))
-    payload = _link(index) + nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "bridge"), data)
-    return Request(RTM_NEWLINK, 0, payload, f"keep the firewall of the bridge {name}", GONE)
-
-
-def add_vxlan(name: str, *, vni: int, local: str, port: int, mtu: int, master: int) -> Request:
-    """Creates a VXLAN device without MAC learning. It answers ARP from its neighbour table and sends UDP checksums."""
-    data = [
-        u32(IFLA_VXLAN_ID, vni),
-        u8(IFLA_VXLAN_LEARNING, 0),
-        u8(IFLA_VXLAN_PROXY, 1),
-        attribute(IFLA_VXLAN_PORT, struct.pack(">H", port)),
-        u8(IFLA_VXLAN_UDP_CSUM, 1),
-    ]
-    if local:
-        data.append(attribute(IFLA_VXLAN_LOCAL, socket.inet_aton(local)))
-    info = nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "vxlan"), nested(IFLA_INFO_DATA, *data))
-    payload = _link(up=True) + text(IFLA_IFNAME, name) + u32(IFLA_MTU, mtu) + u32(IFLA_MASTER, master) + info
-    return Request(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, payload, f"create the tunnel device {name} (VNI {vni})")
-
-
-def set_tunnel_learning(index: int, name: str, learning: bool, seconds: int) -> Request:
-    """Sets whether a VXLAN device learns tunnel ends from arriving packets, and how long it keeps unused ones."""
-    data = nested(IFLA_INFO_DATA, u8(IFLA_VXLAN_LEARNING, int(learning)), u32(IFLA_VXLAN_AGEING, seconds))
-    payload = _link(index) + nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "vxlan"), data)
-    return Request(RTM_NEWLINK, 0, payload, f"set up the tunnel device {name}")
+def _link(index: int = 0, *, up: bool = False) -> bytes:
+    flags = IFF_UP if up else 0
+    return _IFINFO.pack(socket.AF_UNSPEC, 0, index, flags, flags)
 
 
 def add_veth(name: str, *, peer: str, peer_mac: str, peer_namespace: int, mtu: int, master: int) -> Request:
@@ -148,25 +109,12 @@ def add_veth(name: str, *, peer: str, peer_mac: str, peer_namespace: int, mtu: i
     return Request(RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, payload, f"create the interface {name}")
 
 
-def set_link(
-    index: int, what: str, *, up: bool | None = None, mtu: int = 0, group: int = 0, mac: str = "", master: int = 0
-) -> Request:
-    payload = _link(index, up=up)
-    if mac:
-        payload += attribute(IFLA_ADDRESS, mac_bytes(mac))
-    if mtu:
-        payload += u32(IFLA_MTU, mtu)
-    if master:
-        payload += u32(IFLA_MASTER, master)
-    if group:
-        payload += u32(IFLA_GROUP, group)
-    return Request(RTM_SETLINK, 0, payload, what, GONE if group else frozenset())
+def set_up(index: int, name: str) -> Request:
+    return Request(RTM_SETLINK, 0, _link(index, up=True), f"start the interface {name}")
 
 
-def set_learning(index: int, name: str, learning: bool) -> Request:
-    """Sets whether the bridge learns source MACs from this port."""
-    payload = _link(index, family=socket.AF_BRIDGE) + nested(IFLA_PROTINFO, u8(IFLA_BRPORT_LEARNING, int(learning)))
-    return Request(RTM_SETLINK, 0, payload, f"set up the bridge port {name}")
+def set_group(index: int, group: int) -> Request:
+    return Request(RTM_SETLINK, 0, _link(index) + u32(IFLA_GROUP, group), "mark an interface for removal", GONE)
 
 
 def set_alias(name: str, alias: str) -> Request:
@@ -184,22 +132,13 @@ def _family(address: str) -> int:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
-def _address(index: int, cidr: str) -> bytes:
-    interface = ipaddress.ip_interface(cidr)
-    packed = interface.ip.packed
-    head = _IFADDR.pack(_family(cidr), interface.network.prefixlen, IFA_F_NODAD if ":" in cidr else 0, 0, index)
-    return head + attribute(IFA_LOCAL, packed) + attribute(IFA_ADDRESS, packed)
-
-
 def add_address(index: int, cidr: str, name: str, *, route: bool = True) -> Request:
     """Gives an interface an address. Without `route`, the kernel adds no route to the subnet."""
-    what = f"give {name} the address {cidr}"
-    payload = _address(index, cidr) + (b"" if route else u32(IFA_FLAGS, IFA_F_NOPREFIXROUTE))
-    return Request(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, payload, what, EXISTS)
-
-
-def delete_address(index: int, cidr: str, name: str) -> Request:
-    return Request(RTM_DELADDR, 0, _address(index, cidr), f"take the address {cidr} from {name}", GONE)
+    interface = ipaddress.ip_interface(cidr)
+    payload = _IFADDR.pack(_family(cidr), interface.network.prefixlen, IFA_F_NODAD if ":" in cidr else 0, 0, index)
+    payload += attribute(IFA_LOCAL, interface.ip.packed) + attribute(IFA_ADDRESS, interface.ip.packed)
+    payload += b"" if route else u32(IFA_FLAGS, IFA_F_NOPREFIXROUTE)
+    return Request(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, payload, f"give {name} the address {cidr}", EXISTS)
 
 
 def add_route(
@@ -332,17 +271,6 @@ def default_route_link(netlink: NetlinkSocket) -> int:
         if length == 0 and table == RT_TABLE_MAIN and kind == RTN_UNICAST:
             return _number(attributes(body[_ROUTE.size :]).get(RTA_OIF, b""))
     return 0
-
-
-def list_routes(netlink: NetlinkSocket) -> set[str]:
-    """The destinations of all IPv4 routes as CIDRs. Leaves out default routes, also those that a VPN splits in parts."""
-    found = set()
-    for body in netlink.dump(RTM_GETROUTE, _ROUTE.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)):
-        family, length, *_ = _ROUTE.unpack_from(body)
-        destination = attributes(body[_ROUTE.size :]).get(RTA_DST, b"")
-        if family == socket.AF_INET and length >= 8 and len(destination) == 4:
-            found.add(f"{socket.inet_ntoa(destination)}/{length}")
-    return found
 
 
 def list_neighbours(netlink: NetlinkSocket, family: int) -> list[Neighbour]:

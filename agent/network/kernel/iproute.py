@@ -1,0 +1,99 @@
+"""Sets up bridges and tunnel devices with pyroute2, in the calling thread's namespace.
+
+Use this module for work that is done once per network. Work that is done for each container or endpoint uses `rtnetlink`.
+
+Each function opens its own socket. pyroute2 runs an event loop on the calling thread, so call them only on threads that have
+none. They raise OSError.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import socket
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any
+
+from agent.network.kernel import rtnetlink
+from agent.network.kernel.netlink import GONE, KernelRefused, NetlinkSocket
+
+
+@contextlib.contextmanager
+def as_os_error(what: str, *, ignore: Collection[int] = ()) -> Iterator[None]:
+    """Raises pyroute2's errors as KernelRefused, unless `ignore` has their number."""
+    from pyroute2 import NetlinkError
+
+    try:
+        yield
+    except NetlinkError as error:
+        if error.code not in ignore:
+            raise KernelRefused(error.code, what, error.args[1]) from error
+
+
+@contextlib.contextmanager
+def _iproute(what: str, *, ignore: Collection[int] = ()) -> Iterator[Any]:
+    from pyroute2 import IPRoute  # imported late: an agent that only adopts its networks does not need it
+
+    with as_os_error(what, ignore=ignore), IPRoute(ext_ack=True) as iproute:
+        yield iproute
+
+
+def add_bridge(name: str, *, alias: str, mac: str, mtu: int) -> None:
+    """Creates a bridge, which is down, or updates the existing one."""
+    what = f"create the bridge {name}"
+    with _iproute(what) as iproute:
+        with as_os_error(what, ignore={errno.EEXIST}):
+            iproute.link("add", ifname=name, kind="bridge", address=mac, mtu=mtu)
+        iproute.link("set", ifname=name, ifalias=alias, address=mac, mtu=mtu)  # "add" ignores an alias
+
+
+def start_bridge(name: str, cidrs: Collection[str]) -> None:
+    """Gives a bridge these addresses, removes its other IPv4 addresses, and brings it up."""
+    index = socket.if_nametoindex(name)
+    with NetlinkSocket() as netlink:  # pyroute2 fails a dump if a container gets an interface meanwhile
+        stale = [cidr for owner, cidr in rtnetlink.list_addresses(netlink) if owner == index and cidr not in cidrs]
+    with _iproute(f"start the bridge {name}") as iproute:
+        for cidr in stale:
+            with as_os_error(f"remove the address {cidr} from {name}", ignore=GONE):
+                iproute.addr("del", index=index, address=cidr)
+        for cidr in cidrs:
+            iproute.addr("replace", index=index, address=cidr, flags=rtnetlink.IFA_F_NODAD if ":" in cidr else 0)
+        iproute.link("set", index=index, state="up")
+
+
+def filter_bridges(indexes: Iterable[int]) -> None:
+    """Makes the IPv4 firewall filter the frames of these bridges, whatever `bridge-nf-call-iptables` says."""
+    for index in indexes:
+        with _iproute("keep the firewall of another program's bridge", ignore=GONE) as iproute:
+            iproute.link("set", index=index, kind="bridge", br_nf_call_iptables=1)
+
+
+def connect_port(name: str, bridge: str) -> None:
+    with _iproute(f"connect {name} to {bridge}") as iproute:
+        iproute.link("set", ifname=name, master=socket.if_nametoindex(bridge), state="up")
+
+
+def add_vxlan(name: str, *, alias: str, vni: int, local: str, port: int, mtu: int, bridge: str) -> None:
+    """Creates a VXLAN device as a port of `bridge`. Neither learns MACs through it.
+
+    It answers ARP from its neighbour table and sends UDP checksums. `local`: the source address; may be empty."""
+    options = {"vxlan_id": vni, "vxlan_port": port, "vxlan_learning": 0, "vxlan_proxy": 1, "vxlan_udp_csum": 1}
+    source = {"vxlan_local": local} if local else {}
+    master = socket.if_nametoindex(bridge)
+    with _iproute(f"create the tunnel device {name} (VNI {vni})") as iproute:
+        iproute.link("add", ifname=name, kind="vxlan", mtu=mtu, master=master, state="up", **options, **source)
+        iproute.link("set", ifname=name, ifalias=alias)
+        iproute.brport("set", index=socket.if_nametoindex(name), learning=0)
+
+
+def set_tunnel_learning(name: str, learning: bool, ageing_seconds: int) -> None:
+    """Sets whether a VXLAN device learns tunnel ends from arriving packets, and how long it keeps unused ones."""
+    with _iproute(f"set up the tunnel device {name}") as iproute:
+        iproute.link("set", ifname=name, kind="vxlan", vxlan_learning=int(learning), vxlan_ageing=ageing_seconds)
+
+
+def list_routes() -> set[str]:
+    """The destinations of all IPv4 routes as CIDRs. Leaves out default routes, also those that a VPN splits in parts."""
+    with _iproute("list the routes") as iproute:
+        routes = iproute.route("dump", family=socket.AF_INET)
+        return {f"{route.get('dst')}/{route['dst_len']}" for route in routes if route["dst_len"] >= 8}

@@ -1,0 +1,108 @@
+"""What the kernel makes of our requests. Each test has an empty network namespace."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from agent.network.container.rules import Backends, rebalancing, task_tables
+from agent.network.host import devices, verification
+from agent.network.kernel import iproute, listeners, namespaces
+from agent.network.kernel.netlink import NETLINK_NETFILTER, KernelRefused, transact
+from agent.network.kernel.nft import Nft
+from agent.network.kernel.ruleset import Table, replacement
+from agent.network.layout import rotation
+from agent.network.overlay_plan import HostState, Overlay, changes
+from agent.network.wiring import Interface, Wiring
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root")
+
+MAC = "02:00:00:00:00:01"
+OVERLAY = Overlay("id", "shop", 4097, "10.0.16.0/20", "10.0.16.1/20", MAC, 1450, "192.0.2.1", False, False)
+
+
+@pytest.fixture(autouse=True)
+def namespace(tmp_path: Path) -> Iterator[None]:
+    original = namespaces.current_namespace()
+    namespaces.create(tmp_path / "net")
+    try:
+        yield
+    finally:
+        namespaces.enter(original)
+        os.close(original)
+        namespaces.delete(tmp_path / "net")
+
+
+def test_overlay_devices_are_read_back_as_they_were_planned() -> None:
+    entries = {(4097, "02:42:0a:00:10:09"): "192.0.2.2"}, {(4097, "10.0.16.9"): "02:42:0a:00:10:09"}
+    states = [
+        HostState(),
+        HostState({4097: OVERLAY}, *entries),
+        HostState({4097: OVERLAY}, *entries, learning=frozenset({4097})),
+        HostState({4097: replace(OVERLAY, gateway="10.0.16.2/20", mac="02:00:00:00:00:02", mtu=1400, local="")}),
+        HostState({4097: replace(OVERLAY, gateway="")}),
+        HostState(),
+    ]
+    for old, new in pairwise(states):
+        devices.carry_out(changes(old, new))
+        assert devices.read(new.overlays.values()) == new
+
+
+def test_a_bridge_with_ipv6_has_a_route() -> None:
+    devices.provide_bridge("br", alias="", mac=MAC, mtu=1500, cidr="172.30.0.1/16", cidr6="fd00:1::1/64")
+    assert "172.30.0.0/16" in iproute.list_routes()
+    with socket.socket(socket.AF_INET6) as server:
+        server.bind(("fd00:1::1", 0))  # works at once, without duplicate address detection
+
+
+def test_errors_of_pyroute2_say_what_failed_and_leak_no_descriptor() -> None:
+    iproute.add_bridge("br", alias="", mac=MAC, mtu=1500)
+    iproute.add_vxlan("one", alias="", vni=7, local="", port=4789, mtu=1450, bridge="br")
+    before = set(Path("/proc/self/fd").iterdir())
+    with pytest.raises(KernelRefused, match=r"cannot create the tunnel device two \(VNI 7\): File exists") as refused:
+        iproute.add_vxlan("two", alias="", vni=7, local="", port=4789, mtu=1450, bridge="br")
+    assert refused.value.errno == errno.EEXIST
+    iproute.filter_bridges([socket.if_nametoindex("br"), 999])  # a bridge may be gone by now
+    listeners.find_programs({("tcp", 80)})
+    assert set(Path("/proc/self/fd").iterdir()) <= before
+
+
+def test_listeners_are_found_with_their_process() -> None:
+    with socket.create_server(("", 80)), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as udp:
+        udp.bind(("", 53))
+        found = listeners.find_programs({("tcp", 80), ("udp", 80), ("udp", 53)})
+    assert found.keys() == {("tcp", 80), ("udp", 53)}
+    assert all(program.endswith(f"(pid {os.getpid()})") for program in found.values())
+
+
+def test_netlink_messages_and_libnftables_write_the_same_virtual_ips() -> None:
+    wiring = Wiring("t", "", (Interface("n", "eth0", "", "", 1, "10.0.0.2/16", MAC, 1450, "", False),))
+    many = tuple(f"10.0.{n // 250}.{n % 250 + 3}" for n in range(600))
+    history: list[Backends] = [
+        {},
+        {"10.1.0.1": (), "10.1.0.2": many[:1], "10.1.0.3": many[:3]},
+        {"10.1.0.1": many[:2], "10.1.0.2": many, "10.1.0.3": ()},
+        {"10.1.0.2": many[:1]},
+        {},
+    ]
+
+    def table(virtual_ips: Backends) -> Table:
+        return task_tables(wiring, {"n": virtual_ips}, {})[0]
+
+    nft = Nft()
+    try:
+        nft.run(replacement(table({})))
+        for old, new in pairwise(history):
+            with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as connection:
+                transact(connection, rebalancing(old, new, rotation("t")), "change the virtual IPs")
+            assert verification.differing_parts(nft, table(new)) == []
+            assert rebalancing(new, new, 0) == b""
+    finally:
+        nft.close()
