@@ -45,7 +45,7 @@ class Program:
         """The release with this feature level, written to `directory`."""
         root = unpack(RELEASES[level], directory, "proto", "orchestrator", "agent")
         # New kernels refuse what nftables 1.0.6 makes of this rule, so the release could not start. The meaning is the same.
-        rules = root / "agent/network/host/rules.py"
+        rules = root / "agent/network/host_rules.py"
         rules.write_text(rules.read_text().replace("meta l4proto . th dport . ip", "ip protocol . th dport . ip"))
         version = root / "proto/swarm/version.py"
         if not version.exists():  # the installation writes it
