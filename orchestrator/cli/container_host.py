@@ -8,32 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Annotated, Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
-import typer
 from swarm.names import NODE_METADATA_KEY
-
-from orchestrator.cli import completion
 
 if TYPE_CHECKING:
     import grpc
     from swarm.v1.containers_pb2 import LocalContainer
     from swarm.v1.containers_pb2_grpc import NodeContainersStub
+    from swarm.v1.inside_pb2 import Opening
     from swarm.v1.inside_pb2_grpc import InsideStub
     from swarm.v1.node_pb2_grpc import ImagesStub
 
     from orchestrator.client.caller import Caller
     from orchestrator.client.session import Session
 
+CALL_TIMEOUT = 120.0  # seconds for an answer
 SHORT_ID = 12  # characters; so many do not match the name of a service by chance
-
-OnNode = Annotated[
-    str,
-    typer.Option(
-        "--node", metavar="NODE", help="Node of the container (default: this host)",
-        autocompletion=completion.names_of("node"),
-    ),
-]  # fmt: skip
 
 
 class ContainerHost:
@@ -165,3 +156,19 @@ class _ToNode:
             return partial(getattr(self._channel, kind)(*arguments, **options), metadata=self._metadata)
 
         return method
+
+
+def session_caller(made: Session, opening: Opening, node: str) -> Caller[InsideStub]:
+    """Who can open the session. Replaces the name of a container by its id."""
+    from swarm.errors import InvalidArgument
+
+    found = container_named(made, node, opening.reference)
+    if found is None:
+        if opening.exec.privileged:
+            raise InvalidArgument("tasks get no further rights; `swarmctl debug` opens a shell that has them")
+        return made.inside()
+    host, container = found
+    if not opening.HasField("copy"):
+        check_running(container)
+    opening.reference = container.id
+    return host.inside

@@ -23,7 +23,8 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell, InspectOptions, SwarmListOptions
+from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
     FilterFlag,
     filters,

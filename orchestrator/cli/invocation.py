@@ -44,6 +44,23 @@ NodesOrAll = Annotated[
 Networks = Annotated[
     list[str], typer.Argument(metavar="NETWORK…", help="Names or ids", autocompletion=completion.names_of("network"))
 ]
+OnNode = Annotated[
+    str,
+    typer.Option(
+        "--node", metavar="NODE", help="Node of the container (default: this host)",
+        autocompletion=completion.names_of("node"),
+    ),
+]  # fmt: skip
+Container = Annotated[str, typer.Argument(metavar="CONTAINER", help="Name or id", autocompletion=completion.containers)]
+Containers = Annotated[
+    list[str], typer.Argument(metavar="CONTAINER…", help="Names or ids", autocompletion=completion.containers)
+]
+ContainerOrTask = Annotated[
+    str,
+    typer.Argument(
+        metavar="CONTAINER|SERVICE|TASK", help="Name or id", autocompletion=completion.containers_and_services
+    ),
+]
 FilterFlag = Annotated[
     list[str] | None,
     typer.Option("--filter", "-f", metavar="KEY=VALUE", help="Show only what matches; may be repeated"),

@@ -16,8 +16,9 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell, SwarmListOptions
-from orchestrator.cli.formatting.task_words import problem_of
+from orchestrator.cli.formatting.output import SwarmListOptions
+from orchestrator.cli.formatting.rows import problem_of
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import PAGE_SIZE, pages_ahead
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from swarm.errors import InvalidArgument
 
+MAX_BYTES = 1 << 20  # more than the managers accept
 MAX_TEXT = 4 << 20  # bytes; the maximum size of a message to the managers
 
 
@@ -33,3 +34,15 @@ def read_text(path: str) -> str:
 def read_text_if_there(path: str) -> str | None:
     """Like `read_text`, but None if there is no such file."""
     return read_text(path) if path == "-" or Path(path).exists() else None
+
+
+def read_content(file: str) -> bytes:
+    """The content of a file, or of standard input for `-`. Raises InvalidArgument."""
+    try:
+        with sys.stdin.buffer if file == "-" else Path(file).open("rb") as stream:
+            data = stream.read(MAX_BYTES + 1)
+    except OSError as error:
+        raise InvalidArgument(f"{file} cannot be read: {(error.strerror or str(error)).lower()}") from error
+    if len(data) > MAX_BYTES:
+        raise InvalidArgument(f"{file} is larger than 1 MiB, which is more than a secret or config can hold")
+    return data

@@ -11,7 +11,8 @@ from swarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
-from orchestrator.cli.formatting.output import Cell, ListOptions
+from orchestrator.cli.formatting.output import ListOptions
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import for_each, inspect_each
 from orchestrator.cli.lazy import takes
 from orchestrator.client import contexts

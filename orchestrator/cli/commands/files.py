@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -15,21 +13,20 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
-from orchestrator.cli.commands.service.changes import finish
 from orchestrator.cli.formatting import output
 from orchestrator.cli.generic import ChangeFlags, Command, NewFlags, PlainCommands, change_labels
 from orchestrator.cli.invocation import for_each, listed, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import change_service
+from orchestrator.cli.progress.finish import finish
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
+from orchestrator.cli.text_files import read_content
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
     from orchestrator.client.caller import Caller
-
-MAX_BYTES = 1 << 20  # more than the managers accept
 
 
 @dataclass
@@ -180,18 +177,6 @@ def readable_text(data: bytes) -> str | None:
     except UnicodeDecodeError:
         return None
     return text if all(character.isprintable() or character in "\n\r\t" for character in text) else None
-
-
-def read_content(file: str) -> bytes:
-    """The content of a file, or of standard input for `-`. Raises InvalidArgument."""
-    try:
-        with sys.stdin.buffer if file == "-" else Path(file).open("rb") as stream:
-            data = stream.read(MAX_BYTES + 1)
-    except OSError as error:
-        raise InvalidArgument(f"{file} cannot be read: {(error.strerror or str(error)).lower()}") from error
-    if len(data) > MAX_BYTES:
-        raise InvalidArgument(f"{file} is larger than 1 MiB, which is more than a secret or config can hold")
-    return data
 
 
 SECRETS = FileCommands("secret", lambda container: container.secrets)

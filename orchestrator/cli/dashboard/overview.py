@@ -19,8 +19,7 @@ from orchestrator.cli.dashboard.paths import node_path, service_path
 from orchestrator.cli.dashboard.reading import Cluster, NamedTask, by_node
 from orchestrator.cli.dashboard.usage import Use, meters
 from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.rows import name_of
-from orchestrator.cli.formatting.task_words import problem_of
+from orchestrator.cli.formatting.rows import name_of, problem_of
 
 ROOMY = 16  # nodes with at most this many tasks show their names; the others only their signs
 MAX_FINDINGS = 6

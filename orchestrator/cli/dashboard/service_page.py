@@ -17,7 +17,7 @@ from orchestrator.cli.dashboard.overview import counted, service_look, service_p
 from orchestrator.cli.dashboard.paths import event_path, log_path, service_path
 from orchestrator.cli.dashboard.reading import NamedTask, ServiceDetails, without_past_runs
 from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.task_words import problem_of
+from orchestrator.cli.formatting.rows import problem_of
 
 MAX_ENDED = 20  # tasks that ended and are listed, the newest first
 MAX_UPDATES = 10

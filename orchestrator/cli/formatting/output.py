@@ -19,22 +19,12 @@ from typing import TYPE_CHECKING, Annotated, Any, TextIO
 import typer
 from swarm.escaping import visible, visible_in_json
 
+from orchestrator.cli.formatting.tables import Cell, aligned, plain_table, terminal_table
+
 if TYPE_CHECKING:
     from google.protobuf.timestamp_pb2 import Timestamp
 
     from orchestrator.cli.formatting.templates import Record
-
-GAP = 3  # spaces between the columns of a table
-
-
-@dataclass(slots=True)
-class Cell:
-    """A cell's text and its style in a terminal (a style of rich). Plain output uses only the text."""
-
-    text: str
-    style: str = ""
-    short: str | None = None  # replaces the text if the terminal is too narrow
-    value: str | None = None  # replaces the text in templates and JSON
 
 
 LIST_FORMATS = "table|json|full|TEMPLATE"
@@ -135,12 +125,10 @@ def print_json(value: Any) -> None:
 def table(columns: Sequence[str], rows: Iterable[Sequence[str | Cell]], *, whole: bool = False) -> None:
     """Prints a table with its headings, even if it has no rows. With `whole`, a narrow terminal does not shorten it."""
     if is_terminal():
-        from orchestrator.cli.formatting.tables import terminal_table
-
         cells = [[_visible(cell if isinstance(cell, Cell) else Cell(cell)) for cell in row] for row in rows]
         lines = terminal_table(columns, cells, None if whole else shutil.get_terminal_size().columns)
     else:
-        lines = _aligned([columns, *map(_visible_texts, rows)])
+        lines = aligned([columns, *map(_visible_texts, rows)])
     finished_line("\n".join(lines))
 
 
@@ -157,20 +145,6 @@ def _visible(cell: Cell) -> Cell:
 def _for_reader(text: str) -> str:
     """Scripts get the exact values of templates. A terminal must not obey them."""
     return visible(text) if sys.stdout.isatty() else text
-
-
-def plain_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[str]:
-    """The lines of an aligned table. Each column is as wide as its widest cell."""
-    return _aligned([columns, *([cell.text for cell in row] for row in rows)])
-
-
-def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return [(" " * GAP).join(map(str.ljust, row, widths)).rstrip() for row in rows]
-
-
-def column_widths(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[int]:
-    return [max(len(name), *(len(row[number].text) for row in rows), 0) for number, name in enumerate(columns)]
 
 
 def print_list(

@@ -10,7 +10,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.output import Cell
+from orchestrator.cli.formatting.tables import Cell
 
 _STATUS_STYLES = {types.NODE_STATE_READY: "green", types.NODE_STATE_DOWN: "red"}
 _PAUSED = {types.UPDATE_STATE_PAUSED: "update", types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback"}
@@ -112,3 +112,24 @@ def short_line(event: types.Event) -> str:
     return f"{local:%m-%d %H:%M:%S}  {event.type} {name}: {event.action}" + (
         f" ({', '.join(details)})" if details else ""
     )
+
+
+def task_label(task: types.Task) -> str:
+    return f"{task.service_name}.{task.slot or task.node_id[:12]}"
+
+
+def problem_of(task: types.Task) -> str:
+    """Why a task failed, or why it gets no address or no node; empty where all is well."""
+    status = task.status
+    if status.error:
+        output_line = status.container.last_output
+        if output_line and output_line not in status.error:
+            return f"{status.error} (last output: {words.shorten(output_line, 120)})"
+        return status.error
+    if status.state == types.TASK_STATE_NEW:
+        return status.message  # the allocator sets a message only if something is missing
+    if status.state == types.TASK_STATE_PENDING and status.message.startswith("no suitable node"):
+        return status.message
+    if status.state == types.TASK_STATE_RUNNING:  # what its host could not give it as asked for
+        return status.message.removeprefix("running").removeprefix("; ")
+    return ""

@@ -15,11 +15,11 @@ from __future__ import annotations
 import sys
 import textwrap
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
-from orchestrator.cli.formatting.output import GAP, Cell, column_widths
 from orchestrator.cli.formatting.words import wrapped
 
+GAP = 3  # spaces between the columns of a table
 EXPLANATIONS = ("ERROR", "WHY NOT")  # a table has at most one of these columns
 LEAST_EXPLANATION = 30  # characters; the minimum width of the column, so that it stays readable
 LEAST_CELL = 8  # characters; the minimum length of a shortened cell
@@ -31,6 +31,17 @@ DISPENSABLE = (
 )  # fmt: skip
 IDS = ("ID", "CONTAINER ID", "NETWORK ID", "IMAGE ID")  # never shortened
 NAMES = ("NAME", "NAMES", "TASK", "HOSTNAME", "VOLUME NAME", "REPOSITORY")  # shortened last, because users copy them
+
+
+@dataclass(slots=True)
+class Cell:
+    """A cell's text and its style in a terminal (a style of rich). Plain output uses only the text."""
+
+    text: str
+    style: str = ""
+    short: str | None = None  # replaces the text if the terminal is too narrow
+    value: str | None = None  # replaces the text in templates and JSON
+
 
 Rows = Sequence[Sequence[Cell]]
 
@@ -150,3 +161,17 @@ def _folded(row: Sequence[Cell], widths: Sequence[int]) -> Iterator[list[Cell]]:
 def _wrapped(text: str, width: int) -> list[str]:
     """Words stay whole: a broken name cannot be copied."""
     return textwrap.wrap(text, max(width, 1), break_on_hyphens=False, break_long_words=False) or [""]
+
+
+def plain_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[str]:
+    """The lines of an aligned table. Each column is as wide as its widest cell."""
+    return aligned([columns, *([cell.text for cell in row] for row in rows)])
+
+
+def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return [(" " * GAP).join(map(str.ljust, row, widths)).rstrip() for row in rows]
+
+
+def column_widths(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[int]:
+    return [max(len(name), *(len(row[number].text) for row in rows), 0) for number, name in enumerate(columns)]

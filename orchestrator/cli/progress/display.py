@@ -8,7 +8,7 @@ from typing import Any
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
-from orchestrator.cli.formatting.task_words import problem_of, task_label
+from orchestrator.cli.formatting.rows import problem_of, task_label
 from orchestrator.cli.progress.tracker import Tracker
 
 

@@ -10,7 +10,7 @@ from swarm.specs.modes import is_job
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.task_words import problem_of, task_label
+from orchestrator.cli.formatting.rows import problem_of, task_label
 
 
 @dataclass

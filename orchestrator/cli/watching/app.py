@@ -13,7 +13,7 @@ from textual.app import App, ComposeResult
 from textual.binding import Binding, BindingType
 from textual.widgets import DataTable, Footer, Input, Static
 
-from orchestrator.cli.formatting.output import Cell
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.formatting.words import shorten, visible
 from orchestrator.cli.watching.logs import LogScreen
 from orchestrator.cli.watching.source import COLUMNS, MAX_ROWS, Look, Row, Wanted, summary

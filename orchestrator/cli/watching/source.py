@@ -10,8 +10,8 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 
 from orchestrator.cli.formatting import words
-from orchestrator.cli.formatting.output import Cell
 from orchestrator.cli.formatting.rows import manager_statuses, name_of, node_row, service_row
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.task_table import in_order, task_row
 from orchestrator.client.session import Session
 

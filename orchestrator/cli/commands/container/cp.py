@@ -12,9 +12,8 @@ from typing import IO, TYPE_CHECKING, Annotated
 
 import typer
 
-from orchestrator.cli.commands.container.exec import way_inside
-from orchestrator.cli.container_host import OnNode
-from orchestrator.cli.invocation import session
+from orchestrator.cli.container_host import session_caller
+from orchestrator.cli.invocation import OnNode, session
 from orchestrator.cli.lazy import takes
 
 if TYPE_CHECKING:
@@ -84,7 +83,7 @@ def _copy(context: typer.Context, opening: inside.Opening, work: Callable[[IO[by
 
     from orchestrator.cli.exec_client import Client
 
-    managers = way_inside(session(context), opening, node)
+    managers = session_caller(session(context), opening, node)
     if work is None:
         return Client(managers, opening).run()
     reading, writing = os.pipe()

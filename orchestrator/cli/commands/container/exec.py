@@ -10,24 +10,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from orchestrator.cli import completion
-from orchestrator.cli.container_host import OnNode, check_running, container_named
-from orchestrator.cli.invocation import session
+from orchestrator.cli.container_host import container_named, session_caller
+from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
 from orchestrator.cli.lazy import takes
 
 if TYPE_CHECKING:
     from swarm.v1 import inside_pb2 as inside
-    from swarm.v1.inside_pb2_grpc import InsideStub
-
-    from orchestrator.client.caller import Caller
-    from orchestrator.client.session import Session
-
-Target = Annotated[
-    str,
-    typer.Argument(
-        metavar="CONTAINER|SERVICE|TASK", help="Name or id", autocompletion=completion.containers_and_services
-    ),
-]
 
 
 @dataclass
@@ -57,7 +45,7 @@ class ExecFlags:
 @takes(ExecFlags)
 def exec_(
     context: typer.Context,
-    target: Target,
+    target: ContainerOrTask,
     command: Annotated[list[str], typer.Argument(metavar="COMMAND [ARG]…", help="What to run")],
     *,
     options: ExecFlags,
@@ -85,7 +73,7 @@ def exec_(
 
 def attach(
     context: typer.Context,
-    target: Target,
+    target: ContainerOrTask,
     *,
     sig_proxy: Annotated[
         bool, typer.Option("--sig-proxy/--no-sig-proxy", help="Pass on Ctrl-C and other signals, or only leave")
@@ -114,7 +102,7 @@ def attach(
 
 def debug(
     context: typer.Context,
-    target: Target,
+    target: ContainerOrTask,
     command: Annotated[list[str] | None, typer.Argument(metavar="[COMMAND [ARG]…]", help="Default: a shell")] = None,
     *,
     node: OnNode = "",
@@ -146,26 +134,10 @@ def converse(
     if tty and opening.stdin and not sys.stdin.isatty():
         raise InvalidArgument("standard input is not a terminal; leave out --tty (-t)")
     client = Client(
-        way_inside(session(context), opening, node), opening, keys=detach_keys.keys(keys), detached=detached
+        session_caller(session(context), opening, node), opening, keys=detach_keys.keys(keys), detached=detached
     )
     with terminal.raw(0) if tty and opening.stdin else contextlib.nullcontext():
         return client.run()
-
-
-def way_inside(made: Session, opening: inside.Opening, node: str) -> Caller[InsideStub]:
-    """Who can open the session. Replaces the name of a container by its id."""
-    from swarm.errors import InvalidArgument
-
-    found = container_named(made, node, opening.reference)
-    if found is None:
-        if opening.exec.privileged:
-            raise InvalidArgument("tasks get no further rights; `swarmctl debug` opens a shell that has them")
-        return made.inside()
-    host, container = found
-    if not opening.HasField("copy"):
-        check_running(container)
-    opening.reference = container.id
-    return host.inside
 
 
 def _environment(options: ExecFlags) -> list[str]:

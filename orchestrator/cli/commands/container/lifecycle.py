@@ -14,10 +14,9 @@ from swarm.errors import InvalidArgument, NoSuchContainer
 from swarm.specs.setting import Given
 from swarm.v1 import containers_pb2 as containers
 
-from orchestrator.cli import completion
-from orchestrator.cli.container_host import ContainerHost, OnNode
+from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import output, words
-from orchestrator.cli.invocation import for_each, session
+from orchestrator.cli.invocation import Container, Containers, OnNode, for_each, session
 from orchestrator.cli.lazy import takes
 from orchestrator.docker.containers import is_up
 from orchestrator.docker.run_settings import changed_limits, limit_flags
@@ -25,13 +24,8 @@ from orchestrator.docker.run_settings import changed_limits, limit_flags
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-TIMEOUT = 120.0  # seconds for an answer
 FILES_TIMEOUT = 3600.0
 
-Container = Annotated[str, typer.Argument(metavar="CONTAINER", help="Name or id", autocompletion=completion.containers)]
-Containers = Annotated[
-    list[str], typer.Argument(metavar="CONTAINER…", help="Names or ids", autocompletion=completion.containers)
-]
 StopSignal = Annotated[str, typer.Option("--signal", "-s", metavar="SIGNAL", help="Instead of the container's own")]
 Seconds = Annotated[
     int | None,
@@ -48,7 +42,7 @@ def _each(
     method: Callable[[Any], Any],
     request: Callable[[str], Message],
     *,
-    timeout: float = TIMEOUT,
+    timeout: float = CALL_TIMEOUT,
 ) -> None:
     """Calls the method for each container, and prints the references of those where it worked."""
     host = ContainerHost(session(context), node)
@@ -116,7 +110,7 @@ def restart(
 def _stopping(seconds: int | None, signal: str) -> tuple[Callable[[str], Message], float]:
     """The request for a reference, and how long to wait for its answer."""
     span = None if seconds is None else Duration(seconds=seconds)
-    timeout = FILES_TIMEOUT if seconds is None or seconds < 0 else TIMEOUT + seconds
+    timeout = FILES_TIMEOUT if seconds is None or seconds < 0 else CALL_TIMEOUT + seconds
     return lambda each: containers.StopContainerRequest(reference=each, timeout=span, signal=signal), timeout
 
 
@@ -161,7 +155,7 @@ def rm(
     def remove(reference: str) -> None:
         request = containers.RemoveContainerRequest(reference=reference, force=force, volumes=volumes)
         try:
-            host.containers.call(lambda stub: stub.Remove, request, timeout=TIMEOUT)
+            host.containers.call(lambda stub: stub.Remove, request, timeout=CALL_TIMEOUT)
         except NoSuchContainer as error:
             if not force:
                 raise
@@ -214,7 +208,7 @@ def update(context: typer.Context, references: Containers, *, options: UpdateFla
     def change(reference: str) -> None:
         found = host.find(reference)
         request = containers.UpdateContainerRequest(reference=found.id, spec=changed_limits(found.spec, given))
-        for warning in host.containers.call(lambda stub: stub.Update, request, timeout=TIMEOUT).warnings:
+        for warning in host.containers.call(lambda stub: stub.Update, request, timeout=CALL_TIMEOUT).warnings:
             output.note(f"Warning: {warning}")
         output.line(reference)
 
@@ -254,7 +248,7 @@ def export(
     """Write all files of a container as a tar archive."""
     if target == "-" and sys.stdout.isatty():
         raise InvalidArgument("an archive would not look good in a terminal; name a file with --output, or use a pipe")
-    from orchestrator.cli.commands.image.images import write_archive  # not for the other commands
+    from orchestrator.cli.images import write_archive
 
     host = ContainerHost(session(context), node)
     found = containers.ContainerRequest(reference=host.find(reference).id)
@@ -276,12 +270,12 @@ def prune(
         raise typer.Exit(1)
     host = ContainerHost(session(context), node)
     request = containers.ListContainersRequest(sizes=True)
-    found = host.containers.call(lambda stub: stub.List, request, timeout=TIMEOUT).containers
+    found = host.containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT).containers
     idle = {each.id: each for each in found if not is_up(each)}
 
     def remove(identity: str) -> None:
         host.containers.call(
-            lambda stub: stub.Remove, containers.RemoveContainerRequest(reference=identity), timeout=TIMEOUT
+            lambda stub: stub.Remove, containers.RemoveContainerRequest(reference=identity), timeout=CALL_TIMEOUT
         )
         output.line(identity)
 

@@ -13,11 +13,11 @@ import typer
 from swarm.errors import InvalidArgument, NotFound, SwarmError
 from swarm.v1 import containers_pb2 as containers
 
-from orchestrator.cli.commands.container.lifecycle import TIMEOUT, Container, Containers
-from orchestrator.cli.container_host import ContainerHost, OnNode
+from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import output, words
-from orchestrator.cli.formatting.output import Cell, ListOptions
-from orchestrator.cli.invocation import FilterFlag, filters, inspect_each, session
+from orchestrator.cli.formatting.output import ListOptions
+from orchestrator.cli.formatting.tables import Cell
+from orchestrator.cli.invocation import Container, Containers, FilterFlag, OnNode, filters, inspect_each, session
 from orchestrator.cli.invocation import listed as listed_objects
 from orchestrator.cli.lazy import takes
 from orchestrator.client.session import Session
@@ -80,7 +80,9 @@ def _all_nodes(made: Session) -> list[str]:
 def _containers(made: Session, node: str, options: PsFlags) -> Sequence[containers.LocalContainer]:
     request = containers.ListContainersRequest(sizes=options.size)
     try:
-        return ContainerHost(made, node).containers.call(lambda stub: stub.List, request, timeout=TIMEOUT).containers
+        return (
+            ContainerHost(made, node).containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT).containers
+        )
     except SwarmError as error:
         if not options.all_nodes:
             raise
@@ -161,7 +163,7 @@ def inspect(
 
     def get(reference: str) -> containers.LocalContainer:
         request = containers.ContainerRequest(reference=reference, sizes=size)
-        return host.containers.call(lambda stub: stub.Get, request, timeout=TIMEOUT)
+        return host.containers.call(lambda stub: stub.Get, request, timeout=CALL_TIMEOUT)
 
     inspect_each(references, get, document=lambda each: inspected(each, sizes=size), form=form)
 
@@ -193,6 +195,8 @@ def port(
 def diff(context: typer.Context, reference: Container, *, node: OnNode = "") -> None:
     """Show which files of a container differ from its image: added (A), changed (C), deleted (D)."""
     request = containers.ContainerRequest(reference=reference)
-    answer = ContainerHost(session(context), node).containers.call(lambda stub: stub.Changes, request, timeout=TIMEOUT)
+    answer = ContainerHost(session(context), node).containers.call(
+        lambda stub: stub.Changes, request, timeout=CALL_TIMEOUT
+    )
     for change in answer.changes:
         output.line(f"{_KINDS[change.kind]} {change.path}")

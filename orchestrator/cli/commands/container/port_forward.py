@@ -9,17 +9,16 @@ from typing import Annotated
 
 import typer
 
-from orchestrator.cli.commands.container.exec import Target, way_inside
-from orchestrator.cli.container_host import OnNode
+from orchestrator.cli.container_host import session_caller
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import new_session, session
+from orchestrator.cli.invocation import ContainerOrTask, OnNode, new_session, session
 
 MAX_CONNECTIONS = 200  # at the same time; each needs more than 4 descriptors, and processes usually get 1024
 
 
 def port_forward(
     context: typer.Context,
-    target: Target,
+    target: ContainerOrTask,
     ports: Annotated[
         list[str], typer.Argument(metavar="[LOCAL:]PORT…", help="8080:80 leads from 8080 here to 80 there")
     ],
@@ -33,7 +32,7 @@ def port_forward(
     pairs = [ports_of(word) for word in ports]
     # Fails now if no such task runs, not only at the first connection.
     opening = inside.Opening(reference=target)
-    managers = way_inside(session(context), opening, node)
+    managers = session_caller(session(context), opening, node)
     managers.call(lambda stub: stub.Look, inside.LookRequest(references=[opening.reference]))
     room = threading.Semaphore(MAX_CONNECTIONS)
     with selectors.DefaultSelector() as waiting:
@@ -86,7 +85,7 @@ def forward_connection(
     try:
         with connection:
             here = connection.fileno()
-            Client(way_inside(made, opening, node), opening, stdin=here, stdout=here, forward_signals=False).run()
+            Client(session_caller(made, opening, node), opening, stdin=here, stdout=here, forward_signals=False).run()
     except ConnectionError:
         pass  # the local program has closed the connection
     except (SwarmError, OSError) as error:

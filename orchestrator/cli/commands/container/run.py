@@ -14,9 +14,9 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli import completion
-from orchestrator.cli.container_host import ContainerHost, OnNode
+from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import OnNode, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.text_files import read_text
 from orchestrator.docker.run_settings import flags, new_container
@@ -146,7 +146,7 @@ def _has_image(host: ContainerHost, image: str) -> bool:
 
 def _pull(host: ContainerHost, image: str, *, quiet: bool) -> None:
     """Uses the user's own login for the registry."""
-    from orchestrator.cli.commands.image.images import TRANSFER_TIMEOUT, registry_auth, show
+    from orchestrator.cli.images import TRANSFER_TIMEOUT, registry_auth, show
 
     request = node.ImageRequest(reference=image, registry_auth=registry_auth(host.session, image, None))
     answers = host.images.stream(lambda stub: stub.Pull, lambda: request, timeout=TRANSFER_TIMEOUT)

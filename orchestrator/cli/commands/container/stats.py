@@ -14,12 +14,11 @@ from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 
 from orchestrator.cli import completion
-from orchestrator.cli.commands.container.exec import Target
-from orchestrator.cli.container_host import ContainerHost, OnNode, check_running, container_named
+from orchestrator.cli.container_host import ContainerHost, check_running, container_named
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.templates import Record
-from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, session
+from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, ContainerOrTask, OnNode, session
 from orchestrator.cli.lazy import takes
 from orchestrator.client.target import THIS_HOST
 from orchestrator.docker.containers import is_up
@@ -34,7 +33,7 @@ FIELDS = ("Name", "Node", "CPUPerc", "MemUsage", "MemPerc", "NetIO", "BlockIO", 
 _HEADINGS = {"ID": "TASK ID", "Container": "TASK ID", **dict(zip(FIELDS, COLUMNS, strict=True))}
 
 
-def top(context: typer.Context, target: Target, *, node: OnNode = "") -> None:
+def top(context: typer.Context, target: ContainerOrTask, *, node: OnNode = "") -> None:
     """Show the processes of a running container or task, or of all tasks of a service."""
     made = session(context)
     if found := container_named(made, node, target):

@@ -1,37 +1,36 @@
-"""`swarmctl image pull | push | ls | rm | prune | import | load | save`: manages the images of one host.
+"""`swarmctl image pull | push | ls | inspect | tag | rm | prune | import | load | save`: manages the images of one host.
 
 The commands call the node daemon of this host.
 """
 
 from __future__ import annotations
 
-import base64
 import contextlib
+import json
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO
 
 import typer
-from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.v1 import control_pb2 as control
+from swarm.errors import InvalidArgument
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli.formatting import output, words
-from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell, ListOptions
-from orchestrator.cli.invocation import for_each, session
+from orchestrator.cli.formatting.messages import UserKeys, as_json
+from orchestrator.cli.formatting.output import ListOptions
+from orchestrator.cli.formatting.tables import Cell
+from orchestrator.cli.images import TRANSFER_TIMEOUT, Push, chunks, has_own_registry, registry_auth, show, write_archive
+from orchestrator.cli.invocation import for_each, inspect_each, session
 from orchestrator.cli.lazy import takes
-from orchestrator.client.session import Session
 
-TRANSFER_TIMEOUT = 3600.0  # seconds; long enough to transfer or build a very large image
 PRUNE_TIMEOUT = 600.0
-REGISTRY_TIMEOUT = 60.0  # to ask the managers for the default registry
-CHUNK = 1 << 20
 NO_NAME = "<none>"
 COLUMNS = ("REPOSITORY", "TAG", "IMAGE ID", "CREATED", "SIZE")
 
 Images = Annotated[list[str], typer.Argument(metavar="IMAGE…", help="NAME[:TAG]")]
+Named = Annotated[list[str], typer.Argument(metavar="IMAGE…", help="NAME[:TAG], NAME@DIGEST or id")]
 Credentials = Annotated[
     str | None,
     typer.Option(
@@ -41,21 +40,6 @@ Credentials = Annotated[
     ),
 ]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print the result only")]
-Push = Annotated[
-    bool | None,
-    typer.Option("--push/--no-push", help="Send it to the registry (default: where the swarm has one of its own)"),
-]
-
-
-def show(answers: Iterable[node.ImageProgress], quiet: bool) -> node.ImageProgress:
-    """Prints progress as it comes, and returns the last answer, which has the result."""
-    last = node.ImageProgress()
-    for answer in answers:
-        if answer.line and not quiet:
-            output.note(answer.line)
-        if answer.image_id or answer.digest or answer.reference:
-            last = answer
-    return last
 
 
 def pull(context: typer.Context, images: Images, creds: Credentials = None, quiet: Quiet = False) -> None:
@@ -98,15 +82,6 @@ def with_password(creds: str | None) -> str | None:
     if sys.stdin.isatty():
         return f"{creds}:{typer.prompt('Password', hide_input=True, err=True)}"
     return f"{creds}:{sys.stdin.readline().rstrip()}"
-
-
-def registry_auth(made: Session, reference: str, creds: str | None) -> str:
-    """`user:password` in base64, from --creds or from the user's own logins. Empty if there is none."""
-    if creds is not None:
-        return base64.b64encode(creds.encode()).decode()
-    from orchestrator.cli.user_credentials import image_auth
-
-    return image_auth(made, reference)
 
 
 ImageLine = tuple[node.ImageInfo, Sequence[str | Cell]]
@@ -252,27 +227,6 @@ def save(
     )
 
 
-def write_archive(received: Iterable[Any], archive: str) -> None:
-    """Writes the `data` of messages to a file, which exists only when it is complete, or to stdout for `-`."""
-    if archive == "-":
-        for chunk in received:
-            sys.stdout.buffer.write(chunk.data)
-        sys.stdout.buffer.flush()
-        return
-    target = Path(archive)
-    is_special = target.exists() and not target.is_file()  # for example /dev/stdout: it must not be replaced by a file
-    unfinished = target if is_special else Path(f"{target.resolve()}.part")
-    try:
-        with unfinished.open("wb") as stream:
-            for chunk in received:
-                stream.write(chunk.data)
-        if not is_special:
-            unfinished.replace(target.resolve())
-    finally:
-        if not is_special:
-            unfinished.unlink(missing_ok=True)
-
-
 @contextlib.contextmanager
 def opened(path: str) -> Iterator[BinaryIO]:
     """A file to read, or stdin for `-`."""
@@ -289,19 +243,44 @@ def opened(path: str) -> Iterator[BinaryIO]:
         yield stream
 
 
-def chunks(stream: BinaryIO) -> Iterator[bytes]:
-    """What is in a file, in pieces that fit into a message."""
-    while chunk := stream.read(CHUNK):
-        yield chunk
+@dataclass
+class ImageInspectOptions:
+    """The flags of `image inspect`."""
+
+    format: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="How to print")] = "json"
+
+    def __post_init__(self) -> None:
+        output.check_format(self.format, ("json",), templates=True)
 
 
-def has_own_registry(made: Session) -> bool:
-    """Whether the swarm has a default registry, to which new images are pushed.
+@takes(ImageInspectOptions)
+def inspect(context: typer.Context, images: Named, *, options: ImageInspectOptions) -> None:
+    """Show images of a host in full: names, digest, size, platform, layers and configuration."""
+    caller = session(context).images()
 
-    Raises Unavailable if the managers do not answer: an image that stays here would be missing on other nodes."""
-    try:
-        managers = made.control()
-    except FailedPrecondition:
-        return False  # this host is a worker or in no swarm, so the image stays here
-    answer = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest(), timeout=REGISTRY_TIMEOUT)
-    return bool(answer.cluster.spec.default_registry)
+    def get(reference: str) -> node.InspectImageResponse:
+        return caller.call(lambda stub: stub.Inspect, node.InspectImageRequest(reference=reference), timeout=60.0)
+
+    inspect_each(images, get, document=document, form=options.format)
+
+
+def document(answer: node.InspectImageResponse) -> dict[str, Any]:
+    """One object with the fields of `image ls` and of the image's configuration."""
+    return {
+        **as_json(answer.image),
+        "architecture": answer.architecture,
+        "os": answer.os,
+        "layers": list(answer.layers),
+        "config": json.loads(answer.config or "{}", object_hook=UserKeys),
+    }
+
+
+def tag(
+    context: typer.Context,
+    source: Annotated[str, typer.Argument(metavar="IMAGE", help="NAME[:TAG], NAME@DIGEST or id")],
+    target: Annotated[str, typer.Argument(metavar="NAME[:TAG]", help="The further name; `image push` sends it")],
+) -> None:
+    """Give an image of a host a further name."""
+    request = node.TagImageRequest(source=source, target=target)
+    answer = session(context).images().call(lambda stub: stub.Tag, request, timeout=60.0)
+    output.line(answer.reference)

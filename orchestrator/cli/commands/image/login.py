@@ -19,7 +19,8 @@ from swarm.v1.types_pb2 import LoginSpec
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell, SwarmListOptions
+from orchestrator.cli.formatting.output import SwarmListOptions
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.generic import PlainCommands
 from orchestrator.cli.invocation import FilterFlag, filters, for_each, listed, reading, retry_conflicts, session
 from orchestrator.cli.lazy import takes

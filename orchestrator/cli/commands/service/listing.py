@@ -10,8 +10,9 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell, InspectOptions, SwarmListOptions
+from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.rows import service_row
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
     FilterFlag,
     Services,
@@ -107,7 +108,7 @@ def rm(
 
     def remove(reference: str) -> None:
         if volumes:
-            from orchestrator.cli.commands.volume.volumes import of_service
+            from orchestrator.cli.volumes import of_service
 
             found = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference))
             left.extend(of_service(managers, found.summary.service.spec.name))
@@ -117,7 +118,7 @@ def rm(
             wait_until_gone(managers, answer.id)
 
     def remove_volume(name: str) -> None:
-        from orchestrator.cli.commands.volume.volumes import remove_everywhere
+        from orchestrator.cli.volumes import remove_everywhere
 
         remove_everywhere(managers, name)
         output.line(name)

@@ -19,10 +19,9 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2
 
 from orchestrator.cli import completion
-from orchestrator.cli.commands.container.exec import Target
-from orchestrator.cli.container_host import OnNode, container_named
+from orchestrator.cli.container_host import container_named
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import resumed_logs
 from orchestrator.cli.times import moment
@@ -77,7 +76,7 @@ class TargetLogFlags(LogFlags):
 
 
 @takes(TargetLogFlags)
-def target_logs(context: typer.Context, target: Target, *, options: TargetLogFlags) -> None:
+def target_logs(context: typer.Context, target: ContainerOrTask, *, options: TargetLogFlags) -> None:
     """Show the output of a container, of a service, or of one task."""
     found = container_named(session(context), options.node, target)
     if found is None:

@@ -18,7 +18,6 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
-from orchestrator.cli.commands.volume.volumes import all_volumes, summary_of
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.generic import PlainCommands
 from orchestrator.cli.invocation import session
@@ -26,6 +25,7 @@ from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import change_node
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
+from orchestrator.cli.volumes import all_volumes, summary_of
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

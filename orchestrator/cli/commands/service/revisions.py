@@ -13,6 +13,7 @@ from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.spec_diff import differences, print_differences
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import Service, reading, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import network_names
@@ -28,14 +29,14 @@ def history(context: typer.Context, service: Service, *, options: SwarmListOptio
     states = {answer.previous_id: "previous", answer.current_id: "current"}
     older = dict(zip((one.id for one in answer.revisions), answer.revisions[1:], strict=False))
 
-    def row(revision: types.ServiceRevision) -> list[str | output.Cell]:
+    def row(revision: types.ServiceRevision) -> list[str | Cell]:
         before = older.get(revision.id)
         changed = [] if before is None else differences(task_spec(before), task_spec(revision), {})
         state = states.get(revision.id, "")
         return [
             str(revision.number),
             words.ago(output.since(revision.meta.created_at)),
-            output.Cell(state, "green" if state == "current" else ""),
+            Cell(state, "green" if state == "current" else ""),
             revision.spec.task.container.image,
             ", ".join(difference.title for difference in changed),
         ]

@@ -13,9 +13,8 @@ from typing import Annotated, Any
 import typer
 from swarm.errors import InvalidArgument
 
-from orchestrator.cli.commands.files import read_content
 from orchestrator.cli.formatting import output
-from orchestrator.cli.text_files import read_text_if_there
+from orchestrator.cli.text_files import read_content, read_text_if_there
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Place, Project, load
 from orchestrator.stacks.compose.nodes import Problems

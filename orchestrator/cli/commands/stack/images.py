@@ -13,9 +13,9 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.image.build import build_image
-from orchestrator.cli.commands.image.images import has_own_registry
+from orchestrator.cli.build_context import build_image
 from orchestrator.cli.formatting import output
+from orchestrator.cli.images import has_own_registry
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
 from orchestrator.cli.text_files import read_text_if_there
 from orchestrator.client.session import Session

@@ -10,10 +10,10 @@ import typer
 from swarm.errors import InvalidArgument
 from swarm.v1 import control_pb2 as control
 
-from orchestrator.cli.commands.swarm.membership import ClusterFlags, change_cluster
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.swarm_settings import ClusterFlags, change_cluster
 from orchestrator.cli.text_files import read_text
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 

@@ -1,4 +1,4 @@
-"""`swarmctl swarm init | join | join-token | leave | update`."""
+"""`swarmctl swarm init | join | join-token | leave | update | recover`."""
 
 from __future__ import annotations
 
@@ -6,30 +6,35 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, ManagerLocked
 from swarm.names import ENROLMENT_PORT
 from swarm.specs import quantities
-from swarm.specs.fields import labels
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.backup_flags import BackupFlags
-from orchestrator.cli.commands.swarm.unlock import show_unlock_key
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import retry_conflicts, session
+from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.swarm_settings import (
+    Advertise,
+    ClusterFlags,
+    Listen,
+    ask_for_key,
+    change_cluster,
+    show_unlock_key,
+)
 from orchestrator.client.reminders import Reminders
+from orchestrator.client.session import Session
 
 if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
+    pass
 
 # Seconds. Both are longer than swarmd's own timeouts, so that swarmd can report its error.
 MEMBERSHIP_TIMEOUT = 900.0  # for `init` and `join` on a slow host
+RECOVERY_TIMEOUT = 420.0  # seconds for the manager to read the whole log and serve again
 LEAVE_TIMEOUT = 500.0  # for demoting the node and stopping its tasks
-_MAX_UINT32 = 2**32 - 1
 _AVAILABILITIES = {
     "active": types.AVAILABILITY_ACTIVE,
     "pause": types.AVAILABILITY_PAUSE,
@@ -39,66 +44,6 @@ _AVAILABILITIES = {
 Availability = Annotated[
     str, typer.Option("--availability", metavar="active|pause|drain", help="Whether this host takes tasks")
 ]
-Advertise = Annotated[
-    str,
-    typer.Option(
-        "--advertise-addr",
-        metavar="IP[:PORT]",
-        help="Address for the others (default: of the interface that leads to them)",
-    ),
-]
-Listen = Annotated[str, typer.Option("--listen-addr", metavar="IP", help="Address to listen at (default: 0.0.0.0)")]
-
-
-@dataclass
-class ClusterFlags:
-    """The settings of the swarm itself, of `swarm init` and `swarm update`."""
-
-    cert_expiry: Annotated[
-        str | None,
-        typer.Option("--cert-expiry", metavar="DURATION", help="Validity of nodes' certificates (default 90d)"),
-    ] = None
-    dispatcher_heartbeat: Annotated[
-        str | None,
-        typer.Option("--dispatcher-heartbeat", metavar="DURATION", help="Period of heartbeats (default: by size)"),
-    ] = None
-    task_history_limit: Annotated[
-        str | None, typer.Option("--task-history-limit", metavar="N", help="Ended tasks kept for each slot (default 5)")
-    ] = None
-    default_registry: Annotated[
-        str | None, typer.Option("--default-registry", metavar="HOST:PORT", help="What short image names refer to")
-    ] = None
-    remote_snapshots: Annotated[
-        bool | None,
-        typer.Option(
-            "--remote-snapshots/--no-remote-snapshots",
-            help="Whether administrators may save snapshots from other hosts than managers (default no)",
-        ),
-    ] = None
-    label_add: Annotated[
-        list[str] | None, typer.Option("--label-add", metavar="KEY=VALUE", help="Set a label of the swarm")
-    ] = None
-    label_rm: Annotated[
-        list[str] | None, typer.Option("--label-rm", metavar="KEY", help="Remove a label of the swarm")
-    ] = None
-
-    def apply(self, spec: types.ClusterSpec) -> None:
-        """Sets what was named. Raises InvalidArgument."""
-        if self.cert_expiry is not None:
-            spec.node_certificate_validity.CopyFrom(quantities.duration(self.cert_expiry, "--cert-expiry"))
-        if self.dispatcher_heartbeat is not None:
-            period = quantities.duration(self.dispatcher_heartbeat, "--dispatcher-heartbeat")
-            spec.heartbeat_period.CopyFrom(period)
-        if self.task_history_limit is not None:
-            limit = quantities.count(self.task_history_limit, "--task-history-limit", _MAX_UINT32)
-            spec.task_history_limit = limit
-        if self.default_registry is not None:
-            spec.default_registry = self.default_registry
-        if self.remote_snapshots is not None:
-            spec.remote_snapshots = self.remote_snapshots
-        for key in self.label_rm or ():
-            spec.labels.pop(key, None)
-        spec.labels.update(labels(self.label_add or (), "--label-add"))
 
 
 @dataclass
@@ -130,8 +75,6 @@ class InitFlags(ClusterFlags):
 def init(context: typer.Context, *, options: InitFlags) -> None:
     """Found a swarm on this host, which becomes its first manager."""
     if options.force_new_cluster:
-        from orchestrator.cli.commands.swarm.recovery import recover_here
-
         recover_here(session(context), dry_run=False)
         return
     spec = types.ClusterSpec(address_pools=options.default_addr_pool or (), autolock=options.autolock)
@@ -270,19 +213,43 @@ def update(context: typer.Context, *, options: UpdateFlags) -> None:
         show_unlock_key(session(context))
 
 
-def change_cluster(managers: Caller[ControlStub], options: ClusterFlags) -> None:
-    """Applies the settings that were named, also if somebody else changes others meanwhile."""
-
-    def attempt() -> None:
-        read = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
-        request = control.UpdateClusterRequest(spec=read.spec, version=read.meta.version)
-        options.apply(request.spec)
-        managers.call(lambda stub: stub.UpdateCluster, request)
-
-    retry_conflicts(attempt)
-
-
 def _availability(word: str) -> types.Availability.ValueType:
     if word not in _AVAILABILITIES:
         raise InvalidArgument(f"--availability {word!r} is not known; write one of {', '.join(_AVAILABILITIES)}")
     return _AVAILABILITIES[word]
+
+
+def recover(
+    context: typer.Context,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say what this would mean")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do it")] = False,
+) -> None:
+    """Go on with this host's manager alone, after the others were lost for good. Services, networks and workers stay."""
+    if dry_run == force:
+        raise InvalidArgument("say either --dry-run, to see what would happen, or --force, to do it")
+    recover_here(session(context), dry_run=dry_run)
+
+
+def recover_here(session: Session, *, dry_run: bool) -> None:
+    """Makes the manager of the session's host the only one, or says what that would mean."""
+    request = node.RecoverRequest(dry_run=dry_run)
+    daemon = session.local()
+    try:
+        found = daemon.call(lambda stub: stub.Recover, request, timeout=RECOVERY_TIMEOUT)
+    except ManagerLocked:
+        request.unlock_key = ask_for_key()
+        found = daemon.call(lambda stub: stub.Recover, request, timeout=RECOVERY_TIMEOUT)
+    verb = "would go on" if dry_run else "goes on"
+    output.line(
+        f"Manager {found.node_id} {verb} alone, with the log up to entry {found.last_index}, term {found.term}."
+    )
+    if not found.lost:
+        output.line("It is the only manager already.")
+    for lost in found.lost:
+        output.line(
+            f"Manager {lost.node_id} at {lost.address} {'would be' if dry_run else 'is'} removed from the swarm."
+        )
+    if dry_run:
+        output.line("Nothing was changed; do it with --force, where these managers are lost for good.")
+    elif found.lost:
+        output.line("Their hosts, if they come back, must leave (`swarmctl swarm leave --force`) and join anew.")

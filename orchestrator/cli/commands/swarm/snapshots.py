@@ -14,10 +14,9 @@ from swarm.host.python import python
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
-from orchestrator.cli.commands.swarm.membership import Advertise, Listen
-from orchestrator.cli.commands.swarm.unlock import ask_for_key
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.invocation import session
+from orchestrator.cli.swarm_settings import Advertise, Listen, ask_for_key
 
 TRANSFER_TIMEOUT = 600.0  # seconds
 app = typer.Typer(

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from typing import Annotated
 
 import typer
-from swarm.errors import FailedPrecondition, ManagerLocked, Unavailable
+from swarm.errors import ManagerLocked, Unavailable
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
-from orchestrator.client.session import Session
+from orchestrator.cli.swarm_settings import ask_for_key, show_unlock_key
 
 START_TIMEOUT = 30.0  # seconds for an unlocked manager to start serving
 
@@ -33,13 +32,6 @@ def unlock(context: typer.Context) -> None:
             time.sleep(0.2)
 
 
-def ask_for_key() -> str:
-    """From a prompt, or the first line of stdin: as an argument it would show in the list of processes."""
-    if not sys.stdin.isatty():
-        return sys.stdin.readline().strip()
-    return str(typer.prompt("Please enter unlock key", hide_input=True, err=True)).strip()
-
-
 def unlock_key(
     context: typer.Context,
     rotate: Annotated[bool, typer.Option("--rotate", help="Make a new one, and lock all managers with it")] = False,
@@ -53,18 +45,3 @@ def unlock_key(
             output.line("Successfully rotated manager unlock key.")
             output.line()
     show_unlock_key(here, quiet=quiet)
-
-
-def show_unlock_key(here: Session, *, quiet: bool = False) -> None:
-    """Prints the key and what it is for. Raises FailedPrecondition if the managers are not locked."""
-    key = here.control().call(lambda stub: stub.GetUnlockKey, control.GetUnlockKeyRequest()).unlock_key
-    if not key:
-        raise FailedPrecondition("no unlock key is set; `swarmctl swarm update --autolock=true` makes one")
-    if quiet:
-        output.line(key)
-        return
-    output.line("To unlock a swarm manager after it restarts, run `swarmctl swarm unlock` on it and provide this key:")
-    output.line()
-    output.line(f"    {key}")
-    output.line()
-    output.line("Keep it in a password manager: without it you cannot restart a manager.")

@@ -12,13 +12,14 @@ from swarm.errors import InvalidArgument
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import system_pb2 as system
 
-from orchestrator.cli.commands.volume.volumes import remove_copy, remove_everywhere, unused, unused_copies
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import LIST_FORMATS, Cell, ListOptions
+from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import NodesOrAll, filters, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.times import moment
+from orchestrator.cli.volumes import remove_copy, remove_everywhere, unused, unused_copies
 
 TIMEOUT = 330.0  # seconds; the nodes look at every file
 COLUMNS = ("NODE", "TYPE", "TOTAL", "ACTIVE", "SIZE", "RECLAIMABLE")

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import textwrap
-import time
 from collections.abc import Iterator, Sequence
 from typing import Annotated
 
@@ -14,16 +12,15 @@ from swarm.errors import Unavailable
 from swarm.v1 import overview_pb2 as overview
 
 from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, text_width
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell
-from orchestrator.cli.formatting.words import about, plural, wrapped
+from orchestrator.cli.formatting.tables import Cell
+from orchestrator.cli.formatting.words import plural
 from orchestrator.cli.invocation import Service, session
 from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 
-EXIT_PROBLEMS = 1
 LEADER_TIMEOUT = 1.0  # seconds to find a leader after a manager said that there is none
-_WIDTH = 100  # columns for text that does not go to a terminal
 Format = Annotated[str, typer.Option("--format", "-f", metavar="text|json|TEMPLATE", help="How to print")]
 
 
@@ -40,10 +37,6 @@ def status(context: typer.Context, output_format: Format = "text") -> None:
         output.print_document(output_format, as_json(answer))
     if problems:
         raise typer.Exit(EXIT_PROBLEMS)
-
-
-def text_width() -> int:
-    return shutil.get_terminal_size().columns if output.is_terminal() else _WIDTH
 
 
 def _status(context: typer.Context) -> overview.GetStatusResponse:
@@ -80,19 +73,6 @@ def status_lines(answer: overview.GetStatusResponse, columns: int, rows: int = 0
             yield f"… and {len(blocks) - number} more: swarmctl status | less"
             return
         yield from block
-
-
-def finding_lines(finding: overview.Finding, columns: int) -> Iterator[str]:
-    mark = "-" if finding.note else "!"
-    for_long = f"(for {about(max(0.0, time.time() - finding.since.ToSeconds()))})" if finding.HasField("since") else ""
-    text = " ".join(filter(None, (finding.name and f"{finding.type} {finding.name}", finding.problem, for_long)))
-    yield from textwrap.wrap(text, columns, initial_indent=f"{mark} ", subsequent_indent="  ", break_on_hyphens=False)
-    if finding.advice:
-        ways = re.split(
-            r"(?<=, or:) |(?<=:) (?=swarmctl volume promote .*, or: )", finding.advice
-        )  # each starts a line
-        advice = [line for way in ways for line in wrapped(way, columns - 5)]
-        yield from (f"  {'→ ' if number == 0 else '  '}{line}" for number, line in enumerate(advice))
 
 
 def explain(context: typer.Context, service: Service, output_format: Format = "text") -> None:

@@ -21,7 +21,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.volume.copies import confirm_off, promoted
-from orchestrator.cli.commands.volume.volumes import Name, Node, summary_of
+from orchestrator.cli.commands.volume.volumes import Name, Node
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
@@ -30,6 +30,7 @@ from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress import wait
 from orchestrator.cli.times import moment
+from orchestrator.cli.volumes import summary_of
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, NamedTuple
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 from swarm.errors import AlreadyExists, NotFound
-from swarm.names import is_kept_aside
 from swarm.specs.fields import assignments
 from swarm.specs.volumes import is_single_writer
 from swarm.v1 import control_pb2 as control
@@ -20,29 +18,24 @@ from orchestrator.cli.backup_flags import BackupFlags
 from orchestrator.cli.commands.volume.copies import CopyFlags, set_copies
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell, ListOptions
+from orchestrator.cli.formatting.output import ListOptions
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.generic import NewFlags, PlainCommands
 from orchestrator.cli.invocation import (
-    ALL_NODES_TIMEOUT,
     FilterFlag,
     PruneFilterFlag,
     filters,
     for_each,
     inspect_each,
-    pages,
     session,
 )
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.volumes import all_volumes, remove_copy, remove_everywhere, unused, unused_copies
 
 if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
+    pass
 
 COLUMNS = ("DRIVER", "VOLUME NAME", "NODES", "USED BY")
-SIZES_TIMEOUT = 300.0
-REMOVE_TIMEOUT = 600.0
-ANONYMOUS = "anonymous."
 
 _names = completion.names_of("volume")
 Name = Annotated[str, typer.Argument(metavar="VOLUME", help="Name", autocompletion=_names)]
@@ -187,15 +180,6 @@ def rm(
     for_each(volumes, remove_one)
 
 
-def remove_everywhere(managers: Caller[ControlStub], name: str, node: str = "") -> int:
-    """Removes a volume from all nodes, or from one. Returns how many bytes it had."""
-    request = control.RemoveVolumeRequest(name=name, node=node)
-    answer = managers.call(lambda stub: stub.RemoveVolume, request, timeout=REMOVE_TIMEOUT)
-    for each in answer.missing:
-        output.note(f"{each}. If it has the volume {name}, it keeps it.")
-    return answer.reclaimed_bytes
-
-
 def prune(
     context: typer.Context,
     filter_: PruneFilterFlag = None,
@@ -222,72 +206,3 @@ def prune(
         for_each([*names, *copies], remove_one)
     finally:
         output.line(f"Total reclaimed space: {words.size(reclaimed)}")
-
-
-def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
-    """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all.
-
-    Contents that were kept aside may exist nowhere else. They are left out, with a note."""
-    dangling = [*wanted, control.Filter(key="dangling", value="true")]
-    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
-    names = [name for name in names if every or name.startswith(ANONYMOUS)]
-    for name in filter(is_kept_aside, names):
-        output.note(f"{name} has contents that were kept aside, and stays; `swarmctl volume rm {name}` removes it.")
-    return [name for name in names if not is_kept_aside(name)]
-
-
-class Copy(NamedTuple):
-    """A copy of a volume on one node."""
-
-    volume: str
-    node_id: str
-    node_name: str
-
-    def __str__(self) -> str:
-        return f"{self.volume} (only its unused copy on {self.node_name})"
-
-
-def unused_copies(managers: Caller[ControlStub], wanted: Sequence[control.Filter]) -> list[Copy]:
-    """The copies that can go without any loss. The filter `node` means the node of the copy."""
-    nodes = {each.value for each in wanted if each.key == "node"}
-    volumes = all_volumes(managers, [each for each in wanted if each.key != "node"], sizes=False, quiet=True)
-    return [
-        Copy(volume.spec.name, copy.node_id, copy.node_name)
-        for volume in volumes
-        for copy in volume.unused_copies
-        if copy.superseded and (not nodes or nodes & {copy.node_id, copy.node_name})
-    ]
-
-
-def remove_copy(managers: Caller[ControlStub], copy: Copy) -> int:
-    """Returns how many bytes the copy had. Raises FailedPrecondition if it is needed by now."""
-    request = control.RemoveVolumeRequest(name=copy.volume, node=copy.node_id)
-    return managers.call(lambda stub: stub.RemoveVolumeCopy, request, timeout=REMOVE_TIMEOUT).reclaimed_bytes
-
-
-def all_volumes(
-    managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool, quiet: bool = False
-) -> list[control.VolumeSummary]:
-    """All volumes that pass the filters. Names the nodes that did not answer, unless it is `quiet`."""
-    timeout = SIZES_TIMEOUT if sizes else ALL_NODES_TIMEOUT
-
-    def fetch(token: str) -> control.ListVolumesResponse:
-        request = control.ListVolumesRequest(filters=wanted, sizes=sizes, page_token=token)
-        return managers.call(lambda stub: stub.ListVolumes, request, timeout=timeout)
-
-    answers = list(pages(fetch))
-    for each in dict.fromkeys(each for answer in answers for each in answer.missing if not quiet):
-        output.note(f"{each}. Its volumes are missing here.")
-    return [volume for answer in answers for volume in answer.volumes]
-
-
-def summary_of(managers: Caller[ControlStub], name: str) -> control.VolumeSummary:
-    """What the swarm knows of a volume. Empty if there is none."""
-    request = control.ListVolumesRequest(filters=[control.Filter(key="name", value=name)])
-    found = managers.call(lambda stub: stub.ListVolumes, request, timeout=ALL_NODES_TIMEOUT).volumes
-    return next((volume for volume in found if volume.spec.name == name), control.VolumeSummary())
-
-
-def of_service(managers: Caller[ControlStub], service: str) -> list[str]:
-    """The names of the volumes that a service uses."""
-    return [volume.spec.name for volume in all_volumes(managers, [], sizes=False) if service in volume.services]

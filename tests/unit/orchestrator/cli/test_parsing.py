@@ -11,6 +11,7 @@ from swarm.specs.services import preference
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
+from orchestrator.cli.formatting.tables import Cell
 
 TCP, UDP = types.PORT_PROTOCOL_TCP, types.PORT_PROTOCOL_UDP
 INGRESS, HOST = types.PUBLISH_MODE_INGRESS, types.PUBLISH_MODE_HOST
@@ -240,7 +241,7 @@ def test_what_a_terminal_would_obey_is_written_out(capsys: pytest.CaptureFixture
     evil = "\x1b]0;owned\x07\x1b[2Jweb\r\u202e\x9b1m"
     assert words.visible(evil) == "\\x1b]0;owned\\x07\\x1b[2Jweb\\r\\u202e\\x9b1m"
     assert words.visible("exit 1: naïve 日本 – …") == "exit 1: naïve 日本 – …"
-    output.table(["NAME"], [[evil], [output.Cell(evil, "red")]])
+    output.table(["NAME"], [[evil], [Cell(evil, "red")]])
     output.note(evil)
     printed = capsys.readouterr()
     assert all(character.isprintable() or character == "\n" for character in printed.out + printed.err)

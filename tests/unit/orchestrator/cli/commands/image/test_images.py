@@ -17,8 +17,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.image import build
-from orchestrator.cli.commands.image.build import build_file, packed
+from orchestrator.cli.build_context import build_file, packed
 from orchestrator.cli.commands.image.images import split_name
 from orchestrator.cli.ignore import Ignored
 from tests.unit.orchestrator.cli.conftest import Result, Script
@@ -97,7 +96,7 @@ def test_a_file_that_cannot_be_packed_is_named_and_nothing_is_built(
 ) -> None:
     """A file that went while the directory was packed, or may not be read: a traceback, and "Exception iterating requests!"."""
     script.answers["Build"] = [node.ImageProgress(image_id="sha256:1")]
-    monkeypatch.setattr(build, "contents", lambda root, keep: iter(["Dockerfile", "gone"]))
+    monkeypatch.setattr("orchestrator.cli.build_context.contents", lambda root, keep: iter(["Dockerfile", "gone"]))
     result = swarmctl("image", "build", str(directory))
     assert (result.code, result.out) == (2, "")
     assert result.err.startswith(f"Error: {directory} cannot be packed") and "gone" in result.err

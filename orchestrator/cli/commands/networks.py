@@ -11,18 +11,22 @@ import typer
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, Unavailable
 from swarm.specs.fields import labels
 from swarm.specs.networks import set_options
+from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.network import bridges
-from orchestrator.cli.container_host import ContainerHost, OnNode
+from orchestrator.cli import bridges, completion
+from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
-from orchestrator.cli.formatting.output import Cell, InspectOptions, SwarmListOptions
+from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.pretty import network_lines
+from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
+    Container,
     FilterFlag,
     Networks,
+    OnNode,
     PruneFilterFlag,
     filters,
     for_each,
@@ -35,6 +39,9 @@ from orchestrator.cli.lazy import takes
 from orchestrator.client.session import Session
 
 T = TypeVar("T")
+Network = Annotated[
+    str, typer.Argument(metavar="NETWORK", help="Name or id", autocompletion=completion.names_of("network"))
+]
 COLUMNS = ("NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET")
 
 
@@ -215,3 +222,34 @@ def prune(
 
     names = {network.id: network.spec.name for network in found}
     for_each(names, remove)
+
+
+def connect(
+    context: typer.Context,
+    network: Network,
+    container: Container,
+    *,
+    alias: Annotated[list[str] | None, typer.Option("--alias", metavar="NAME", help="Further name of it there")] = None,
+    ip: Annotated[str, typer.Option("--ip", metavar="ADDRESS", help="Its IPv4 address there")] = "",
+    link: Annotated[
+        list[str] | None, typer.Option("--link", metavar="CONTAINER[:NAME]", help="Name of another container")
+    ] = None,
+    node: OnNode = "",
+) -> None:
+    """Connect a container that somebody runs by hand to a further network."""
+    endpoint = containers.LocalEndpointSpec(network=network, aliases=alias or (), address=ip, links=link or ())
+    request = containers.ConnectNetworkRequest(reference=container, endpoint=endpoint)
+    ContainerHost(session(context), node).containers.call(lambda stub: stub.Connect, request, timeout=CALL_TIMEOUT)
+
+
+def disconnect(
+    context: typer.Context,
+    network: Network,
+    container: Container,
+    *,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Even if it cannot be told")] = False,
+    node: OnNode = "",
+) -> None:
+    """Take a container that somebody runs by hand off a network."""
+    request = containers.DisconnectNetworkRequest(reference=container, network=network, force=force)
+    ContainerHost(session(context), node).containers.call(lambda stub: stub.Disconnect, request, timeout=CALL_TIMEOUT)

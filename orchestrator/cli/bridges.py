@@ -6,26 +6,18 @@ The other commands for networks show and take them beside the swarm's. `connect`
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Annotated
 
-import typer
 from swarm.errors import SwarmError
 from swarm.specs.networks import BUILTIN, check_bridge_name
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2 import Filter, GetRequest
 
-from orchestrator.cli import completion
-from orchestrator.cli.commands.container.lifecycle import TIMEOUT, Container
-from orchestrator.cli.container_host import ContainerHost, OnNode
-from orchestrator.cli.invocation import session
+from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.client.session import Session
 from orchestrator.docker.networks import is_wanted
 
 BRIDGE, OVERLAY = "bridge", "overlay"
-Network = Annotated[
-    str, typer.Argument(metavar="NETWORK", help="Name or id", autocompletion=completion.names_of("network"))
-]
 
 
 def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, str]) -> str:
@@ -42,7 +34,7 @@ def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, s
         options=options,
     )
     request = containers.CreateLocalNetworkRequest(spec=wanted)
-    return host.containers.call(lambda stub: stub.CreateNetwork, request, timeout=TIMEOUT).id
+    return host.containers.call(lambda stub: stub.CreateNetwork, request, timeout=CALL_TIMEOUT).id
 
 
 def _names_in_swarm(made: Session, name: str) -> list[str]:
@@ -81,7 +73,7 @@ def find(host: ContainerHost, reference: str) -> types.Network:
 def remove(host: ContainerHost, reference: str) -> None:
     """Raises NotFound, FailedPrecondition if containers use it."""
     request = containers.LocalNetworkRequest(reference=reference)
-    host.containers.call(lambda stub: stub.RemoveNetwork, request, timeout=TIMEOUT)
+    host.containers.call(lambda stub: stub.RemoveNetwork, request, timeout=CALL_TIMEOUT)
 
 
 def as_network(each: containers.LocalNetwork) -> types.Network:
@@ -101,34 +93,3 @@ def as_network(each: containers.LocalNetwork) -> types.Network:
         subnet=spec.subnet,
         gateway=spec.gateway,
     )
-
-
-def connect(
-    context: typer.Context,
-    network: Network,
-    container: Container,
-    *,
-    alias: Annotated[list[str] | None, typer.Option("--alias", metavar="NAME", help="Further name of it there")] = None,
-    ip: Annotated[str, typer.Option("--ip", metavar="ADDRESS", help="Its IPv4 address there")] = "",
-    link: Annotated[
-        list[str] | None, typer.Option("--link", metavar="CONTAINER[:NAME]", help="Name of another container")
-    ] = None,
-    node: OnNode = "",
-) -> None:
-    """Connect a container that somebody runs by hand to a further network."""
-    endpoint = containers.LocalEndpointSpec(network=network, aliases=alias or (), address=ip, links=link or ())
-    request = containers.ConnectNetworkRequest(reference=container, endpoint=endpoint)
-    ContainerHost(session(context), node).containers.call(lambda stub: stub.Connect, request, timeout=TIMEOUT)
-
-
-def disconnect(
-    context: typer.Context,
-    network: Network,
-    container: Container,
-    *,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Even if it cannot be told")] = False,
-    node: OnNode = "",
-) -> None:
-    """Take a container that somebody runs by hand off a network."""
-    request = containers.DisconnectNetworkRequest(reference=container, network=network, force=force)
-    ContainerHost(session(context), node).containers.call(lambda stub: stub.Disconnect, request, timeout=TIMEOUT)

@@ -1,0 +1,36 @@
+"""Findings as text, for `status` and `doctor`."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import textwrap
+import time
+from collections.abc import Iterator
+
+from swarm.v1 import overview_pb2 as overview
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.formatting.words import about, wrapped
+
+EXIT_PROBLEMS = 1
+
+
+_WIDTH = 100  # columns for text that does not go to a terminal
+
+
+def text_width() -> int:
+    return shutil.get_terminal_size().columns if output.is_terminal() else _WIDTH
+
+
+def finding_lines(finding: overview.Finding, columns: int) -> Iterator[str]:
+    mark = "-" if finding.note else "!"
+    for_long = f"(for {about(max(0.0, time.time() - finding.since.ToSeconds()))})" if finding.HasField("since") else ""
+    text = " ".join(filter(None, (finding.name and f"{finding.type} {finding.name}", finding.problem, for_long)))
+    yield from textwrap.wrap(text, columns, initial_indent=f"{mark} ", subsequent_indent="  ", break_on_hyphens=False)
+    if finding.advice:
+        ways = re.split(
+            r"(?<=, or:) |(?<=:) (?=swarmctl volume promote .*, or: )", finding.advice
+        )  # each starts a line
+        advice = [line for way in ways for line in wrapped(way, columns - 5)]
+        yield from (f"  {'→ ' if number == 0 else '  '}{line}" for number, line in enumerate(advice))

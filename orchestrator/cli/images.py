@@ -1,0 +1,90 @@
+"""Image transfers between a command and the node daemon: progress, credentials and archives."""
+
+from __future__ import annotations
+
+import base64
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Annotated, Any, BinaryIO
+
+import typer
+from swarm.errors import FailedPrecondition
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import node_pb2 as node
+
+from orchestrator.cli.formatting import output
+from orchestrator.client.session import Session
+
+TRANSFER_TIMEOUT = 3600.0  # seconds; long enough to transfer or build a very large image
+
+
+REGISTRY_TIMEOUT = 60.0  # to ask the managers for the default registry
+
+
+CHUNK = 1 << 20
+
+
+Push = Annotated[
+    bool | None,
+    typer.Option("--push/--no-push", help="Send it to the registry (default: where the swarm has one of its own)"),
+]
+
+
+def show(answers: Iterable[node.ImageProgress], quiet: bool) -> node.ImageProgress:
+    """Prints progress as it comes, and returns the last answer, which has the result."""
+    last = node.ImageProgress()
+    for answer in answers:
+        if answer.line and not quiet:
+            output.note(answer.line)
+        if answer.image_id or answer.digest or answer.reference:
+            last = answer
+    return last
+
+
+def registry_auth(made: Session, reference: str, creds: str | None) -> str:
+    """`user:password` in base64, from --creds or from the user's own logins. Empty if there is none."""
+    if creds is not None:
+        return base64.b64encode(creds.encode()).decode()
+    from orchestrator.cli.user_credentials import image_auth
+
+    return image_auth(made, reference)
+
+
+def write_archive(received: Iterable[Any], archive: str) -> None:
+    """Writes the `data` of messages to a file, which exists only when it is complete, or to stdout for `-`."""
+    if archive == "-":
+        for chunk in received:
+            sys.stdout.buffer.write(chunk.data)
+        sys.stdout.buffer.flush()
+        return
+    target = Path(archive)
+    is_special = target.exists() and not target.is_file()  # for example /dev/stdout: it must not be replaced by a file
+    unfinished = target if is_special else Path(f"{target.resolve()}.part")
+    try:
+        with unfinished.open("wb") as stream:
+            for chunk in received:
+                stream.write(chunk.data)
+        if not is_special:
+            unfinished.replace(target.resolve())
+    finally:
+        if not is_special:
+            unfinished.unlink(missing_ok=True)
+
+
+def chunks(stream: BinaryIO) -> Iterator[bytes]:
+    """What is in a file, in pieces that fit into a message."""
+    while chunk := stream.read(CHUNK):
+        yield chunk
+
+
+def has_own_registry(made: Session) -> bool:
+    """Whether the swarm has a default registry, to which new images are pushed.
+
+    Raises Unavailable if the managers do not answer: an image that stays here would be missing on other nodes."""
+    try:
+        managers = made.control()
+    except FailedPrecondition:
+        return False  # this host is a worker or in no swarm, so the image stays here
+    answer = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest(), timeout=REGISTRY_TIMEOUT)
+    return bool(answer.cluster.spec.default_registry)

@@ -1,0 +1,124 @@
+"""The flags and helpers that the `swarm` commands share: addresses, the swarm's settings and the unlock key."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+from swarm.errors import FailedPrecondition
+from swarm.specs import quantities
+from swarm.specs.fields import labels
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import retry_conflicts
+from orchestrator.client.session import Session
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.client.caller import Caller
+
+
+_MAX_UINT32 = 2**32 - 1
+
+
+Advertise = Annotated[
+    str,
+    typer.Option(
+        "--advertise-addr",
+        metavar="IP[:PORT]",
+        help="Address for the others (default: of the interface that leads to them)",
+    ),
+]
+
+
+Listen = Annotated[str, typer.Option("--listen-addr", metavar="IP", help="Address to listen at (default: 0.0.0.0)")]
+
+
+@dataclass
+class ClusterFlags:
+    """The settings of the swarm itself, of `swarm init` and `swarm update`."""
+
+    cert_expiry: Annotated[
+        str | None,
+        typer.Option("--cert-expiry", metavar="DURATION", help="Validity of nodes' certificates (default 90d)"),
+    ] = None
+    dispatcher_heartbeat: Annotated[
+        str | None,
+        typer.Option("--dispatcher-heartbeat", metavar="DURATION", help="Period of heartbeats (default: by size)"),
+    ] = None
+    task_history_limit: Annotated[
+        str | None, typer.Option("--task-history-limit", metavar="N", help="Ended tasks kept for each slot (default 5)")
+    ] = None
+    default_registry: Annotated[
+        str | None, typer.Option("--default-registry", metavar="HOST:PORT", help="What short image names refer to")
+    ] = None
+    remote_snapshots: Annotated[
+        bool | None,
+        typer.Option(
+            "--remote-snapshots/--no-remote-snapshots",
+            help="Whether administrators may save snapshots from other hosts than managers (default no)",
+        ),
+    ] = None
+    label_add: Annotated[
+        list[str] | None, typer.Option("--label-add", metavar="KEY=VALUE", help="Set a label of the swarm")
+    ] = None
+    label_rm: Annotated[
+        list[str] | None, typer.Option("--label-rm", metavar="KEY", help="Remove a label of the swarm")
+    ] = None
+
+    def apply(self, spec: types.ClusterSpec) -> None:
+        """Sets what was named. Raises InvalidArgument."""
+        if self.cert_expiry is not None:
+            spec.node_certificate_validity.CopyFrom(quantities.duration(self.cert_expiry, "--cert-expiry"))
+        if self.dispatcher_heartbeat is not None:
+            period = quantities.duration(self.dispatcher_heartbeat, "--dispatcher-heartbeat")
+            spec.heartbeat_period.CopyFrom(period)
+        if self.task_history_limit is not None:
+            limit = quantities.count(self.task_history_limit, "--task-history-limit", _MAX_UINT32)
+            spec.task_history_limit = limit
+        if self.default_registry is not None:
+            spec.default_registry = self.default_registry
+        if self.remote_snapshots is not None:
+            spec.remote_snapshots = self.remote_snapshots
+        for key in self.label_rm or ():
+            spec.labels.pop(key, None)
+        spec.labels.update(labels(self.label_add or (), "--label-add"))
+
+
+def change_cluster(managers: Caller[ControlStub], options: ClusterFlags) -> None:
+    """Applies the settings that were named, also if somebody else changes others meanwhile."""
+
+    def attempt() -> None:
+        read = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
+        request = control.UpdateClusterRequest(spec=read.spec, version=read.meta.version)
+        options.apply(request.spec)
+        managers.call(lambda stub: stub.UpdateCluster, request)
+
+    retry_conflicts(attempt)
+
+
+def ask_for_key() -> str:
+    """From a prompt, or the first line of stdin: as an argument it would show in the list of processes."""
+    if not sys.stdin.isatty():
+        return sys.stdin.readline().strip()
+    return str(typer.prompt("Please enter unlock key", hide_input=True, err=True)).strip()
+
+
+def show_unlock_key(here: Session, *, quiet: bool = False) -> None:
+    """Prints the key and what it is for. Raises FailedPrecondition if the managers are not locked."""
+    key = here.control().call(lambda stub: stub.GetUnlockKey, control.GetUnlockKeyRequest()).unlock_key
+    if not key:
+        raise FailedPrecondition("no unlock key is set; `swarmctl swarm update --autolock=true` makes one")
+    if quiet:
+        output.line(key)
+        return
+    output.line("To unlock a swarm manager after it restarts, run `swarmctl swarm unlock` on it and provide this key:")
+    output.line()
+    output.line(f"    {key}")
+    output.line()
+    output.line("Keep it in a password manager: without it you cannot restart a manager.")

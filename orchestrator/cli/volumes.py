@@ -1,0 +1,107 @@
+"""Finds and removes volumes, for the `volume`, `service` and `system` commands."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from swarm.names import is_kept_aside
+from swarm.v1 import control_pb2 as control
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import (
+    ALL_NODES_TIMEOUT,
+    pages,
+)
+
+if TYPE_CHECKING:
+    from swarm.v1.control_pb2_grpc import ControlStub
+
+    from orchestrator.client.caller import Caller
+
+
+SIZES_TIMEOUT = 300.0
+
+
+REMOVE_TIMEOUT = 600.0
+
+
+ANONYMOUS = "anonymous."
+
+
+def remove_everywhere(managers: Caller[ControlStub], name: str, node: str = "") -> int:
+    """Removes a volume from all nodes, or from one. Returns how many bytes it had."""
+    request = control.RemoveVolumeRequest(name=name, node=node)
+    answer = managers.call(lambda stub: stub.RemoveVolume, request, timeout=REMOVE_TIMEOUT)
+    for each in answer.missing:
+        output.note(f"{each}. If it has the volume {name}, it keeps it.")
+    return answer.reclaimed_bytes
+
+
+def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
+    """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all.
+
+    Contents that were kept aside may exist nowhere else. They are left out, with a note."""
+    dangling = [*wanted, control.Filter(key="dangling", value="true")]
+    names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
+    names = [name for name in names if every or name.startswith(ANONYMOUS)]
+    for name in filter(is_kept_aside, names):
+        output.note(f"{name} has contents that were kept aside, and stays; `swarmctl volume rm {name}` removes it.")
+    return [name for name in names if not is_kept_aside(name)]
+
+
+class Copy(NamedTuple):
+    """A copy of a volume on one node."""
+
+    volume: str
+    node_id: str
+    node_name: str
+
+    def __str__(self) -> str:
+        return f"{self.volume} (only its unused copy on {self.node_name})"
+
+
+def unused_copies(managers: Caller[ControlStub], wanted: Sequence[control.Filter]) -> list[Copy]:
+    """The copies that can go without any loss. The filter `node` means the node of the copy."""
+    nodes = {each.value for each in wanted if each.key == "node"}
+    volumes = all_volumes(managers, [each for each in wanted if each.key != "node"], sizes=False, quiet=True)
+    return [
+        Copy(volume.spec.name, copy.node_id, copy.node_name)
+        for volume in volumes
+        for copy in volume.unused_copies
+        if copy.superseded and (not nodes or nodes & {copy.node_id, copy.node_name})
+    ]
+
+
+def remove_copy(managers: Caller[ControlStub], copy: Copy) -> int:
+    """Returns how many bytes the copy had. Raises FailedPrecondition if it is needed by now."""
+    request = control.RemoveVolumeRequest(name=copy.volume, node=copy.node_id)
+    return managers.call(lambda stub: stub.RemoveVolumeCopy, request, timeout=REMOVE_TIMEOUT).reclaimed_bytes
+
+
+def all_volumes(
+    managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool, quiet: bool = False
+) -> list[control.VolumeSummary]:
+    """All volumes that pass the filters. Names the nodes that did not answer, unless it is `quiet`."""
+    timeout = SIZES_TIMEOUT if sizes else ALL_NODES_TIMEOUT
+
+    def fetch(token: str) -> control.ListVolumesResponse:
+        request = control.ListVolumesRequest(filters=wanted, sizes=sizes, page_token=token)
+        return managers.call(lambda stub: stub.ListVolumes, request, timeout=timeout)
+
+    answers = list(pages(fetch))
+    for each in dict.fromkeys(each for answer in answers for each in answer.missing if not quiet):
+        output.note(f"{each}. Its volumes are missing here.")
+    return [volume for answer in answers for volume in answer.volumes]
+
+
+def summary_of(managers: Caller[ControlStub], name: str) -> control.VolumeSummary:
+    """What the swarm knows of a volume. Empty if there is none."""
+    request = control.ListVolumesRequest(filters=[control.Filter(key="name", value=name)])
+    found = managers.call(lambda stub: stub.ListVolumes, request, timeout=ALL_NODES_TIMEOUT).volumes
+    return next((volume for volume in found if volume.spec.name == name), control.VolumeSummary())
+
+
+def of_service(managers: Caller[ControlStub], service: str) -> list[str]:
+    """The names of the volumes that a service uses."""
+    return [volume.spec.name for volume in all_volumes(managers, [], sizes=False) if service in volume.services]
