@@ -79,9 +79,13 @@ class Member:
         self._boot_id = f"{parts.rng.getrandbits(128):032x}"
         self.tls = TlsFiles(self._options.certificates)
         self.session = parts.new_session(
-            self, lambda: self.record.managers, self.tls.read, clock=self.clock, rng=parts.new_rng()
+            self,
+            lambda: self.record.managers,
+            self.tls.read,
+            clock=self.clock,
+            rng=parts.new_rng(),
+            swarm_size=lambda: len(self.assigned.mirror.peers),
         )
-        self.session.crowd = lambda: len(self.assigned.mirror.peers)
         self.role = NodeRole(parts, self.tls, lambda: self.record, self.session)
         self.data_plane = parts.data_plane
         self.assigned = Assigned(

@@ -1,4 +1,4 @@
-"""Stores the assignments from the managers on disk and puts them in force.
+"""Stores the assignments from the managers on disk and applies them.
 
 Networks come first, because tasks wait for them and managers wait for our acknowledgement.
 """
@@ -37,7 +37,7 @@ class Source(Enum):
 
 class Assigned:
     """Tasks wait for `networks`, `objects` and `watermark`. `apply_tasks` gets each new mirror. `acknowledge` gets
-    the index up to which the networks are in force, or 0 if the managers should get none."""
+    the index up to which the networks are applied, or 0 if the managers should get none."""
 
     def __init__(
         self,
@@ -54,21 +54,21 @@ class Assigned:
         self.interest = InterestReporter(data_plane)
         self.objects = NamedObjects()
         self.watermark = Gate()
-        self.ready = asyncio.Event()  # a manager sent assignments and their networks are in force
+        self.ready = asyncio.Event()  # a manager sent assignments and their networks are applied
         self._me = me
         self._apply_tasks = apply_tasks
         self._acknowledge = acknowledge
         self._file = MirrorFile(path)
         self._writing: asyncio.Task[None] | None = None
         self._source = Source.DISK
-        self.refusing = False  # all tasks were told to end, so ignore new assignments: nobody would stop their tasks
+        self.refusing = False  # all tasks are stopping, so ignore new assignments: nothing would stop their tasks
 
     async def load(self) -> None:
-        """Puts in force what an earlier agent process stored. Raises OSError."""
+        """Applies what an earlier agent process stored. Raises OSError."""
         loaded = await asyncio.to_thread(self._file.load)
         if loaded is not None:
             self.mirror = loaded
-            self._put_in_force()
+            self._apply()
 
     async def receive(self, message: dispatcher.Assignments) -> None:
         """Stores and applies assignments. Raises StaleAssignments."""
@@ -86,8 +86,8 @@ class Assigned:
         except ResourceExhausted as error:
             raise_if_cancelled()
             if not was_behind:
-                log.error("%s; going on without", error)
-        self._put_in_force()
+                log.error("%s; continuing without the file", error)
+        self._apply()
         self._networks_applied(self.networks.applied_index)
 
     def session_over(self) -> None:
@@ -108,7 +108,7 @@ class Assigned:
         while self._writing is not None and not self._writing.done():
             await asyncio.wait({self._writing})
 
-    def _put_in_force(self) -> None:
+    def _apply(self) -> None:
         if self.refusing:  # it was set after the assignments came
             return
         mirror = self.mirror

@@ -1,8 +1,8 @@
 """The node's session with a manager. If it ends, the client opens a new one, with another manager if possible.
 
 The client tries the managers in random order, which spreads the sessions over them. If all fail, it waits as long as
-the retry policy says. A `SessionHandler` gets the manager's messages. Task statuses and the index of the networks in
-force wait here until there is a session. The manager sets the heartbeat period.
+the retry policy says. A `SessionHandler` gets the manager's messages. Task statuses and the index of the applied networks
+wait here until there is a session. The manager sets the heartbeat period.
 
 The node counts as removed if a manager ends the session for that reason, or if more than half of the managers do not
 know the node. A single manager may only lag behind. But a majority committed the node's joining, so a majority without
@@ -41,20 +41,17 @@ log = logging.getLogger(__name__)
 
 CONNECT_TIMEOUT = 3.0  # seconds for TCP and TLS to one manager
 PROBE_TIMEOUT = 1.0  # the last seconds of these also show whether its port is open
-BUSY_TIMEOUT_RANGE = (
-    6.0,
-    60.0,
-)  # further seconds for a manager that listens but is busy; doubles each time that it is not enough
+BUSY_TIMEOUT_RANGE = (6.0, 60.0)  # further seconds for a manager that listens but is busy; doubles after each timeout
 LEASE_PERIOD = LEASE / 5  # seconds between two heartbeats of a node that needs leases, at most
-RARE_HEARTBEAT = 2.0  # seconds; with a longer period the managers are busy, and get fewer messages
+LARGE_SWARM_PERIOD = 2.0  # seconds; with a longer period the managers are busy, and get fewer messages
 START_TIMEOUT = 8.0  # seconds for its first message; the manager may first wait for a leader and catch up
-CONNECTIONS_PER_SECOND = 500  # of all agents together, after the power came back or a manager ended
-QUESTION_TIMEOUT = 5.0  # seconds for a call beside the session
-PING = 8.0  # seconds between two pings, at least; a manager that answers none within this time hangs
+CONNECTIONS_PER_SECOND = 500  # of all agents together, after a power outage or a manager's exit
+CALL_TIMEOUT = 5.0  # seconds for a call outside the session
+PING = 8.0  # seconds between two pings, at least; a manager that responds to none within this time is hung
 PINGS_PER_SECOND = 50  # of all agents together, at most
 DEFAULT_HEARTBEAT = 1.0
-ACK_PAUSE = 0.03  # seconds between two acknowledgements of networks; limits their number in a burst of changes
-CONFLICT_PAUSE = 10.0  # seconds before retrying, if another host uses the same node id
+ACK_INTERVAL = 0.03  # seconds between two acknowledgements of networks; limits their number in a burst of changes
+CONFLICT_DELAY = 10.0  # seconds before retrying, if another host uses the same node id
 BACKOFF = Backoff(first=0.1, maximum=3.0)
 
 _CONFLICTS = (dispatcher.SESSION_END_REASON_SUPERSEDED, dispatcher.SESSION_END_REASON_CLONED)
@@ -81,7 +78,7 @@ class SessionHandler(Protocol):
         """For a heartbeat that is sent now (`Heartbeat.lease_request`)."""
         ...
 
-    async def leases(self, answer: dispatcher.Leases) -> None: ...
+    async def leases(self, leases: dispatcher.Leases) -> None: ...
 
     def session_over(self) -> None: ...
 
@@ -110,6 +107,7 @@ class SessionClient:
         *,
         clock: Clock,
         rng: random.Random,
+        swarm_size: Callable[[], int] = lambda: 0,  # how many other agents the swarm has
         connect: Callable[[str, TlsMaterial, str, float], grpc.aio.Channel] = open_session_channel,
     ) -> None:
         self._handler = handler
@@ -117,26 +115,26 @@ class SessionClient:
         self._tls = tls
         self._clock = clock
         self._rng = rng
+        self._swarm_size = swarm_size
         self._connect = connect
         self._outbox = Outbox()
         self._wake = asyncio.Event()
         self._applied_index = 0
         self._awaited_index = math.inf  # the managers need no acknowledgement of later ones
         self._heartbeat = DEFAULT_HEARTBEAT
-        self._patience = BUSY_TIMEOUT_RANGE[0]
+        self._busy_timeout = BUSY_TIMEOUT_RANGE[0]
         self._leaving = False
         self._reopen = False
         self._describe = False
         self._interest: dispatcher.Interest | None = None
-        self._strangers: set[str] = set()  # managers that do not know this node; emptied when a session starts
+        self._unknown_to: set[str] = set()  # managers that do not know this node; emptied when a session starts
         self.connected_to = ""
         self.clocks: ClockComparison | None = None
         self.problem = ""  # why there is no session
         self.started = 0  # number of sessions that began
         self.heartbeats = 0
-        self.crowd: Callable[[], int] = lambda: 0  # how many other agents the swarm has
 
-    # ------------------------------------------------------------------------------------------- what is to be said
+    # -------------------------------------------------------------------------------------------- outgoing messages
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         due = self._outbox.due_at()
@@ -157,8 +155,8 @@ class SessionClient:
         self._wake.set()
 
     def leave(self, leaving: bool = True) -> None:
-        """Tells the managers that this node leaves, so that they replace its tasks. If `leaving` is False, a new
-        session tells them that the node stays."""
+        """Notifies the managers that this node leaves, so that they replace its tasks. If `leaving` is False, a new
+        session notifies them that the node stays."""
         self._leaving = leaving
         self._wake.set()
 
@@ -168,7 +166,7 @@ class SessionClient:
         self._wake.set()
 
     def describe(self) -> None:
-        """Sends the node's description again. Older managers hear of it only in the next session."""
+        """Sends the node's description again. Older managers get it only in the next session."""
         self._describe = True
         self._wake.set()
 
@@ -180,7 +178,7 @@ class SessionClient:
         try:
             async with self._connect(address, self._tls(), MANAGER_TLS_NAME, PING) as channel:
                 request = dispatcher.VolumeUsersRequest(volumes=names)
-                return await DispatcherStub(channel).ListVolumeUsers(request, timeout=QUESTION_TIMEOUT)
+                return await DispatcherStub(channel).ListVolumeUsers(request, timeout=CALL_TIMEOUT)
         except grpc.aio.AioRpcError as error:
             raise from_rpc(error, f"manager {address}") from error
 
@@ -193,7 +191,7 @@ class SessionClient:
     async def run(self) -> None:
         delays = BACKOFF.delays(self._rng)
         last = ""
-        await self._queue_up(self.crowd())
+        await self._jitter(self._swarm_size())
         while True:
             began = self.started
             for address in self._candidates(last):
@@ -205,11 +203,11 @@ class SessionClient:
                     break  # the session worked for a while, so try all managers again
             if self.started != began:
                 delays = BACKOFF.delays(self._rng)
-                await self._queue_up(self.crowd() / max(1, len(self._managers())))
+                await self._jitter(self._swarm_size() / max(1, len(self._managers())))
             await asyncio.sleep(next(delays))
 
-    async def _queue_up(self, agents: float) -> None:
-        """Waits for a random time, because so many agents may want to connect at this moment."""
+    async def _jitter(self, agents: float) -> None:
+        """Waits for a random time, because this many agents may be connecting at once."""
         await asyncio.sleep(self._rng.uniform(0.0, agents / CONNECTIONS_PER_SECOND))
 
     def _candidates(self, last: str) -> list[str]:
@@ -224,9 +222,9 @@ class SessionClient:
             await self._session(address)
         except NodeRemoved as error:
             self.problem = str(error)
-            self._strangers.add(address)
+            self._unknown_to.add(address)
             known = set(self._managers())
-            if 2 * len(self._strangers & known) > len(known):
+            if 2 * len(self._unknown_to & known) > len(known):
                 raise
             log.info("manager %s does not know this node: %s", address, error)
         except SessionEnded as ended:
@@ -235,13 +233,13 @@ class SessionClient:
             self.problem = str(ended)
             if ended.reason in _CONFLICTS:
                 log.error("manager %s ended the session: %s", address, ended)
-                return CONFLICT_PAUSE
+                return CONFLICT_DELAY
             log.info("manager %s ended the session: %s", address, ended)
         except _TooBusy as error:
             self.problem = str(error)
             log.info("%s", error)
-            self._patience = min(2 * self._patience, BUSY_TIMEOUT_RANGE[1])
-            return self._rng.uniform(0.0, self._patience * min(1.0, self.crowd() / CONNECTIONS_PER_SECOND))
+            self._busy_timeout = min(2 * self._busy_timeout, BUSY_TIMEOUT_RANGE[1])
+            return self._rng.uniform(0.0, self._busy_timeout * min(1.0, self._swarm_size() / CONNECTIONS_PER_SECOND))
         except (SwarmError, OSError) as error:  # OSError: this host is short of file descriptors or memory
             self.problem = str(error)
             log.info("no session with manager %s: %s", address, error)
@@ -256,14 +254,14 @@ class SessionClient:
         """Runs until the session is over, which always raises an exception."""
         self._reopen = False
         tls = self._tls()
-        ping = max(PING, self.crowd() / PINGS_PER_SECOND)
+        ping = max(PING, self._swarm_size() / PINGS_PER_SECOND)
         async with self._connect(address, tls, MANAGER_TLS_NAME, ping) as channel:
             call: Any = DispatcherStub(channel).Session(wait_for_ready=True)
             try:
                 await self._reach(channel, call, address)
-                asked = self._clock.wall()
+                sent_at = self._clock.wall()
                 await call.write(dispatcher.AgentMessage(hello=self._handler.hello()))
-                await self._begin(call, address, asked)
+                await self._begin(call, address, sent_at)
                 async with asyncio.TaskGroup() as group:
                     sender = group.create_task(self._send(call))
                     try:
@@ -275,13 +273,13 @@ class SessionClient:
             except asyncio.InvalidStateError as error:  # written to a stream that had already ended
                 raise Unavailable(f"manager {address} ended the session") from error
             except BaseExceptionGroup as errors:
-                raise _only(errors, address) from errors
+                raise _main_error(errors, address) from errors
             finally:
                 call.cancel()
 
     async def _reach(self, channel: grpc.aio.Channel, call: Any, address: str) -> None:
-        """Waits for the handshake. If thousands of agents connect at once, it takes long. Were they to give up and begin
-        anew, the managers would never finish any."""
+        """Waits for the handshake. If thousands of agents connect at once, it takes long. If they timed out and
+        retried, the managers would never finish any."""
         if await _is_connected(call, CONNECT_TIMEOUT - PROBE_TIMEOUT):
             return
         with contextlib.closing(Probe(address, self._clock.monotonic)) as probe:
@@ -292,13 +290,13 @@ class SessionClient:
                 raise Unavailable(f"manager {address} is not reachable within {CONNECT_TIMEOUT:g} s")
         if channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
             raise Unavailable(f"manager {address} is not reachable: its port is open, but the handshake failed")
-        if not await _is_connected(call, self._patience):
+        if not await _is_connected(call, self._busy_timeout):
             raise _TooBusy(address)
 
-    async def _begin(self, call: Any, address: str, asked: float) -> None:
-        """`asked` is the wall-clock time before the hello."""
+    async def _begin(self, call: Any, address: str, sent_at: float) -> None:
+        """`sent_at` is the wall-clock time before the hello."""
         try:
-            async with asyncio.timeout(max(START_TIMEOUT, self._patience)):
+            async with asyncio.timeout(max(START_TIMEOUT, self._busy_timeout)):
                 first = await call.read()
         except TimeoutError as error:
             raise _TooBusy(address) from error
@@ -309,12 +307,12 @@ class SessionClient:
             raise SessionEnded(first.end.reason, first.end.message)
         if first.WhichOneof("message") != "start":
             raise Unavailable(f"manager {address} did not begin with the start of a session")
-        if first.start.HasField("now"):  # older managers do not tell
-            self.clocks = ClockComparison.of(asked, seconds_of(first.start.now), self._clock)
+        if first.start.HasField("now"):  # older managers do not send it
+            self.clocks = ClockComparison.of(sent_at, seconds_of(first.start.now), self._clock)
         self._take_settings(first.start.settings)
         self.connected_to, self.problem = address, ""
-        self._strangers.clear()
-        self._patience = BUSY_TIMEOUT_RANGE[0]
+        self._unknown_to.clear()
+        self._busy_timeout = BUSY_TIMEOUT_RANGE[0]
         self.started += 1
         log.info("session %s with manager %s", first.start.session_id, address)
 
@@ -351,7 +349,7 @@ class SessionClient:
 
     def _take_settings(self, settings: dispatcher.SessionSettings) -> None:
         self._heartbeat = seconds_of(settings.heartbeat_period) or DEFAULT_HEARTBEAT
-        self._outbox.sparing = self._heartbeat > RARE_HEARTBEAT
+        self._outbox.large_swarm = self._heartbeat > LARGE_SWARM_PERIOD
         self._wake.set()  # a shorter period counts at once
         self._handler.settings(settings)
 
@@ -359,18 +357,18 @@ class SessionClient:
         """Sends everything that is waiting, and a heartbeat at least once per period."""
         acknowledged = 0
         ack_at = 0.0
-        said_leaving = False
-        beaten = looked = self._clock.monotonic()
+        sent_leaving = False
+        heartbeat_at = lease_check_at = self._clock.monotonic()
         interest: dispatcher.Interest | None = None
         while True:
             self._wake.clear()
             if self._reopen:
-                raise Unavailable("this node opens its session anew, because its certificate or description changed")
-            if said_leaving and not self._leaving:
+                raise Unavailable("this node reopens its session, because its certificate or description changed")
+            if sent_leaving and not self._leaving:
                 raise Unavailable("this node does not leave the swarm after all")
-            if self._leaving and not said_leaving:
+            if self._leaving and not sent_leaving:
                 await call.write(dispatcher.AgentMessage(leaving=dispatcher.Leaving()))
-                said_leaving = True
+                sent_leaving = True
             if interest is not self._interest:
                 interest = self._interest
                 await call.write(dispatcher.AgentMessage(interest=interest))
@@ -379,22 +377,24 @@ class SessionClient:
                 await call.write(dispatcher.AgentMessage(description=self._handler.described()))
             if min(self._applied_index, self._awaited_index) > acknowledged and self._clock.monotonic() >= ack_at:
                 acknowledged = self._applied_index
-                ack_at = self._clock.monotonic() + ACK_PAUSE
+                ack_at = self._clock.monotonic() + ACK_INTERVAL
                 ack = dispatcher.NetworkAck(index=acknowledged)
                 await call.write(dispatcher.AgentMessage(network_ack=ack))
             batch = self._outbox.take(self._clock.monotonic())
             if batch is not None:
                 await call.write(dispatcher.AgentMessage(statuses=batch))
-                beaten = self._clock.monotonic() if self._outbox.sparing else beaten  # it is a sign of life too
+                heartbeat_at = (
+                    self._clock.monotonic() if self._outbox.large_swarm else heartbeat_at
+                )  # it counts as a heartbeat
             now = self._clock.monotonic()
-            if now >= min(beaten + self._heartbeat, looked + LEASE_PERIOD):
-                looked, request = now, self._handler.lease_request()
-                if request or now >= beaten + self._heartbeat:
+            if now >= min(heartbeat_at + self._heartbeat, lease_check_at + LEASE_PERIOD):
+                lease_check_at, request = now, self._handler.lease_request()
+                if request or now >= heartbeat_at + self._heartbeat:
                     await call.write(dispatcher.AgentMessage(heartbeat=dispatcher.Heartbeat(lease_request=request)))
                     self.heartbeats += 1
-                    beaten = now
+                    heartbeat_at = now
             due = self._outbox.due_at()
-            until = min(beaten + self._heartbeat, looked + LEASE_PERIOD, math.inf if due is None else due)
+            until = min(heartbeat_at + self._heartbeat, lease_check_at + LEASE_PERIOD, math.inf if due is None else due)
             if min(self._applied_index, self._awaited_index) > acknowledged:
                 until = min(until, ack_at)
             try:
@@ -421,7 +421,7 @@ async def _reason(call: Any, address: str) -> SwarmError:
     return from_rpc(grpc.aio.AioRpcError(code, grpc.aio.Metadata(), metadata, details), f"manager {address}")
 
 
-def _only(errors: BaseExceptionGroup, address: str) -> BaseException:
+def _main_error(errors: BaseExceptionGroup, address: str) -> BaseException:
     """Picks the most useful error. If a stream breaks, sender and receiver fail together."""
     expected, _ = errors.split(SwarmError)
     if expected is not None:

@@ -16,12 +16,12 @@ class ClockComparison:
     monotonic: float
 
     @classmethod
-    def of(cls, asked: float, now: float, clock: Clock) -> ClockComparison:
-        """The manager's clock showed `now` at some time between `asked` and this moment, both by this host's clock."""
-        answered = clock.wall()
-        ahead = asked - now if now < asked else min(0.0, answered - now)
-        return cls(ahead, answered, clock.monotonic())
+    def of(cls, sent_at: float, now: float, clock: Clock) -> ClockComparison:
+        """The manager's clock showed `now` at some time between `sent_at` and this moment, both by this host's clock."""
+        received_at = clock.wall()
+        ahead = sent_at - now if now < sent_at else min(0.0, received_at - now)
+        return cls(ahead, received_at, clock.monotonic())
 
     def ahead_now(self, clock: Clock) -> float:
-        """The same at this moment, if somebody has set this host's clock since."""
+        """The same at this moment, even if this host's clock was set since."""
         return self.ahead + (clock.wall() - self.wall) - (clock.monotonic() - self.monotonic)

@@ -1,8 +1,8 @@
-"""Waiting for a number to reach a value. The number only grows, unless the swarm's history begins anew."""
+"""Waiting for a number to reach a value. The number only grows, unless the swarm starts a new epoch."""
 
 from __future__ import annotations
 
-import asyncio
+from swarm.pulse import Pulse
 
 
 class Gate:
@@ -10,15 +10,14 @@ class Gate:
 
     def __init__(self, value: int = 0) -> None:
         self.value = value
-        self._changed = asyncio.Event()
+        self._changed = Pulse()
 
     def advance(self, value: int) -> None:
         """Raises the number. A lower value changes nothing."""
         if value <= self.value:
             return
         self.value = value
-        changed, self._changed = self._changed, asyncio.Event()
-        changed.set()
+        self._changed.beat()
 
     def restart(self) -> None:
         """Starts again at 0, because the old number belongs to another history of the swarm."""
@@ -26,10 +25,4 @@ class Gate:
 
     async def reached(self, value: int, timeout: float) -> bool:
         """Whether the value was reached within `timeout` seconds."""
-        try:
-            async with asyncio.timeout(timeout):
-                while self.value < value:
-                    await self._changed.wait()
-        except TimeoutError:
-            return False
-        return True
+        return await self._changed.wait_until(lambda: self.value >= value, timeout)

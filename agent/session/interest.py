@@ -1,4 +1,4 @@
-"""Tells the managers which large services this host uses, so that they send all endpoints of these services."""
+"""Reports to the managers which large services this host uses, so that they send all endpoints of these services."""
 
 from __future__ import annotations
 
@@ -48,10 +48,10 @@ class InterestReporter:
         if large:
             self._needed.set()
 
-    async def run(self, tell: Callable[[dispatcher.Interest], None]) -> None:
+    async def run(self, send: Callable[[dispatcher.Interest], None]) -> None:
         """Runs until cancelled."""
         uses = Uses()
-        told: list[str] = []
+        sent: list[str] = []
         while True:
             await self._needed.wait()
             try:
@@ -62,8 +62,8 @@ class InterestReporter:
                 await asyncio.sleep(RETRY)
                 used = set(self._large)
             wanted = uses.wanted(self._large, used, asyncio.get_running_loop().time())
-            if wanted != told:
-                told = wanted
-                tell(dispatcher.Interest(services=wanted))
+            if wanted != sent:
+                sent = wanted
+                send(dispatcher.Interest(services=wanted))
             if not self._large:
                 self._needed.clear()

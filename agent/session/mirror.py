@@ -154,7 +154,7 @@ class Mirror:
         }
 
     def holdings(self) -> dispatcher.Holdings:
-        """Tells a manager which sections it need not send again (`swarm.assignment_digests`)."""
+        """Shows a manager which sections it need not send again (`swarm.assignment_digests`)."""
         tables = self._tables()
         sections: dict[str, list[bytes]] = {}
         for section, kind, key in self._shared():
@@ -240,7 +240,7 @@ def _by_network(table: dict[str, MessageT]) -> dict[str, tuple[MessageT, ...]]:
 
 
 def key_of(kind: str, message: object) -> str | None:
-    """The key that identifies an object in removals. None if this program does not know the object's type."""
+    """The key that identifies an object in removals. None if this version does not know the object's type."""
     if isinstance(message, dispatcher.AssignedObject):
         found: Any = unpacked(message.other)
         return None if found is None else f"{message.other.TypeName()}/{found.id}"
@@ -264,8 +264,8 @@ def _host_ports(tasks: dict[str, types.Task]) -> list[HostPort]:
 
 
 def _each_host_port(tasks: dict[str, types.Task]) -> Iterator[HostPort]:
-    """Host ports of the tasks that may serve now. A port is free for the next task as soon as its task is told to
-    stop."""
+    """Host ports of the tasks that may serve now. A port is free for the next task as soon as its task
+    should stop."""
     for key in sorted(tasks):
         task = tasks[key]
         if (

@@ -51,7 +51,7 @@ class MirrorFile:
         self._path = path
         self._complete_bytes = 0
         self._changed_bytes = 0
-        self._there = False  # whether there is a file to append to
+        self._exists = False  # whether there is a file to append to
         self.behind = False  # whether the last write failed
 
     def load(self) -> Mirror | None:
@@ -61,9 +61,7 @@ class MirrorFile:
         except FileNotFoundError:
             return None
         if not data.startswith(_MAGIC):
-            log.error(
-                "%s is not of a version that this program knows; it waits for a manager's assignments", self._path
-            )
+            log.error("%s has an unknown format; waiting for a manager's assignments", self._path)
             return None
         mirror, end = Mirror(), len(_MAGIC)
         for message, position in _entries(data):
@@ -76,14 +74,14 @@ class MirrorFile:
         if end < len(data):
             log.warning("the last %d bytes of %s were torn and are cut off", len(data) - end, self._path)
             os.truncate(self._path, end)
-        self._changed_bytes, self._there = end, True
+        self._changed_bytes, self._exists = end, True
         return mirror
 
     def entry(self, parts: Sequence[dispatcher.Assignments], mirror: Mirror) -> Entry:
         """What to `write` for a set that `mirror` already contains. The mirror may change before the write."""
         limit = max(COMPACT_ABOVE, 2 * self._complete_bytes)
         grown = self._changed_bytes + sum(part.ByteSize() for part in parts) > limit
-        return Entry(parts, mirror.copy() if not self._there or parts[0].complete or grown else None)
+        return Entry(parts, mirror.copy() if not self._exists or parts[0].complete or grown else None)
 
     def write(self, entry: Entry) -> None:
         """Raises ResourceExhausted if the disk refuses. Then there is no file until a later call succeeds."""
@@ -92,7 +90,7 @@ class MirrorFile:
                 whole = _MAGIC + _entry(entry.whole.complete_set())
                 write_atomically(self._path, whole)
                 self._complete_bytes, self._changed_bytes = len(whole), 0
-                self._there, self.behind = True, False
+                self._exists, self.behind = True, False
                 return
             data = b"".join(_entry(message) for message in entry.parts)
             descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
@@ -103,7 +101,7 @@ class MirrorFile:
             finally:
                 os.close(descriptor)
         except OSError as error:
-            self.behind, self._there = True, False
+            self.behind, self._exists = True, False
             with contextlib.suppress(OSError):
                 self._path.unlink(missing_ok=True)
             raise ResourceExhausted(f"the assignments cannot be written to {self._path}: {error}") from error

@@ -1,7 +1,7 @@
-"""Applies the newest network view, and reports which index is in force.
+"""Applies the newest network view, and reports which index is applied.
 
-One loop applies views and skips those that a newer one replaced. An index is in force when the data plane has applied
-everything up to it. That is immediate if nothing changed for the data plane. Other nodes stop their tasks only after
+One loop applies views and skips those that a newer one replaced. An index is applied when the data plane has
+programmed everything up to it. That is immediate if nothing changed for the data plane. Other nodes stop their tasks only after
 this acknowledgement.
 
 Applying a view touches every container on the node, and each task status of a starting service makes a new view. So
@@ -16,23 +16,23 @@ import random
 from collections.abc import Callable
 
 from swarm.errors import SwarmError, Unavailable
+from swarm.pulse import Pulse
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 
 from agent.network.interface import DataPlane, NetworkView
-from agent.session.gates import Gate
 
 log = logging.getLogger(__name__)
 
 _BACKOFF = Backoff(first=0.1, maximum=5.0)
-_SHARE = 0.2  # of the time, which views may take in a burst
-_CREDIT = 0.2  # seconds of earlier rest that count
-_LONGEST_PAUSE = 0.25  # seconds between two views, at most
+_DUTY_CYCLE = 0.2  # of the time, which views may take in a burst
+_CREDIT = 0.2  # seconds of earlier idle time that count
+_MAX_DELAY = 0.25  # seconds between two views, at most
 
 
 class NetworkApplier:
-    """`submit` takes the view of each set of assignments and `run` applies it. `on_applied` gets each index that
-    comes into force."""
+    """`submit` takes the view of each set of assignments and `run` applies it. `on_applied` gets each newly
+    applied index."""
 
     def __init__(self, data_plane: DataPlane, rng: random.Random, on_applied: Callable[[int], None]) -> None:
         self._data_plane = data_plane
@@ -42,9 +42,9 @@ class NetworkApplier:
         self._wanted_index = 0
         self._wake = asyncio.Event()
         self._applied_revision = -1
-        self._networks: frozenset[str] = frozenset()  # of the view in force
+        self._networks: frozenset[str] = frozenset()  # of the applied view
         self._coming: frozenset[str] | None = None  # networks of the view that is being applied
-        self._rounds = Gate()  # number of attempts to apply a view
+        self._attempted = Pulse()  # beats after each attempt to apply a view
         self._history = 0  # indexes of different histories of the swarm are not comparable
         self.applied_index = 0
         self.error: SwarmError | None = None
@@ -53,26 +53,26 @@ class NetworkApplier:
         """`revision` changes when the data plane has something to do. `view` is called only if it is needed."""
         self._wanted_index = index
         if revision == self._applied_revision and self._wanted is None:
-            self._in_force(index)
+            self._mark_applied(index)
             return
         self._wanted = (revision, view)
         self._wake.set()
 
     def restart(self) -> None:
-        """The swarm's history was cut (a higher epoch). Indexes start again; the networks in force stay."""
+        """The swarm's history was cut (a higher epoch). Indexes start again; the applied networks stay."""
         self._history += 1
         self.applied_index = 0
 
     async def run(self) -> None:
         now = asyncio.get_running_loop().time
-        rest_until = now() - _CREDIT
+        next_apply_at = now() - _CREDIT
         delays = _BACKOFF.delays(self._rng)
         while True:
             await self._wake.wait()
             self._wake.clear()
             if self._wanted is None:
                 continue
-            await asyncio.sleep(max(0.0, rest_until - now()))
+            await asyncio.sleep(max(0.0, next_apply_at - now()))
             revision, make_view = self._wanted
             view = make_view()
             networks = frozenset(overlay.network.id for overlay in view.overlays)
@@ -84,8 +84,8 @@ class NetworkApplier:
                 raise_if_cancelled()
                 self.error = error
                 self._networks &= networks  # the other networks may be gone
-                self._rounds.advance(self._rounds.value + 1)
-                log.error("the networks could not be brought up to date and are tried again: %s", error)
+                self._attempted.beat()
+                log.error("cannot update the networks, retrying: %s", error)
                 wait = next(delays)
                 try:
                     async with asyncio.timeout(wait):
@@ -99,29 +99,25 @@ class NetworkApplier:
             self._networks, self._coming = networks, None
             if self._wanted is not None and self._wanted[0] == revision:
                 self._wanted = None
-                self._in_force(self._wanted_index)
+                self._mark_applied(self._wanted_index)
             elif history == self._history:
-                self._in_force(view.index)
-            self._rounds.advance(self._rounds.value + 1)
-            rest_until = min(max(rest_until, began - _CREDIT) + (now() - began) / _SHARE, now() + _LONGEST_PAUSE)
+                self._mark_applied(view.index)
+            self._attempted.beat()
+            next_apply_at = min(max(next_apply_at, began - _CREDIT) + (now() - began) / _DUTY_CYCLE, now() + _MAX_DELAY)
 
-    def _in_force(self, index: int) -> None:
+    def _mark_applied(self, index: int) -> None:
         if index > self.applied_index:
             self.applied_index = index
             self._on_applied(index)
 
     async def holds(self, network_ids: frozenset[str], timeout: float) -> None:
-        """Waits until the view in force contains these networks and the next one does not remove them. An older view
+        """Waits until the applied view contains these networks and the next one does not remove them. An older view
         can do that if the last task of a network ended just before its replacement came. Raises Unavailable after
         `timeout` seconds."""
-        try:
-            async with asyncio.timeout(timeout):
-                while not self._holds(network_ids):
-                    await self._rounds.reached(self._rounds.value + 1, timeout)
-        except TimeoutError as error:
+        if not await self._attempted.wait_until(lambda: self._holds(network_ids), timeout):
             missing = ", ".join(sorted(network_ids - self._networks or network_ids))
             reason = f": {self.error}" if self.error is not None else ""
-            raise Unavailable(f"the network {missing} is not set up on this node{reason}") from error
+            raise Unavailable(f"the network {missing} is not set up on this node{reason}")
 
     def _holds(self, network_ids: frozenset[str]) -> bool:
         return network_ids <= self._networks and (self._coming is None or network_ids <= self._coming)

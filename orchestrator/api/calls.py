@@ -2,8 +2,8 @@
 
 Writes run one after another, so no decision depends on data that another write is changing.
 
-If a read has `stale` set, this manager answers from its own replica without asking the others. A repeated write (the same
-request id) gets the first answer again. This happens before any checks, which would fail because of the first attempt.
+If a read has `stale` set, this manager responds from its own replica without contacting the others. A repeated write (the same
+request id) gets the first response again. This happens before any checks, which would fail because of the first attempt.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ Context = grpc.aio.ServicerContext[Any, Any]
 class Calls(ControlServicer):
     """Base class of the groups of calls.
 
-    `resolve` asks a registry for an image's digest. It takes the image and a login: base64 of user:password, or "".
+    `resolve` asks a registry for an image's digest. It takes the image and credentials: base64 of user:password, or "".
     `agent_channel` returns the connection to a node's agent."""
 
     def __init__(
@@ -103,17 +103,17 @@ class Calls(ControlServicer):
         return self._store.snapshot()
 
     async def _shown(self, request: _Read, show: Callable[[Snapshot], ShownT]) -> ShownT:
-        """Answers a read: calls `show` with the newest snapshot. Raises Unavailable.
+        """Serves a read: calls `show` with the newest snapshot. Raises Unavailable.
 
-        If the request accepts a stale answer, `show` gets the snapshot of this manager's replica."""
+        If the request accepts a stale response, `show` gets the snapshot of this manager's replica."""
         if not request.stale:
             return await in_thread(await self._read(), show)
         snapshot = self._store.snapshot()
         if snapshot.cluster is None:
             raise Unavailable("this manager has not received the cluster's state yet; ask another one")
-        answer = await in_thread(snapshot, show)
-        answer.replica.CopyFrom(views.replica(snapshot, self._consensus.leadership(), self._node_id))
-        return answer
+        response = await in_thread(snapshot, show)
+        response.replica.CopyFrom(views.replica(snapshot, self._consensus.leadership(), self._node_id))
+        return response
 
     async def _write(self, kind: type[ObjectT], request_id: str, decide: Decide) -> ObjectT | None:
         """Commits what `decide` returns, and returns the written object of type `kind`. None if there is none.
@@ -146,7 +146,7 @@ class Calls(ControlServicer):
         return (next((obj for obj in found if isinstance(obj, kind)), None),)
 
 
-def there(obj: ObjectT | None) -> ObjectT:
+def require_written(obj: ObjectT | None) -> ObjectT:
     """Returns the object. Raises InvalidArgument if it is None: the request was repeated after the object was removed."""
     if obj is None:
         raise InvalidArgument("request_id: this request was made before, and what it wrote has been removed since")

@@ -11,7 +11,7 @@ from swarm.rpc.servers import current_peer
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api import views
-from orchestrator.api.calls import Calls, Context, there
+from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.hidden import shown
 from orchestrator.api.volumes import backups
 from orchestrator.identity import rotation, unlock_key
@@ -31,7 +31,7 @@ _CERTIFICATE_ROLES = {"admin": Role.ADMIN, "viewer": Role.VIEWER, "server": Role
 
 
 class ClusterCalls(Calls):
-    """See the module's description."""
+    """A part of `ControlService`."""
 
     async def GetInfo(self, request: control_pb2.GetInfoRequest, context: Context) -> control_pb2.GetInfoResponse:
         return views.info(self._store.snapshot(), self._consensus.status(), self._node_id, self._version)
@@ -59,7 +59,7 @@ class ClusterCalls(Calls):
             return [Update(unlock_key.renewed(cluster))]
 
         written = await self._write(types_pb2.Cluster, request.request_id, decide)
-        return control_pb2.UpdateClusterResponse(cluster=shown(there(written)))
+        return control_pb2.UpdateClusterResponse(cluster=shown(require_written(written)))
 
     async def GetJoinTokens(
         self, request: control_pb2.GetJoinTokensRequest, context: Context
@@ -100,7 +100,7 @@ class ClusterCalls(Calls):
             cluster.ca.CopyFrom(ca)
             return [Update(cluster)]
 
-        written = there(await self._write(types_pb2.Cluster, request.request_id, decide))
+        written = require_written(await self._write(types_pb2.Cluster, request.request_id, decide))
         ending = [each for each in written.certificates if not each.HasField("revoked_at")]
         return control_pb2.RotateAuthorityResponse(ending=ending)
 

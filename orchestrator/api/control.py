@@ -15,10 +15,10 @@ from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import add_ControlServicer_to_server
 
 from orchestrator.api import generic, lists, networks
-from orchestrator.api.calls import Context, there
+from orchestrator.api.calls import Context, require_written
 from orchestrator.api.cluster_calls import ClusterCalls
 from orchestrator.api.credentials import ask_registry
-from orchestrator.api.forwarding.forwarder import Place
+from orchestrator.api.forwarding.forwarder import Route
 from orchestrator.api.hidden import shown
 from orchestrator.api.lookup import find, find_network, find_node, find_task
 from orchestrator.api.nodes import changes as nodes
@@ -27,11 +27,11 @@ from orchestrator.api.volumes import backups, moves
 from orchestrator.store import Change, Snapshot, kinds
 from orchestrator.validation import check_network_spec, check_node_spec
 
-_PLACES = {
-    "GetInfo": Place.ANYWHERE,
-    "ListServiceHealth": Place.ANYWHERE,
-    "WatchService": Place.LEADER_RESUMED,
-    "ServiceLogs": Place.ANYWHERE_IF_FOUND,
+_ROUTES = {
+    "GetInfo": Route.ANYWHERE,
+    "ListServiceHealth": Route.ANYWHERE,
+    "WatchService": Route.LEADER_RESUMED,
+    "ServiceLogs": Route.ANYWHERE_IF_FOUND,
 }
 
 
@@ -40,7 +40,7 @@ class ControlService(ClusterCalls, ServiceCalls):
 
     def register(self, server: RpcServer) -> None:
         """Serves all methods on `server`."""
-        self._forwarder.register(server, add_ControlServicer_to_server, self, _PLACES)
+        self._forwarder.register(server, add_ControlServicer_to_server, self, _ROUTES)
 
     # -------------------------------------------------------------------------------------------------------------- nodes
 
@@ -70,16 +70,16 @@ class ControlService(ClusterCalls, ServiceCalls):
     async def RemoveNode(
         self, request: control_pb2.RemoveNodeRequest, context: Context
     ) -> control_pb2.RemoveNodeResponse:
-        answer = control_pb2.RemoveNodeResponse(id=request.reference)
+        response = control_pb2.RemoveNodeResponse(id=request.reference)
 
         def decide(snapshot: Snapshot) -> list[Change]:
             node = find_node(snapshot, request.reference, to_remove=True)
-            answer.id, answer.warnings[:] = node.id, nodes.lost_with(snapshot, node)
+            response.id, response.warnings[:] = node.id, nodes.lost_with(snapshot, node)
             status = self._consensus.status()
             return nodes.remove_node(snapshot, node, status, self._clock.wall(), force=request.force)
 
         await self._write(types_pb2.Node, request.request_id, decide)
-        return answer
+        return response
 
     # -------------------------------------------------------------------------------------------------------------- tasks
 
@@ -106,7 +106,7 @@ class ControlService(ClusterCalls, ServiceCalls):
             request.request_id,
             lambda snapshot: networks.create_network(snapshot, request.spec, ids=self._ids),
         )
-        return control_pb2.CreateNetworkResponse(network=there(written))
+        return control_pb2.CreateNetworkResponse(network=require_written(written))
 
     async def ListNetworks(
         self, request: control_pb2.ListRequest, context: Context
@@ -143,7 +143,7 @@ class ControlService(ClusterCalls, ServiceCalls):
             request.request_id,
             lambda snapshot: generic.create_object(snapshot, kind, request.spec, ids=self._ids),
         )
-        return control_pb2.ObjectResponse(object=packed(shown(there(written))))
+        return control_pb2.ObjectResponse(object=packed(shown(require_written(written))))
 
     async def ListObjects(self, request: control_pb2.ListRequest, context: Context) -> control_pb2.ListObjectsResponse:
         kind = generic.called("ListObjects", request.kind)
@@ -196,12 +196,12 @@ class ControlService(ClusterCalls, ServiceCalls):
     async def RemoveVolume(
         self, request: control_pb2.RemoveVolumeRequest, context: Context
     ) -> control_pb2.RemoveVolumeResponse:
-        answer = await self._volumes.removed(await self._read(), request)
+        response = await self._volumes.removed(await self._read(), request)
         declared = self._store.snapshot().table(kinds.VOLUME).by_name(request.name)
         if declared is not None and not request.node:
             remove = control_pb2.RemoveRequest(kind="volume", reference=declared.id, request_id=request.request_id)
             await self.RemoveObject(remove, context)
-        return answer
+        return response
 
     async def RemoveVolumeCopy(
         self, request: control_pb2.RemoveVolumeRequest, context: Context
@@ -216,7 +216,7 @@ class ControlService(ClusterCalls, ServiceCalls):
             request.request_id,
             lambda snapshot: moves.promote(snapshot, request, self._clock.wall(), ids=self._ids),
         )
-        return control_pb2.ObjectResponse(object=packed(there(written)))
+        return control_pb2.ObjectResponse(object=packed(require_written(written)))
 
     async def ListBackups(
         self, request: control_pb2.ListBackupsRequest, context: Context
@@ -229,11 +229,11 @@ class ControlService(ClusterCalls, ServiceCalls):
         written = await self._write(
             types_pb2.Volume, request.request_id, lambda snapshot: backups.request_backup(snapshot, request.volume)
         )
-        return control_pb2.ObjectResponse(object=packed(there(written)))
+        return control_pb2.ObjectResponse(object=packed(require_written(written)))
 
     async def TransferVolume(
         self, requests: AsyncIterator[control_pb2.VolumeTransfer], context: Context
     ) -> AsyncIterator[control_pb2.VolumeTransfer]:
-        async with aclosing(self._volumes.transferred(self._store.snapshot(), requests)) as answers:
-            async for answer in answers:
-                yield answer
+        async with aclosing(self._volumes.transferred(self._store.snapshot(), requests)) as responses:
+            async for response in responses:
+                yield response

@@ -1,7 +1,7 @@
-"""The swarm's logins for registries: what is allowed, and which login belongs to a registry.
+"""The swarm's registry credentials (`Login` objects): what is allowed, and which login belongs to a registry.
 
 The name of a login is the name of its registry, so there is one login for each. All nodes get all logins with the settings of
-their sessions. Every node may be told to pull from any registry, and only the nodes know which mirrors they use.
+their sessions. Every node may have to pull from any registry, and only the nodes know which mirrors they use.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def check_room(snapshot: Snapshot, _spec: Any) -> None:
 
 
 async def ask_registry(login: types_pb2.LoginSpec, agent: grpc.aio.Channel) -> None:
-    """Has an agent ask the registry. Raises PermissionDenied if it refuses the login, FailedPrecondition if nobody answers."""
+    """Checks credentials through an agent. Raises PermissionDenied, or FailedPrecondition if the registry does not respond."""
     check_registry(login.name)
     check_login_spec(login)
     try:
@@ -62,7 +62,7 @@ async def ask_registry(login: types_pb2.LoginSpec, agent: grpc.aio.Channel) -> N
         found = from_rpc(error, "the agent of the leader's host")
         if isinstance(found, PermissionDenied):
             raise found from error
-        # Unavailable would have the client ask again and again.
+        # Unavailable would make the client retry.
         raise FailedPrecondition(f"{found}; --no-check stores the login without asking the registry") from error
 
 

@@ -19,7 +19,8 @@ async def list_events(
 ) -> AsyncGenerator[overview_pb2.ListEventsResponse, None]:
     """The events that match the request. If it has `follow` set, also all later ones, until the time `until`.
 
-    The first answer comes at once, even if it has no events. Then the client knows where to go on after a lost connection."""
+    The first response comes at once, even if it has no events. Then the client knows where to resume after a lost
+    connection."""
     position = history.newest if request.only_new and not request.after else request.after
     matching((), request.filters, _predicates())  # refuses unknown filters at once
     with history.updates() as updates:
@@ -27,10 +28,10 @@ async def list_events(
         while True:
             updates.clear()
             found = history.after(position)
-            for answer in _answers(found, request, position):
-                position = answer.index
-                if answer.events or first:
-                    yield answer
+            for response in _responses(found, request, position):
+                position = response.index
+                if response.events or first:
+                    yield response
                 first = False
             left = seconds_of(request.until) - now() if request.HasField("until") else None
             if not request.follow or (left is not None and left <= 0):
@@ -42,21 +43,21 @@ async def list_events(
                 return
 
 
-def _answers(
+def _responses(
     found: Iterable[bytes], request: overview_pb2.ListEventsRequest, position: int
 ) -> Iterator[overview_pb2.ListEventsResponse]:
-    """Splits the events into answers. The events of one entry stay together."""
-    answer, size = overview_pb2.ListEventsResponse(index=position), 0
+    """Splits the events into responses. The events of one entry stay together."""
+    response, size = overview_pb2.ListEventsResponse(index=position), 0
     for data in found:
         event = Event.FromString(data)
-        if size > MAX_PAGE_BYTES / 4 and event.index != answer.index:
-            yield answer
-            answer, size = overview_pb2.ListEventsResponse(), 0
-        answer.index = event.index
+        if size > MAX_PAGE_BYTES / 4 and event.index != response.index:
+            yield response
+            response, size = overview_pb2.ListEventsResponse(), 0
+        response.index = event.index
         if _is_in_time(event, request) and matching((event,), request.filters, _predicates()):
-            answer.events.append(event)
+            response.events.append(event)
             size += len(data)
-    yield answer
+    yield response
 
 
 def _is_in_time(event: Event, request: overview_pb2.ListEventsRequest) -> bool:

@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 PERIOD = 60  # seconds that one point stands for
 KEPT = 6 * 60  # periods
-PAUSE = 2.0  # seconds between two looks at a state that keeps changing
+SAMPLE_INTERVAL = 2.0  # seconds between two samples of a state that keeps changing
 
 
 class Health(NamedTuple):
@@ -41,11 +41,11 @@ class Health(NamedTuple):
     failing: bool = False  # tasks are missing because of a problem, and not only because they start
 
     @property
-    def badness(self) -> tuple[bool, int]:
+    def severity(self) -> tuple[bool, int]:
         return self.failing, self.desired - self.healthy
 
 
-class Curve:
+class HealthSeries:
     """The health of one service over time.
 
     A point holds the worst health of its period, so that short failures stay visible. It is valid until the next point."""
@@ -62,7 +62,7 @@ class Curve:
         if last is None or (last[0] < period and last[1] != health):
             self._points.append((period, health))
         elif last[0] >= period:
-            worst = max(health, last[1], key=lambda each: each.badness)
+            worst = max(health, last[1], key=lambda each: each.severity)
             self._points[-1] = last[0], worst._replace(revision=health.revision)
         while len(self._points) > 1 and self._points[1][0] <= period - KEPT:
             self._points.popleft()
@@ -74,7 +74,7 @@ class Curve:
             yield period * PERIOD, health
 
     def saved(self) -> list[tuple[int, Health]]:
-        """What makes the same curve again. The present health is the last point."""
+        """The points from which the series can be restored. The current health is the last point."""
         points = list(self._points)
         if self._current is not None and points[-1][1] != self._current:
             points.append((points[-1][0] + 1, self._current))
@@ -87,11 +87,11 @@ class Curve:
 
 
 class HealthHistory:
-    """The curves of all services. `file` has those of the process before."""
+    """The series of all services. `file` has those of the previous process."""
 
     def __init__(self, file: Path | None = None) -> None:
         self._file = file
-        self._curves: dict[str, Curve] = {}
+        self._series: dict[str, HealthSeries] = {}
         self._earlier = {} if file is None else _read(file)  # of services that the store does not have yet
 
     async def watch(self, store: Store, clock: Clock) -> None:
@@ -100,7 +100,7 @@ class HealthHistory:
         with watch:
             while True:
                 self._note(await in_thread(snapshot, _health_of), clock.wall())
-                await asyncio.sleep(PAUSE)
+                await asyncio.sleep(SAMPLE_INTERVAL)
                 snapshot = (await watch.next()).snapshot
 
     async def keep(self) -> None:
@@ -114,12 +114,12 @@ class HealthHistory:
             self._write(self._saved())
 
     def _saved(self) -> dict[str, list[tuple[int, Health]]]:
-        return {id_: curve.saved() for id_, curve in (self._earlier | self._curves).items()}
+        return {id_: series.saved() for id_, series in (self._earlier | self._series).items()}
 
-    def _write(self, curves: dict[str, list[tuple[int, Health]]]) -> None:
+    def _write(self, by_service: dict[str, list[tuple[int, Health]]]) -> None:
         if self._file is not None:
             try:
-                write_atomically(self._file, "".join(f"{json.dumps(each)}\n" for each in curves.items()).encode())
+                write_atomically(self._file, "".join(f"{json.dumps(each)}\n" for each in by_service.items()).encode())
             except OSError as error:
                 log.warning("the health of the services cannot be kept for the next start: %s", error)
 
@@ -127,15 +127,15 @@ class HealthHistory:
         self._note(_health_of(snapshot), now)
 
     def _note(self, found: dict[str, Health], now: float) -> None:
-        curves = {id_: self._curves.get(id_) or self._earlier.pop(id_, None) or Curve() for id_ in found}
+        by_service = {id_: self._series.get(id_) or self._earlier.pop(id_, None) or HealthSeries() for id_ in found}
         for id_, health in found.items():
-            curves[id_].note(now, health)
-        self._curves = curves
+            by_service[id_].note(now, health)
+        self._series = by_service
 
     def answer(self, service_ids: Iterable[str], now: float) -> control_pb2.ListServiceHealthResponse:
-        """The curves of these services, or of all if there are none."""
-        found = (_message(id_, self._curves[id_], now) for id_ in service_ids or self._curves if id_ in self._curves)
-        return control_pb2.ListServiceHealthResponse(services=fitting(found, len(self._curves)))
+        """The series of these services, or of all if there are none."""
+        found = (_message(id_, self._series[id_], now) for id_ in service_ids or self._series if id_ in self._series)
+        return control_pb2.ListServiceHealthResponse(services=fitting(found, len(self._series)))
 
 
 def _health_of(snapshot: Snapshot) -> dict[str, Health]:
@@ -150,11 +150,13 @@ def _health_of(snapshot: Snapshot) -> dict[str, Health]:
     return found
 
 
-def _read(file: Path) -> dict[str, Curve]:
-    """The curves in a file. None if there is no such file, or if it is damaged."""
+def _read(file: Path) -> dict[str, HealthSeries]:
+    """The series in a file. Empty if there is no such file, or if it is damaged."""
     try:
         found = [json.loads(line) for line in file.read_bytes().splitlines()]
-        return {id_: Curve((period, Health(*health)) for period, health in points) for id_, points in found if points}
+        return {
+            id_: HealthSeries((period, Health(*health)) for period, health in points) for id_, points in found if points
+        }
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, TypeError) as error:
@@ -162,7 +164,7 @@ def _read(file: Path) -> dict[str, Curve]:
         return {}
 
 
-def _message(service_id: str, curve: Curve, now: float) -> control_pb2.ServiceHealth:
+def _message(service_id: str, series: HealthSeries, now: float) -> control_pb2.ServiceHealth:
     return control_pb2.ServiceHealth(
         service_id=service_id,
         points=[
@@ -173,6 +175,6 @@ def _message(service_id: str, curve: Curve, now: float) -> control_pb2.ServiceHe
                 revision=health.revision,
                 failing=health.failing,
             )
-            for at, health in curve.points(now)
+            for at, health in series.points(now)
         ],
     )

@@ -1,4 +1,4 @@
-"""Removes hidden fields from answers. Each kind declares its hidden fields in `Kind.hidden`."""
+"""Removes hidden fields from responses. Each kind declares its hidden fields in `Kind.hidden`."""
 
 from __future__ import annotations
 

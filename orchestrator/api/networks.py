@@ -65,9 +65,9 @@ def remove_network(snapshot: Snapshot, network: types_pb2.Network, *, force: boo
             f'network "{name}": tasks of service "{task.service_name}" are still leaving it; repeat in a moment'
         )
     for node in snapshot.nodes.with_attachments():
-        for answer in node.attachments:
-            if answer.attachment.network_id == network.id:
-                container = next(iter(answer.request.names), answer.request.container_id[:12])
+        for allocation in node.attachments:
+            if allocation.attachment.network_id == network.id:
+                container = next(iter(allocation.request.names), allocation.request.container_id[:12])
                 raise InUse(
                     f'network "{name}": container "{container}" on node "{node_name(node)}" uses it; remove it first'
                 )

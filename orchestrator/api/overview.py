@@ -1,4 +1,4 @@
-"""The gRPC service `Overview`, which says what happened in the swarm and what is not well."""
+"""The gRPC service `Overview`, which serves the swarm's events and findings."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_Overv
 
 from orchestrator.api.events import list_events
 from orchestrator.api.forwarding.forwarder import Forwarder
+from orchestrator.api.services.explain import explain_service
 from orchestrator.api.status import status_of
 from orchestrator.consensus import Consensus, Member
 from orchestrator.findings.observer import Observer
@@ -29,7 +30,7 @@ from orchestrator.store.threads import in_thread
 
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 RECORD_TIMEOUT = 5.0  # seconds for one attempt to record an event
-REPEATED = 60.0  # seconds
+DEDUPLICATION_WINDOW = 60.0  # seconds
 _RECORDING = Backoff(first=0.1, maximum=2.0, attempts=8)
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -78,17 +79,15 @@ class OverviewService(OverviewServicer):
     async def ExplainService(
         self, request: overview_pb2.ExplainServiceRequest, context: Context
     ) -> overview_pb2.ExplainServiceResponse:
-        from orchestrator.api.services.explain import explain_service
-
         return explain_service(await self._read(), request.reference, self._clock.wall())
 
     async def ListEvents(
         self, request: overview_pb2.ListEventsRequest, context: Context
     ) -> AsyncIterator[overview_pb2.ListEventsResponse]:
         await self._read()
-        async with aclosing(list_events(self._store.history, request, self._clock.wall)) as answers:
-            async for answer in answers:
-                yield answer
+        async with aclosing(list_events(self._store.history, request, self._clock.wall)) as responses:
+            async for response in responses:
+                yield response
 
     async def RecordEvent(
         self, request: overview_pb2.RecordEventRequest, context: Context
@@ -121,11 +120,12 @@ class EventRecorder:
         self._recent: dict[bytes, float] = {}  # events, and when they were recorded
 
     async def record(self, event: types_pb2.Event) -> None:
-        """Tries for some seconds. Raises Unavailable if there is no leader.
+        """Retries for some seconds. Raises Unavailable if there is no leader.
 
-        Writes equal events only once within REPEATED seconds. So a forwarded port is one event, not one for each connection."""
+        Writes equal events only once within DEDUPLICATION_WINDOW. So a forwarded port is one event, not one for each
+        connection."""
         now, key = self._clock.monotonic(), event.SerializeToString(deterministic=True)
-        self._recent = {other: at for other, at in self._recent.items() if at > now - REPEATED}
+        self._recent = {other: at for other, at in self._recent.items() if at > now - DEDUPLICATION_WINDOW}
         if key in self._recent:
             return
         self._recent[key] = now

@@ -1,4 +1,4 @@
-"""The answer to `swarmctl status`: the size of the swarm, and everything that is not well."""
+"""The response for `swarmctl status`: the size of the swarm, and its findings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Builds answers from the state of consensus, and waits for changes of a service."""
+"""Builds responses from the state of consensus, and waits for changes of a service."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def info(snapshot: Snapshot, status: ConsensusStatus, node_id: str, version: str
 
 
 def replica(snapshot: Snapshot, leadership: Leadership, node_id: str) -> control_pb2.Replica:
-    """Says which manager gave a stale answer, and from which index."""
+    """Says which manager gave a stale response, and from which index."""
     return control_pb2.Replica(node_id=node_id, index=snapshot.index, leader_id=leadership.leader_id)
 
 
@@ -47,7 +47,7 @@ def members(status: ConsensusStatus) -> list[control_pb2.RaftMemberInfo]:
     ]
 
 
-async def next_about(watch: Watch, service_id: str) -> Snapshot:
+async def next_change_of(watch: Watch, service_id: str) -> Snapshot:
     """Waits until the service or one of its tasks changes, and returns the new snapshot. Also returns after a resync."""
     while True:
         events = await watch.next()

@@ -3,9 +3,9 @@
 `Dispatcher` connects three sides:
 
 * The store: each batch of events updates the mirrors and is sent to the sessions that it affects.
-* The agents: sessions begin, report and end (`sessions.py`).
-* The leadership: an `Uplink` handles the sessions' reports. On the leader it judges and writes (`leader.py`), on a
-  follower it relays them to the leader (`relay.py`).
+* The agents: sessions start, report and end (`session_service`).
+* The leadership: an `Uplink` handles the sessions' reports. On the leader it decides and writes (`leader/`), on a
+  follower it relays them to the leader (`relay/`).
 
 When the leadership changes, the dispatcher replaces the uplink and announces all sessions to the new one. The agents do
 not notice. A manager that hears no leader for two heartbeat periods ends its sessions. Its agents then find another
@@ -39,7 +39,7 @@ from orchestrator.dispatcher.sessions.uplink import Uplink, for_leadership
 from orchestrator.store import Events, Snapshot, Store, Watch, kinds
 
 LARGE_DEPLOYMENT = 30  # sessions that get tasks from one batch of store events
-VOUCH_PAUSE = 0.1  # seconds between two acknowledgements for all sessions
+IMPLICIT_ACK_INTERVAL = 0.1  # seconds between two acknowledgements for all sessions
 
 MakeUplink = Callable[["Dispatcher", Leadership, str], Uplink | None]
 
@@ -71,19 +71,19 @@ class Dispatcher:
         self._make_uplink = make_uplink
         self._mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id)
         self._samples_changed = False
-        self._vouching = asyncio.Event()
+        self._implicit_acks_due = asyncio.Event()
         self._sessions: dict[str, Session] = {}
         self._by_node: dict[str, set[str]] = {}
         self._uplink: Uplink | None = None
         self._leadership_changed = asyncio.Event()
         self._leader_contact = LeaderContact()
-        self.dismissed = False  # the leader said that this node is no longer a manager
+        self.dismissed = False  # whether the leader accepts bundles said that this node is no longer a manager
         self._period_from_leader: float | None = None
         self._watermark = 0
         self._watch: Watch | None = None
         self._settings = SettingsSource(self.snapshot, self.period)
 
-    # --------------------------------------------------------------------------------------------------- what is known
+    # ----------------------------------------------------------------------------------------------------------- state
 
     @property
     def snapshot(self) -> Snapshot:
@@ -113,7 +113,7 @@ class Dispatcher:
         index = self._store.snapshot().index
         events = self._watch.take() if self._watch is not None else None
         if events is not None:
-            self._move(events)
+            self._apply_events(events)
         return max(index, self._mirrors.index)
 
     @property
@@ -162,7 +162,7 @@ class Dispatcher:
         if self._watermark and self._mirrors.is_stopping(node_id):
             session.outbox.watermark(self._watermark)
         if self._uplink is not None:
-            self._uplink.began(session, resumed=False)
+            self._uplink.session_started(session, resumed=False)
         return session
 
     def finish(self, session: Session) -> None:
@@ -177,15 +177,15 @@ class Dispatcher:
         self._mirrors.samples.forget(session.reader)
         self.statuses.forget(session.reporter)
         if self._uplink is not None:
-            self._uplink.ended(session)
+            self._uplink.session_ended(session)
 
     def alive(self, session: Session) -> None:
         if self._uplink is not None and session.session_id in self._sessions:
             self._uplink.alive(session.node_id)
 
-    def lease_asked(self, session: Session, request: int) -> None:
+    def lease_requested(self, session: Session, request: int) -> None:
         if self._uplink is not None and session.session_id in self._sessions:
-            self._uplink.lease_asked(session, request)
+            self._uplink.lease_requested(session, request)
 
     def leaving(self, session: Session) -> None:
         """The session's node leaves the swarm."""
@@ -193,10 +193,10 @@ class Dispatcher:
         if self._uplink is not None and session.session_id in self._sessions:
             self._uplink.leaving(session)
 
-    def described(self, session: Session, description: types.NodeDescription) -> None:
+    def description_changed(self, session: Session, description: types.NodeDescription) -> None:
         session.hello.description.CopyFrom(description)
         if self._uplink is not None and session.session_id in self._sessions:
-            self._uplink.described(session)
+            self._uplink.description_changed(session)
 
     def report(self, session: Session, batch: dispatcher.StatusBatch) -> None:
         """Queues the statuses that an agent reports.
@@ -213,7 +213,7 @@ class Dispatcher:
         ]
         self.statuses.offer(session.reporter, batch.sequence, session.node_id, own)
         if self._uplink is not None:
-            self._uplink.reported()
+            self._uplink.statuses_queued()
 
     def programmed(self, session: Session, index: int) -> None:
         """An agent has applied every change up to `index` to its tables."""
@@ -244,7 +244,7 @@ class Dispatcher:
             self._leader_contact.heard(self.clock.monotonic())
         if period is not None and period != self._period_from_leader:
             self._period_from_leader = period
-            self._move_settings(())
+            self._update_settings(())
         if not had_one:
             self.pulse.beat()
 
@@ -257,19 +257,19 @@ class Dispatcher:
         self.end_all(dispatcher.SESSION_END_REASON_NO_LEADER, NO_MANAGER)
 
     def acknowledge(self, sequences: dict[str, int]) -> None:
-        """Tells these reporters that their statuses are committed."""
+        """Notifies these reporters that their statuses are committed."""
         for reporter, sequence in sequences.items():
             if session := self._sessions.get(reporter.removeprefix("session/")):
                 session.outbox.acknowledge(sequence, urgent=not self._throttled)
 
     def grant(self, session_id: str, leases: dispatcher.Leases) -> None:
-        """Passes the leader's answer to the agent that asked."""
+        """Passes the leader's response to the agent that requested leases."""
         session = self._sessions.get(session_id)
         if session is not None:
             session.outbox.leases(leases)
 
     def announce_watermark(self, index: int) -> None:
-        """Tells agents with stopping tasks that all live nodes have applied every change up to `index`."""
+        """Notifies agents with stopping tasks that all live nodes have applied every change up to `index`."""
         if index <= self._watermark:
             return
         self._watermark = index
@@ -296,7 +296,7 @@ class Dispatcher:
         """Runs until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._follow_store())
-            group.create_task(self._vouch())
+            group.create_task(self._send_implicit_acks())
             group.create_task(self._send())
             group.create_task(self._follow_leadership())
             group.create_task(self._watch_leader())
@@ -305,12 +305,12 @@ class Dispatcher:
         snapshot, watch = self._store.watch()
         with watch:
             self._watch = watch
-            self._move(Events(snapshot, None))
-            del snapshot  # or it would stay in memory for ever
+            self._apply_events(Events(snapshot, None))
+            del snapshot  # or it would stay in memory forever
             async for events in watch:
-                self._move(events)
+                self._apply_events(events)
 
-    def _move(self, events: Events) -> None:
+    def _apply_events(self, events: Events) -> None:
         keys = None if events.changes is None else [(change.kind, change.id) for change in events.changes]
         diff = self._mirrors.apply(events.snapshot, keys)
         if diff is None:
@@ -321,13 +321,13 @@ class Dispatcher:
             self._distribute(diff)
             self._samples_changed |= diff.sampled
         if self._samples_changed and self._mirrors.stopping_nodes:
-            self._vouching.set()
+            self._implicit_acks_due.set()
         if keys is None or any(kind in (kinds.CLUSTER, kinds.NODE, kinds.LOGIN) for kind, _ in keys):
             node_ids = None if keys is None else [id_ for kind, id_ in keys if kind is kinds.NODE]
-            self._move_settings(node_ids)
+            self._update_settings(node_ids)
             self._end_removed(node_ids)
         if self._uplink is not None:
-            self._uplink.moved(diff)
+            self._uplink.mirrors_changed(diff)
         self.pulse.beat()
 
     def _distribute(self, diff: MirrorDiff) -> None:
@@ -374,25 +374,25 @@ class Dispatcher:
             if len(batch) == BATCH:
                 await self._call_priority.yield_to_calls()
 
-    async def _vouch(self) -> None:
+    async def _send_implicit_acks(self) -> None:
         """Acknowledges for the sessions that changes of large services did not reach. The leader waits for them, too.
 
-        Only stopping tasks wait for the watermark, so this rests while there are none.
+        Only stopping tasks wait for the watermark, so this is idle while there are none.
         """
         while True:
-            await self._vouching.wait()
+            await self._implicit_acks_due.wait()
             index = self.catch_up()
-            self._vouching.clear()
+            self._implicit_acks_due.clear()
             self._samples_changed = False
             if self._uplink is not None:
                 for session in self._sessions.values():
                     self._uplink.programmed(session.node_id, session.programmed(index))
-            await asyncio.sleep(VOUCH_PAUSE)
+            await asyncio.sleep(IMPLICIT_ACK_INTERVAL)
             # The leader may have seen the changes in a batch with a later index.
             if self._watermark < self._mirrors.index:
                 self._samples_changed = True
                 if self._mirrors.index > index and self._mirrors.stopping_nodes:
-                    self._vouching.set()
+                    self._implicit_acks_due.set()
 
     def _complete(self, session: Session) -> tuple[int, int, list[bytes]]:
         index = self.catch_up()
@@ -408,9 +408,9 @@ class Dispatcher:
                     dispatcher.SESSION_END_REASON_REMOVED, f"node {session.node_id} was removed from the swarm"
                 )
 
-    def _move_settings(self, node_ids: Iterable[str] | None) -> None:
+    def _update_settings(self, node_ids: Iterable[str] | None) -> None:
         """Sends changed settings to the sessions of these nodes. None means that any node may have changed."""
-        if self._settings.move(self.snapshot, node_ids, self.period):
+        if self._settings.update(self.snapshot, self.period):
             node_ids = None
         for session in self._sessions_of(node_ids):
             settings = self._settings.of(session.node_id)
@@ -452,8 +452,8 @@ class Dispatcher:
             self.leader_alive()
         self._uplink = uplink
         for session in self._sessions.values():
-            uplink.began(session, resumed=True)
+            uplink.session_started(session, resumed=True)
             uplink.programmed(session.node_id, session.programmed(self._mirrors.index))
         if self.statuses:
-            uplink.reported()
+            uplink.statuses_queued()
         await uplink.run()

@@ -1,17 +1,17 @@
-"""Decides which nodes are alive, from the signs of life that the leader hears.
+"""Decides which nodes are alive, from the heartbeats that the leader receives.
 
 Each node sends one heartbeat per period, to the leader or to the manager that holds its session. A node that has been
 silent for `MISSED_PERIODS` periods is down. Silence counts only while the leader could have heard the node:
 
-* A new leader waits the full allowance before it judges, plus a grace in which nodes find another manager. The previous
-  leader's own node gets no grace, because its silence is expected.
-* If the connection to a manager breaks, the nodes behind it get the same grace. They get it only once until they are
+* A new leader waits the full timeout before it declares a node down, plus a grace period in which nodes find another
+  manager. The previous leader's own node gets no grace period, because its silence is expected.
+* If the connection to a manager breaks, the nodes behind it get the same grace period. They get it only once until they are
   heard again.
-* If the kernel of a silent node still accepts connections for its agent, the agent only gets too little processor time.
-  Its tasks run on, so the node gets SLOW_FACTOR times the usual time.
+* If the kernel of a silent node still accepts connections for its agent, the agent only gets too little CPU time.
+  Its tasks keep running, so the node gets SLOW_FACTOR times the usual time.
 * If this process itself did not run for a while, that time does not count as silence.
-* If many nodes are silent at once, the managers probably are the cause. Nodes whose agents live then get CROWD_FACTOR times the
-  usual time. The others get one more grace, in which they may connect again.
+* If many nodes are silent at once, the managers probably are the cause. Nodes whose agents are alive then get
+  MASS_SILENCE_FACTOR times the usual time. The others get one more grace period, in which they may connect again.
 
 In a large swarm the period is long. There a node is also down if its connection has broken and its host answers no probe. The
 kernel of its manager notices a dead host within 3 s (`swarm.rpc.keepalive`).
@@ -30,14 +30,14 @@ MAXIMUM_PERIOD = 60.0
 MAXIMUM_BEATS_PER_SECOND = 200.0  # all nodes together
 MISSED_PERIODS = 3
 SLOW_FACTOR = 5
-CROWD_FACTOR = 50
-CROWD = 10  # silent nodes, at least, that count as many
-SLOW_SHARE = 1 / 20  # of all nodes: so many whose agents live count as many
+MASS_SILENCE_FACTOR = 50
+MASS_SILENCE_NODES = 10  # silent nodes, at least, that count as many
+SLOW_SHARE = 1 / 20  # of all nodes: so many whose agents are alive count as many
 LOST_SHARE = 1 / 3  # the same for the others
-TICK = 0.25  # seconds between two judgements
+TICK = 0.25  # seconds between two checks
 # Seconds in which an agent notices a silent manager (its next heartbeat is not delivered) and opens a session with another one.
 RECONNECT_GRACE = 5.0
-# If `judge` is called later than this many ticks, this process was not running and may have missed heartbeats.
+# If `expire` is called later than this many ticks, this process was not running and may have missed heartbeats.
 LATE_TICKS = 3.0
 
 
@@ -50,7 +50,7 @@ def heartbeat_period(nodes: int, configured: float = 0.0) -> float:
     return min(MAXIMUM_PERIOD, max(MINIMUM_PERIOD, configured, needed))
 
 
-def judge_tick(period: float) -> float:
+def relay_interval(period: float) -> float:
     """Seconds between a follower's relays of heartbeats. At most 1 s."""
     return min(period, 4.0) / 4
 
@@ -63,34 +63,34 @@ class Liveness:
     started: float  # when this leader's term began
     _deadlines: dict[str, float] = field(default_factory=dict)
     _via: dict[str, str] = field(default_factory=dict)
-    _excused: set[str] = field(default_factory=set)  # nodes that got a grace and were not heard since
+    _in_grace: set[str] = field(default_factory=set)  # nodes that got a grace period and were not heard since
     _broken: dict[str, float] = field(
         default_factory=dict
     )  # when the node's connection broke, if it was not heard since
-    _crowded: float = -math.inf  # when many nodes whose agents live were last silent
+    _many_slow: float = -math.inf  # when many nodes whose agents are alive were last silent
     _many_lost: float = -math.inf  # the same for all silent nodes
     _earliest: float = -math.inf  # no deadline is earlier, so most ticks look at none
-    _judged: float | None = None
+    _checked_at: float | None = None
 
     @property
-    def allowance(self) -> float:
+    def timeout(self) -> float:
         return MISSED_PERIODS * self.period
 
     def expect(self, node_ids: Iterable[str], *, suspects: Collection[str] = ()) -> None:
-        """Starts a leadership. `node_ids` are the nodes that the store shows as alive. `suspects` get no grace."""
+        """Starts a leadership. `node_ids` are the nodes that the store shows as alive. `suspects` get no grace period."""
         self._earliest = -math.inf
         for node_id in node_ids:
             grace = 0.0 if node_id in suspects else RECONNECT_GRACE
-            self._deadlines.setdefault(node_id, self.started + self.allowance + grace)
+            self._deadlines.setdefault(node_id, self.started + self.timeout + grace)
         for node_id in suspects:
             self.disconnected(node_id, self.started)
 
     def heard(self, node_id: str, now: float, via: str = "") -> None:
-        """Notes a sign of life from `node_id` through the manager `via`. An empty `via` means this manager."""
-        self._deadlines[node_id] = now + self.allowance
-        self._earliest = min(self._earliest, now + self.allowance)
+        """Records a heartbeat from `node_id` through the manager `via`. An empty `via` means this manager."""
+        self._deadlines[node_id] = now + self.timeout
+        self._earliest = min(self._earliest, now + self.timeout)
         self._via[node_id] = via
-        self._excused.discard(node_id)
+        self._in_grace.discard(node_id)
         self._broken.pop(node_id, None)
 
     def disconnected(self, node_id: str, now: float) -> None:
@@ -101,17 +101,22 @@ class Liveness:
     def manager_lost(self, manager_id: str, now: float) -> None:
         """The connection to a follower broke, so its nodes get time to find another manager.
 
-        The follower's own node gets no grace, because its silence is expected.
+        The follower's own node gets no grace period, because its silence is expected.
         """
         self.disconnected(manager_id, now)
         for node_id, via in self._via.items():
-            if via != manager_id or node_id == manager_id or node_id in self._excused or node_id not in self._deadlines:
+            if (
+                via != manager_id
+                or node_id == manager_id
+                or node_id in self._in_grace
+                or node_id not in self._deadlines
+            ):
                 continue
-            self._excused.add(node_id)
-            self._deadlines[node_id] = max(self._deadlines[node_id], now + self.allowance + RECONNECT_GRACE)
+            self._in_grace.add(node_id)
+            self._deadlines[node_id] = max(self._deadlines[node_id], now + self.timeout + RECONNECT_GRACE)
 
     def known(self) -> list[str]:
-        """The nodes that `judge` watches."""
+        """The nodes that `expire` watches."""
         return list(self._deadlines)
 
     def forget(self, node_id: str) -> None:
@@ -119,7 +124,7 @@ class Liveness:
         self._deadlines.pop(node_id, None)
         self._via.pop(node_id, None)
         self._broken.pop(node_id, None)
-        self._excused.discard(node_id)
+        self._in_grace.discard(node_id)
 
     def change_period(self, period: float, now: float) -> None:
         """Sets a new heartbeat period. Nodes that still use the old one are not declared down for it."""
@@ -129,37 +134,37 @@ class Liveness:
             self._deadlines[node_id] = max(deadline, now + longer)
 
     def late(self, now: float) -> list[str]:
-        """The nodes to probe: those that have been silent for half of the allowance, and those without a connection."""
-        limit = now + self.allowance / 2
+        """The nodes to probe: those that have been silent for half of the timeout, and those without a connection."""
+        limit = now + self.timeout / 2
         if limit < self._earliest:
             return list(self._broken)
         self._earliest = min(self._deadlines.values(), default=-math.inf)
         late = [node_id for node_id, deadline in self._deadlines.items() if deadline <= limit]
         return late + [node_id for node_id in self._broken if self._deadlines[node_id] > limit]
 
-    def judge(self, now: float, slow: Collection[str] = (), gone: Collection[str] = ()) -> list[str]:
+    def expire(self, now: float, slow: Collection[str] = (), gone: Collection[str] = ()) -> list[str]:
         """The nodes that have been silent for too long. Each is returned once, until it is heard again.
 
-        `slow` are silent nodes whose agents live. `gone` are those whose hosts answer no probe.
+        `slow` are silent nodes whose agents are alive. `gone` are those whose hosts answer no probe.
         """
-        if self._judged is not None:
-            absence = now - self._judged - LATE_TICKS * judge_tick(self.period)
+        if self._checked_at is not None:
+            absence = now - self._checked_at - LATE_TICKS * relay_interval(self.period)
             if absence > 0:
                 self._deadlines = {node_id: at + absence for node_id, at in self._deadlines.items()}
                 self._broken = {node_id: at + absence for node_id, at in self._broken.items()}
-        self._judged = now
+        self._checked_at = now
         late, nodes = self.late(now), len(self._deadlines)
-        if len(slow) >= max(CROWD, SLOW_SHARE * nodes):
-            self._crowded = now
-        if len(late) >= max(CROWD, LOST_SHARE * nodes):
+        if len(slow) >= max(MASS_SILENCE_NODES, SLOW_SHARE * nodes):
+            self._many_slow = now
+        if len(late) >= max(MASS_SILENCE_NODES, LOST_SHARE * nodes):
             self._many_lost = now
         grace = RECONNECT_GRACE if now < self._many_lost + RECONNECT_GRACE else 0.0
 
         def due(node_id: str) -> float:
             if node_id in slow:
                 deadline = self._deadlines[node_id]
-                usual = max(deadline, self._crowded) + (SLOW_FACTOR - 1) * self.allowance
-                return min(usual, deadline + (CROWD_FACTOR - 1) * self.allowance)
+                usual = max(deadline, self._many_slow) + (SLOW_FACTOR - 1) * self.timeout
+                return min(usual, deadline + (MASS_SILENCE_FACTOR - 1) * self.timeout)
             if node_id in gone and node_id in self._broken:
                 return min(self._deadlines[node_id], self._broken[node_id] + MINIMUM_PERIOD) + grace
             return self._deadlines[node_id] + grace

@@ -42,8 +42,8 @@ HELLO_TIMEOUT = 10.0  # seconds in which an agent must send its hello
 LEADER_TIMEOUT = 2.0  # seconds that an agent waits here for a leader to be known
 CATCH_UP_TIMEOUT = 1.5  # seconds that an agent waits until this replica has caught up
 MAXIMUM_SESSIONS = 4_000
-BEGINNINGS = (1 / 2, 20)  # sessions that one node may start: average per second, and burst
-MESSAGES = (100, 1_000)  # messages that one node may send: the same; a large message counts as several
+SESSION_RATE = (1 / 2, 20)  # sessions that one node may start: average per second, and burst
+MESSAGE_RATE = (100, 1_000)  # messages that one node may send: the same; a large message counts as several
 MESSAGE_BYTES = 16 << 10  # bytes that count as one message
 STATUS_BATCH_LIMIT = 10_000  # status updates in one message
 
@@ -56,8 +56,8 @@ class Refusal:
     message: str
 
 
-async def _written(context: grpc.aio.ServicerContext[Any, Any], messages: list[bytes]) -> bool:
-    """Whether the stream has taken the messages."""
+async def _write_all(context: grpc.aio.ServicerContext[Any, Any], messages: list[bytes]) -> bool:
+    """Writes the messages. Returns False if the stream is closed."""
     try:
         for message in messages:
             await context.write(message)
@@ -67,12 +67,12 @@ async def _written(context: grpc.aio.ServicerContext[Any, Any], messages: list[b
 
 
 class SessionServicer:
-    """The gRPC service `Dispatcher`. Its responses are already serialized, so `add_to` registers it by hand."""
+    """The gRPC service `Dispatcher`. Its responses are already serialized, so `add_to` registers the handlers itself."""
 
     def __init__(self, hub: Dispatcher) -> None:
         self._hub = hub
-        self._beginnings = RateLimit(*BEGINNINGS)
-        self._messages = RateLimit(*MESSAGES)
+        self._session_rate = RateLimit(*SESSION_RATE)
+        self._message_rate = RateLimit(*MESSAGE_RATE)
         self._closed: Refusal | None = None
 
     def shut_down(self) -> None:
@@ -112,10 +112,10 @@ class SessionServicer:
         refusal = self._closed or await self._refusal(node_id, hello) or self._closed
         if refusal is not None:
             end = dispatcher.SessionEnd(reason=refusal.reason, message=refusal.message)
-            await _written(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])
+            await _write_all(context, [dispatcher.ManagerMessage(end=end).SerializeToString()])
             return
         check_move(self._hub.snapshot, node_id, hello.description.address, caller_address(context))
-        wait = self._beginnings.take(node_id, self._hub.clock.monotonic())
+        wait = self._session_rate.take(node_id, self._hub.clock.monotonic())
         if wait:
             raise ResourceExhausted(f"node {node_id} began too many sessions; it may begin another in {wait:.0f} s")
         session = self._hub.begin(node_id, hello)
@@ -124,7 +124,7 @@ class SessionServicer:
         try:
             while messages := await session.outbox.next():
                 check_caller()
-                if not await _written(context, messages):
+                if not await _write_all(context, messages):
                     return
                 messages.clear()  # a complete set is large, and the next message may be far off
         finally:
@@ -177,28 +177,28 @@ class SessionServicer:
             async for message in requests:
                 check_caller()
                 self._hub.alive(session)
-                await self._pace(session.node_id, 1 + message.ByteSize() / MESSAGE_BYTES)
-                self._take(session, message)
+                await self._throttle(session.node_id, 1 + message.ByteSize() / MESSAGE_BYTES)
+                self._handle(session, message)
         except ResourceExhausted as error:
             outbox.end(dispatcher.SESSION_END_REASON_OVERLOADED, str(error))
         except SwarmError as error:
             log.warning("the session of node %s ends: %s", session.node_id, error)
             outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, str(error))
         except Exception:
-            log.exception("what node %s said could not be taken in", session.node_id)
+            log.exception("cannot handle a message of node %s", session.node_id)
             raise
         finally:
             outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent's stream ended")
 
-    async def _pace(self, node_id: str, cost: float) -> None:
+    async def _throttle(self, node_id: str, cost: float) -> None:
         """Waits while the node exceeds its message rate. Meanwhile gRPC stops reading from its stream."""
         while True:
-            wait = self._messages.take(node_id, self._hub.clock.monotonic(), cost)
+            wait = self._message_rate.take(node_id, self._hub.clock.monotonic(), cost)
             if not wait:
                 return
             await asyncio.sleep(wait)
 
-    def _take(self, session: Session, message: dispatcher.AgentMessage) -> None:
+    def _handle(self, session: Session, message: dispatcher.AgentMessage) -> None:
         match message.WhichOneof("message"):
             case "statuses":
                 if len(message.statuses.updates) > STATUS_BATCH_LIMIT:
@@ -208,14 +208,14 @@ class SessionServicer:
                 self._hub.programmed(session, message.network_ack.index)
             case "heartbeat":
                 if message.heartbeat.lease_request:
-                    self._hub.lease_asked(session, message.heartbeat.lease_request)
+                    self._hub.lease_requested(session, message.heartbeat.lease_request)
             case "interest":
                 self._hub.interested(session, message.interest)
             case "leaving":
                 self._hub.leaving(session)
             case "description":
                 check_description(message.description)
-                self._hub.described(session, message.description)
+                self._hub.description_changed(session, message.description)
             case "hello":
                 raise InvalidArgument("an agent says hello once in a session")
             case _:

@@ -1,1 +1,4 @@
-"""Cluster membership: the certificate authority, joining, certificate renewal, and checks whether a peer still belongs."""
+"""Cluster membership: the CA and its rotation, joining, certificate renewal, and revocation.
+
+It may import `store`, `allocator` and `validation`. The nodes' side is in `swarm.identity` and `swarm.enrolment`.
+"""

@@ -1,5 +1,5 @@
-"""The cluster's certificate authority. It creates its own key and certificate once, and issues those of nodes, people
-and servers.
+"""The cluster's certificate authority. It creates its own key and certificate once, and issues those of nodes, users and
+servers.
 
 The authority sets every field of a certificate. From a signing request, it uses only the public key. `tls_names`
 decides which names each kind of certificate carries. The subject contains the name (CN), the role (OU) and the
@@ -18,8 +18,13 @@ import datetime
 import ipaddress
 import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from swarm.errors import InternalError, InvalidArgument
 from swarm.identity.keys import ders_of, pem_of
 from swarm.identity.peers import BACKDATED_SECONDS, Role
@@ -28,15 +33,10 @@ from swarm.ids import is_id
 from swarm.names import MANAGER_TLS_NAME, WORKER_TLS_NAME
 from swarm.v1 import types_pb2
 
-if TYPE_CHECKING:  # takes 70 ms to import, so import it only when a certificate is needed
-    from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
-
 DAY = 86400.0
 CA_VALIDITY = 20 * 365 * DAY
 NODE_VALIDITY = 90 * DAY
-SHORTEST_NODE_VALIDITY = 3600.0  # the lowest value that a cluster's spec may set
-VALIDITY = 365 * DAY  # for people and servers
+VALIDITY = 365 * DAY  # for users and servers
 MAX_CSR_BYTES = 16 << 10
 MAX_CA_BYTES = 32 << 10  # for a user's own CA certificate and key together
 MAX_NAME = 64  # bytes: the limit of X.520 for a common name, as the library counts it
@@ -49,7 +49,7 @@ _NODE_TLS_NAMES = {Role.MANAGER: MANAGER_TLS_NAME, Role.WORKER: WORKER_TLS_NAME}
 
 @dataclass(frozen=True)
 class Subject:
-    """The owner of a certificate: a node (named by its id), a person, or a server with its host names and IP addresses."""
+    """The owner of a certificate: a node (named by its id), a user, or a server with its host names and IP addresses."""
 
     name: str
     role: Role
@@ -97,10 +97,6 @@ class RootAuthority:
 
         Raises InternalError if the certificate and the key do not match.
         """
-        from cryptography import x509
-        from cryptography.hazmat.primitives import serialization
-        from cryptography.hazmat.primitives.asymmetric import ec, rsa
-
         try:
             self._certificate = x509.load_pem_x509_certificate(certificate_pem)
             key = serialization.load_pem_private_key(private_key_pem, None)
@@ -120,11 +116,6 @@ class RootAuthority:
     @classmethod
     def create(cls, cluster_id: str, now: float, name: x509.Name | None = None) -> RootAuthority:
         """Creates a self-signed CA with an ECDSA P-256 key. `name` is its subject if it succeeds another CA."""
-        from cryptography import x509
-        from cryptography.hazmat.primitives import hashes, serialization
-        from cryptography.hazmat.primitives.asymmetric import ec
-        from cryptography.x509.oid import NameOID
-
         key = ec.generate_private_key(ec.SECP256R1())
         name = name or x509.Name(
             [
@@ -177,9 +168,6 @@ class RootAuthority:
         The result issues certificates together with the cross-signed one. Raises InvalidArgument if the successor
         cannot be the CA of a cluster.
         """
-        from cryptography import x509
-        from cryptography.hazmat.primitives import hashes, serialization
-
         theirs = successor._certificate
         _check_ca(theirs, now)
         if theirs.subject != self._certificate.subject and _path_length(self._certificate) == 0:
@@ -225,17 +213,13 @@ class RootAuthority:
 
     def issue(self, csr_pem: bytes, subject: Subject, *, now: float, validity: float = VALIDITY) -> bytes:
         """The subject's certificate and the CA's, in PEM. `validity` is in seconds from `now`. Raises InvalidArgument."""
-        from cryptography import x509
-        from cryptography.hazmat.primitives import hashes, serialization
-        from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-
         name, names = subject.name, tls_names(subject)
         if not 0 < len(name.encode()) <= MAX_NAME or not name.isprintable():
             raise InvalidArgument(
                 f"name: {name[:MAX_NAME]!r} must be printable characters, 1 to {MAX_NAME} bytes of them"
             )
         public_key = public_key_of_request(csr_pem)
-        # A certificate without alternative names belongs to a person and must not work for a server.
+        # A certificate without alternative names belongs to a user and must not work for a server.
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH] + ([ExtendedKeyUsageOID.SERVER_AUTH] if names else [])
         builder = (
             x509.CertificateBuilder()
@@ -293,8 +277,6 @@ def successor(before: RootAuthority, certificate_pem: bytes, private_key_pem: by
 
 def _check_ca(certificate: x509.Certificate, now: float) -> None:
     """Raises InvalidArgument unless the certificate can sign others and is valid for at least another year."""
-    from cryptography import x509
-
     try:
         usage = certificate.extensions.get_extension_for_class(x509.KeyUsage).value
         able = usage.key_cert_sign and certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
@@ -311,30 +293,20 @@ def _check_ca(certificate: x509.Certificate, now: float) -> None:
 
 
 def _path_length(certificate: x509.Certificate) -> int | None:
-    from cryptography import x509
-
     return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length
 
 
 def _subject_key(certificate: x509.Certificate) -> x509.SubjectKeyIdentifier:
-    from cryptography import x509
-
     return certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
 
 
 def _authority_key(certificate: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     """The extension that identifies this CA's key in the certificates that it signs."""
-    from cryptography import x509
-
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(_subject_key(certificate))
 
 
 def public_key_of_request(csr_pem: bytes) -> CertificatePublicKeyTypes:
     """The public key of a signing request. Raises InvalidArgument if the request was not signed with this key."""
-    from cryptography import x509
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.asymmetric import ec, rsa
-
     if len(csr_pem) > MAX_CSR_BYTES:
         raise InvalidArgument(f"the signing request is larger than {MAX_CSR_BYTES} bytes")
     try:
@@ -354,8 +326,6 @@ def public_key_of_request(csr_pem: bytes) -> CertificatePublicKeyTypes:
 
 
 def _general_name(address: str) -> x509.GeneralName:
-    from cryptography import x509
-
     try:
         return x509.IPAddress(ipaddress.ip_address(address))
     except ValueError:
@@ -365,8 +335,6 @@ def _general_name(address: str) -> x509.GeneralName:
 
 
 def _key_usage(*, certificate_authority: bool) -> x509.KeyUsage:
-    from cryptography import x509
-
     return x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=certificate_authority,

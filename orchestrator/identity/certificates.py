@@ -1,10 +1,10 @@
-"""Lists the certificates of people and servers, so that they can be revoked by name or serial number. Pure.
+"""Lists the certificates of users and servers, so that they can be revoked by name or serial number. Pure.
 
 The list is part of the cluster object. So each manager refuses a revoked certificate as soon as it has applied the
 revocation. Expired certificates are removed from the list. Certificates of nodes are not listed, because nodes are
 checked by their membership (`revocation`).
 
-The first release kept no list. Its certificates are listed when somebody uses them (`UnlistedCertificates`), and can be
+The first release kept no list. Its certificates are listed when they are used (`UnlistedCertificates`), and can be
 revoked before that by name or serial number.
 """
 
@@ -27,7 +27,7 @@ from orchestrator.store import Store, Transactions, Update, copy_of
 MAX_CERTIFICATES = 1000  # that have not expired; each takes about 100 bytes of the cluster object
 SHORTEST_PREFIX = 4  # characters of a serial number
 _SERIAL = re.compile(r"[0-9a-fA-F]{32,40}")
-_PEOPLE = {Role.ADMIN: "admin", Role.VIEWER: "viewer"}
+_USER_ROLES = {Role.ADMIN: "admin", Role.VIEWER: "viewer"}
 
 
 def record_certificate(cluster: types_pb2.Cluster, chain_pem: bytes, role: str, now: float) -> None:
@@ -39,7 +39,7 @@ def record_certificate(cluster: types_pb2.Cluster, chain_pem: bytes, role: str, 
     kept = [each for each in cluster.certificates if seconds_of(each.expires_at) > now]
     if len(kept) >= MAX_CERTIFICATES:
         raise ResourceExhausted(
-            f"the swarm has {MAX_CERTIFICATES} certificates of people and servers that have not expired, which is the most; "
+            f"the swarm has {MAX_CERTIFICATES} certificates of users and servers that have not expired, which is the most; "
             "`swarmctl swarm ca --rotate` ends them all"
         )
     peer = peer_from_certificate(chain_pem)
@@ -97,7 +97,7 @@ def check_may_allow_snapshots(before: types_pb2.ClusterSpec, after: types_pb2.Cl
 
 
 class UnlistedCertificates:
-    """Lists the certificates of people that the first release issued, as soon as somebody uses them."""
+    """Lists the certificates of users that the first release issued, as soon as they are used."""
 
     def __init__(self, store: Store, transactions: Transactions, *, clock: Clock) -> None:
         self._store = store
@@ -109,7 +109,7 @@ class UnlistedCertificates:
     def notice(self, peer: Peer) -> None:
         """Called for each caller of this manager."""
         cluster = self._store.snapshot().cluster
-        if cluster is None or cluster.lists_all_certificates or peer.role not in _PEOPLE or not peer.serial:
+        if cluster is None or cluster.lists_all_certificates or peer.role not in _USER_ROLES or not peer.serial:
             return
         if len(self._used) < MAX_CERTIFICATES and all(each.serial != peer.serial for each in cluster.certificates):
             self._used[peer.serial] = peer
@@ -127,11 +127,11 @@ class UnlistedCertificates:
                 cluster.certificates.add(
                     serial=peer.serial,
                     name=peer.name,
-                    role=_PEOPLE[peer.role],
+                    role=_USER_ROLES[peer.role],
                     issued_at=timestamp(peer.issued_at),
                     expires_at=timestamp(min(peer.expires_at, now + VALIDITY)),
                 )
             if self._used:
                 with contextlib.suppress(Conflict):
                     await self._transactions.commit([Update(cluster)])
-                self._noticed.set()  # look again: some may have come meanwhile
+                self._noticed.set()  # check again: more may have been used meanwhile

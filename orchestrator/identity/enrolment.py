@@ -1,9 +1,8 @@
 """The manager's side of joining and certificate renewal: the services `Enrolment` and `Certificates`.
 
-Both run on the leader, and `api.forwarding.forwarder` forwards calls to it. The secret of a joining host decides its
-role. A join
-makes one transaction. A host can safely repeat it, because the same request finds the node that it created before. A
-renewal gives a node a certificate for its current role, which is how promotions and demotions reach it.
+Both run on the leader, and `api.forwarding.forwarder` forwards calls to it. The secret of a joining host
+decides its role. A join makes one transaction. A host can safely retry it, because the same request finds the node that
+it created before. A renewal gives a node a certificate for its current role, which is how promotions and demotions reach it.
 
 A join or renewal costs the leader a signature, and a join also makes a transaction. So the manager that receives a
 request checks it first (`admit`): the secret of a join, or how often a node renews.
@@ -43,7 +42,7 @@ from orchestrator.store import Change, Snapshot, Store, Transactions, Update, co
 log = logging.getLogger(__name__)
 
 MAX_HOSTNAME = 253
-SECRET_PAUSE = 0.5  # seconds after which a replica normally knows a new token
+WRONG_SECRET_DELAY = 0.5  # seconds after which a replica normally knows a new token
 RENEWALS = (1 / 5, 10)  # renewals of one node: average per second, and burst
 
 
@@ -71,8 +70,8 @@ class EnrolmentService(EnrolmentServicer):
         try:
             role_of_secret(require_cluster(self._store.snapshot()), request.secret)
         except (Unauthenticated, FailedPrecondition):
-            # The token may be newer than this replica. The pause also slows down guessing.
-            await asyncio.sleep(SECRET_PAUSE)
+            # The token may be newer than this replica. The delay also slows down guessing.
+            await asyncio.sleep(WRONG_SECRET_DELAY)
             if self._is_current():
                 role_of_secret(require_cluster(self._store.snapshot()), request.secret)
 
@@ -129,7 +128,7 @@ class EnrolmentService(EnrolmentServicer):
                     log.info("host %s at %s joined as node %s", request.hostname, request.address, obj.id)
                 return obj
         raise InvalidArgument(
-            "request_id: this request made a node that was removed or has another role since; join anew"
+            "request_id: this request made a node that was removed or has another role since; join again"
         )
 
 
@@ -201,7 +200,7 @@ class CertificatesService(CertificatesServicer):
 def _member(snapshot: Snapshot, node_id: str) -> types_pb2.Node:
     node = snapshot.nodes.get(node_id)
     if node is None:
-        raise Unauthenticated(f"node {node_id} was removed from the swarm; let the host leave and join anew")
+        raise Unauthenticated(f"node {node_id} was removed from the swarm; let the host leave and join again")
     return node
 
 

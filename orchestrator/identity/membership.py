@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import random
 
+from swarm.addresses import split_address, with_default_port
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.identity.tokens import new_secret
 from swarm.ids import IdSource
@@ -26,6 +27,7 @@ from orchestrator.allocator.hosts import network_around
 from orchestrator.identity import unlock_key
 from orchestrator.identity.authority import NODE_VALIDITY, RootAuthority
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features
+from orchestrator.validation import check_cluster_spec
 
 OVERLAY_DRIVER = "overlay"
 
@@ -69,7 +71,7 @@ def check_reachable(snapshot: Snapshot, hostname: str, address: str) -> None:
             f'host "{hostname}" has the address {host}, which is inside {subnet}, the subnet of network "{name}": it could not '
             "be reached; join with an address of another network (--advertise-addr), or "
             + (
-                "found the swarm with a --default-addr-pool that the hosts' addresses are not in"
+                "initialize the swarm with a --default-addr-pool that the hosts' addresses are not in"
                 if own
                 else f'remove network "{name}" first'
             )
@@ -180,8 +182,6 @@ def bootstrap_objects(
     `address` is the node's advertised address: HOST or HOST:PORT (cluster port). Tests pass `rng` to get reproducible
     secrets. Raises InvalidArgument if `spec` is invalid or leaves no room for these networks.
     """
-    from orchestrator.validation import check_cluster_spec
-
     check_cluster_spec(spec)
     cluster = types_pb2.Cluster(
         id=cluster_id,
@@ -230,8 +230,6 @@ def _check_room(changes: list[Change], address: str) -> None:
 
 def split_advertised(address: str) -> tuple[str, int]:
     """Converts HOST, HOST:PORT or [V6]:PORT to (HOST, cluster port). Raises InvalidArgument."""
-    from swarm.addresses import split_address, with_default_port
-
     if not address:
         raise InvalidArgument("address: the address that the node advertises is needed")
     return split_address(with_default_port(address, CLUSTER_PORT))

@@ -44,15 +44,15 @@ def check_history(snapshot: Snapshot, peer: Peer) -> None:
         if revoked.node_id == peer.name and revoked.epoch:
             raise HistoryCut(
                 f"the swarm was recovered or restored without manager {peer.name} (epoch {revoked.epoch}); "
-                "let this host leave (`swarmctl swarm leave --force`) and join anew"
+                "let this host leave (`swarmctl swarm leave --force`) and join again"
             )
 
 
 def is_demoted(snapshot: Snapshot, peer: Peer, now: float, *, leading: bool = False) -> bool:
     """Whether `peer` has a manager's certificate although its node is a worker.
 
-    The peer is then treated as a worker, so that it can still renew its certificate. This also holds if the node is to
-    be a manager again: its agent may still stop the old manager, which must not return to the log before. The node
+    The peer is then treated as a worker, so that it can still renew its certificate. This also holds if the node was
+    promoted again: its agent may still stop the old manager, which must not return to the log before. The node
     becomes a manager when its agent renews the certificate.
 
     A replica may not know a recent promotion yet, so new certificates are trusted for a while. The leader (`leading`)

@@ -66,11 +66,11 @@ def check_may_rotate(snapshot: Snapshot) -> None:
     while a manager runs a version that does not send the cross-signed certificate.
     """
     features.check_writable(features.CA_ROTATION, features.level_of(snapshot.cluster), "a rotation of the CA")
-    under_way = progress(snapshot)
-    if under_way is not None:
+    in_progress = progress(snapshot)
+    if in_progress is not None:
         raise FailedPrecondition(
-            f"the CA is being rotated: {under_way.renewed} of {under_way.nodes} nodes have renewed their certificates; "
-            f"wait for {', '.join(under_way.waiting_for) or 'the rest'}, or remove nodes that will not come back"
+            f"the CA is being rotated: {in_progress.renewed} of {in_progress.nodes} nodes have renewed their certificates; "
+            f"wait for {', '.join(in_progress.waiting_for) or 'the rest'}, or remove nodes that will not come back"
         )
 
 

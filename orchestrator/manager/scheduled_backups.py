@@ -20,7 +20,7 @@ from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupStatus, Cluster, Contents, Volume
 from swarm.volume_versions import of_latest
 
-from orchestrator.api.nodes.agents import AgentChannel, ask_agent
+from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.controllers.volumes.backups import Subject, due_at, obstacle, repository, secret_id, subjects
 from orchestrator.scheduler.volumes.contents import awaited_node, has_unknown_backups
 from orchestrator.store import Change, Snapshot, Store, Transactions, Update, copy_of, kinds
@@ -123,7 +123,7 @@ class ScheduledBackups:
                 repository(snapshot, volume.spec.backups, volume.spec.name),
                 NodeVolumesStub(self._agent_channel(node)),
             )
-            listed = await ask_agent(node, lambda _: agent.ListBackups(request, timeout=CHECK_TIMEOUT))
+            listed = await call_agent(node, lambda _: agent.ListBackups(request, timeout=CHECK_TIMEOUT))
         except SwarmError:
             return None
         return listed.backups[-1] if listed.backups else None
@@ -132,7 +132,7 @@ class ScheduledBackups:
         request = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
         request.has_backups = subject.backup.stored_in == request.plan.target
         if isinstance(subject, Volume):
-            return await ask_agent(
+            return await call_agent(
                 snapshot.nodes[subject.home.node_id],
                 lambda node: NodeVolumesStub(self._agent_channel(node)).BackUp(request, timeout=DATA_TIMEOUT),
             )

@@ -34,7 +34,7 @@ class _Open:
 
 
 class PeerChannels:
-    """The connections to all peers. `tls` returns this manager's present certificate."""
+    """The connections to all peers. `tls` returns this manager's current certificate."""
 
     def __init__(self, tls: Callable[[], TlsMaterial]) -> None:
         self._tls = tls

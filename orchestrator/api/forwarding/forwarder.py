@@ -1,12 +1,12 @@
 """Forwards calls to the leader, so that clients can call any manager.
 
-`Forwarder.register` wraps each method of a servicer. On the leader, the servicer answers. Other managers forward the
+`Forwarder.register` wraps each method of a servicer. On the leader, the servicer responds. Other managers forward the
 unchanged request to the leader and add the caller's name (`swarm.rpc.servers.forwarded_peer_metadata`). A forwarded call is
 never forwarded again.
 
 The leader may fail during a call, or there may be no leader yet. The manager retries the call if this is safe:
 
-* The call certainly wrote nothing: no leader was known, the connection failed, or the answer was `NotLeader`.
+* The call certainly wrote nothing: no leader was known, the connection failed, or the error was `NotLeader`.
 * The method never writes, or the request has a request id.
 
 Otherwise the caller gets OutcomeUnknown. If there is no leader within ELECTION_TIMEOUT, the caller gets an error that says how
@@ -36,13 +36,14 @@ from swarm.errors import (
     Unavailable,
 )
 from swarm.feature_levels import check_managers
+from swarm.pulse import Pulse
 from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, is_forwarded
 from swarm.rpc.streams import Pumped
 
-from orchestrator.api.forwarding.leader_search import Lost, Search, in_the_end, lost_or_refused
+from orchestrator.api.forwarding.leader_search import LeaderLost, LeaderSearch, final_error, lost_or_refused
 from orchestrator.api.forwarding.request_ids import remembered_id
-from orchestrator.consensus import Consensus, Leadership, Member
+from orchestrator.consensus import Consensus, Member
 from orchestrator.store import features
 
 ELECTION_TIMEOUT = 3.0  # seconds to find a leader; long enough for several elections
@@ -52,8 +53,8 @@ _Context = grpc.aio.ServicerContext[Any, Any]
 Admit = Callable[[Any], Awaitable[None]]  # raises an error for invalid requests, before they reach the leader
 
 
-class Place(enum.Enum):
-    """Which manager answers a method."""
+class Route(enum.Enum):
+    """Which manager serves a method."""
 
     LEADER = "leader"
     LEADER_RESUMED = "leader, resumed"  # a stream that continues with the next leader
@@ -65,13 +66,13 @@ class Place(enum.Enum):
 class _Method:
     path: str  # /swarm.v1.Control/CreateService
     handler: Any
-    place: Place
+    route: Route
     admit: Admit | None
 
 
-def _written(method: _Method, answer: Any) -> bytes:
-    """The bytes of this manager's own answer. Those of another manager are passed on as they are."""
-    return bytes(method.handler.response_serializer(answer))
+def _serialized(method: _Method, response: Any) -> bytes:
+    """The bytes of this manager's own response. Those of another manager are passed on as they are."""
+    return bytes(method.handler.response_serializer(response))
 
 
 class _Recorder:
@@ -103,32 +104,28 @@ class Forwarder:
         self._level = level
         self._channel_to = channel_to
         self._rng = rng
-        self._changed = asyncio.Event()
-        consensus.on_leadership(self._leadership_changed)
-
-    def _leadership_changed(self, _: Leadership) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()
+        self._changed = Pulse()
+        consensus.on_leadership(lambda _: self._changed.beat())
 
     def register(
         self,
         server: RpcServer,
         add_to_server: Callable[[Any, Any], None],
         servicer: object,
-        places: Mapping[str, Place] | None = None,
+        routes: Mapping[str, Route] | None = None,
         *,
         admit: Admit | None = None,
     ) -> None:
         """Serves `servicer` on `server`.
 
-        `add_to_server` is the generated function `add_…Servicer_to_server`. `places` lists the methods for which the place is
-        not LEADER. `admit` checks each request from a client, but no forwarded requests. So a flood of invalid requests never
+        `add_to_server` is the generated function `add_…Servicer_to_server`. `routes` lists the methods whose route is not
+        LEADER. `admit` checks each request from a client, but no forwarded requests. So a flood of invalid requests never
         reaches the leader."""
         recorder = _Recorder()
         add_to_server(servicer, recorder)
         for service, handlers in recorder.services.items():
             wrapped = {
-                name: self._wrap(_Method(f"/{service}/{name}", handler, (places or {}).get(name, Place.LEADER), admit))
+                name: self._wrap(_Method(f"/{service}/{name}", handler, (routes or {}).get(name, Route.LEADER), admit))
                 for name, handler in handlers.items()
             }
             server.server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service, wrapped),))
@@ -144,30 +141,30 @@ class Forwarder:
 
         return grpc.unary_unary_rpc_method_handler(serve)
 
-    # --------------------------------------------------------------------------------------------------- one answer
+    # -------------------------------------------------------------------------------------------------- unary calls
 
     async def _serve_unary(self, method: _Method, data: bytes, context: _Context) -> bytes:
-        if method.place in (Place.ANYWHERE, Place.ANYWHERE_IF_FOUND):
-            return await self._answer(method, data, context)
+        if method.route in (Route.ANYWHERE, Route.ANYWHERE_IF_FOUND):
+            return await self._call_locally(method, data, context)
         request = method.handler.request_deserializer(data)
         check_managers(request, self._level())
         if method.admit is not None and not is_forwarded():
             await method.admit(request)
         if is_stale(request):
-            return await self._answer(method, data, context)
+            return await self._call_locally(method, data, context)
         search, written = self._search(), False
         while True:
             try:
                 leader = await search.leader()
                 if leader is None:
                     with search.paused():
-                        return await self._answer_while_leading(method, data, context)
+                        return await self._call_while_leading(method, data, context)
                 channel = await self._connected(leader)
                 with search.paused():
                     return await self._forward(
                         method, data, leader, channel, context, repeatable=is_repeatable(request)
                     )
-            except Lost as lost:
+            except LeaderLost as lost:
                 written |= lost.written and may_write(request)
                 if written and not is_repeatable(request):
                     raise OutcomeUnknown(
@@ -175,33 +172,33 @@ class Forwarder:
                     ) from lost
                 await self._search_again(search, lost, written=written)
             except Unavailable as error:
-                raise in_the_end(error, written=written) from error
+                raise final_error(error, written=written) from error
 
-    async def _search_again(self, search: Search, lost: Lost, *, written: bool) -> None:
+    async def _search_again(self, search: LeaderSearch, lost: LeaderLost, *, written: bool) -> None:
         try:
             await search.again(lost)
         except SwarmError as error:
-            raise in_the_end(error, written=written) from lost
+            raise final_error(error, written=written) from lost
 
-    async def _answer(self, method: _Method, data: bytes, context: _Context) -> bytes:
-        answer = await method.handler.unary_unary(method.handler.request_deserializer(data), context)
-        return _written(method, answer)
+    async def _call_locally(self, method: _Method, data: bytes, context: _Context) -> bytes:
+        response = await method.handler.unary_unary(method.handler.request_deserializer(data), context)
+        return _serialized(method, response)
 
-    async def _answer_while_leading(self, method: _Method, data: bytes, context: _Context) -> bytes:
+    async def _call_while_leading(self, method: _Method, data: bytes, context: _Context) -> bytes:
         term = self._consensus.leadership().term
         request = method.handler.request_deserializer(data)
         if may_write(request):
             request.request_id = remembered_id(method.path, current_peer(), request)
         try:
-            return _written(method, await method.handler.unary_unary(request, context))
+            return _serialized(method, await method.handler.unary_unary(request, context))
         except OutcomeUnknown as error:
-            raise Lost(error, written=True) from error
+            raise LeaderLost(error, written=True) from error
         except NotLeader as error:
-            raise Lost(error, written=False) from error
+            raise LeaderLost(error, written=False) from error
         except Unavailable as error:
             if self._leads(term):
                 raise  # something else is unavailable, for example an agent
-            raise Lost(error, written=False) from error
+            raise LeaderLost(error, written=False) from error
 
     async def _forward(
         self,
@@ -215,138 +212,137 @@ class Forwarder:
     ) -> bytes:
         left = context.time_remaining()
         call_method: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(method.path)
-        call = _begun(call_method, leader, data, CALL_TIMEOUT if left is None else left)
+        call = _start_call(call_method, leader, data, CALL_TIMEOUT if left is None else left)
         try:
-            if repeatable:  # do not wait for a leader that hangs: another one may answer
+            if repeatable:  # do not wait for a leader that hangs: another one may respond
                 await self._done_or_deposed(call, leader)
             return bytes(await call)
         except grpc.aio.AioRpcError as error:
             raise lost_or_refused(error, leader) from error
         except asyncio.CancelledError:
             raise_if_cancelled()
-            raise Lost(_replaced(leader), written=True) from None
+            raise LeaderLost(_replaced(leader), written=True) from None
         finally:
             call.cancel()
 
     async def _done_or_deposed(self, call: Any, leader: Member) -> None:
-        """Waits until the call has ended. Raises `Lost` if this member stops following the leader before that."""
+        """Waits until the call has ended. Raises `LeaderLost` if this member stops following the leader before that."""
         finished = asyncio.ensure_future(call.code())
         deposed = asyncio.ensure_future(self._until_deposed(leader))
         try:
             await asyncio.wait((finished, deposed), return_when=asyncio.FIRST_COMPLETED)
             if not finished.done():
-                raise Lost(NotLeader(f"manager {leader.node_id} does not lead any more"), written=True)
+                raise LeaderLost(NotLeader(f"manager {leader.node_id} does not lead any more"), written=True)
         finally:
             finished.cancel()
             await cancelled(deposed)
 
-    # --------------------------------------------------------------------------------------------- a stream of answers
+    # ------------------------------------------------------------------------------------------------ streamed responses
 
     async def _serve_stream(self, method: _Method, data: bytes, context: _Context) -> AsyncIterator[bytes]:
         begun = False
-        if method.place in (Place.ANYWHERE, Place.ANYWHERE_IF_FOUND):
+        if method.route in (Route.ANYWHERE, Route.ANYWHERE_IF_FOUND):
             try:
-                async with aclosing(self._answers(method, data, context)) as answers:
-                    async for answer in answers:
+                async with aclosing(self._stream_locally(method, data, context)) as responses:
+                    async for response in responses:
                         begun = True
-                        yield answer
+                        yield response
                 return
             except NotFound:
-                if begun or method.place is Place.ANYWHERE or self._settled_here():
+                if begun or method.route is Route.ANYWHERE or self._leader_cannot_help():
                     raise
         search = self._search()
         while True:
             leader = await search.leader()
             try:
                 if leader is None:
-                    stream = self._answers_while_leading(method, data, context)
+                    stream = self._stream_while_leading(method, data, context)
                 else:
                     stream = self._forwarded_stream(method, data, leader, await self._connected(leader), context)
                 with search.paused():
-                    async with aclosing(stream) as answers:
-                        async for answer in answers:
+                    async with aclosing(stream) as responses:
+                        async for response in responses:
                             begun = True
                             search.restart()
-                            yield answer
+                            yield response
                 return
-            except Lost as lost:
-                if begun and method.place is not Place.LEADER_RESUMED:
+            except LeaderLost as lost:
+                if begun and method.route is not Route.LEADER_RESUMED:
                     raise Unavailable(f"the leader was lost: {lost.error}; repeat to go on") from lost
                 await search.again(lost)
 
-    def _settled_here(self) -> bool:
+    def _leader_cannot_help(self) -> bool:
         """Whether asking the leader cannot help: this member leads, there is no leader, or the call was forwarded."""
         leadership = self._consensus.leadership()
         return leadership.is_leader or is_forwarded() or not leadership.leader_id
 
-    async def _answers(self, method: _Method, data: bytes, context: _Context) -> AsyncGenerator[bytes, None]:
+    async def _stream_locally(self, method: _Method, data: bytes, context: _Context) -> AsyncGenerator[bytes, None]:
         request = method.handler.request_deserializer(data)
-        async with aclosing(method.handler.unary_stream(request, context)) as answers:
-            async for answer in answers:
-                yield _written(method, answer)
+        async with aclosing(method.handler.unary_stream(request, context)) as responses:
+            async for response in responses:
+                yield _serialized(method, response)
 
-    async def _answers_while_leading(
+    async def _stream_while_leading(
         self, method: _Method, data: bytes, context: _Context
     ) -> AsyncGenerator[bytes, None]:
-        """This member's answers while it leads. The stream ends with its leadership, or it would show outdated data."""
+        """This member's responses while it leads. The stream ends with its leadership, or it would show outdated data."""
         term = self._consensus.leadership().term
-        async with Pumped(self._answers(method, data, context)) as answers:
+        async with Pumped(self._stream_locally(method, data, context)) as responses:
             while True:
-                waiting = asyncio.ensure_future(_next(answers))
+                waiting = asyncio.ensure_future(_next(responses))
                 try:
                     await self._while_leading(term, waiting)
-                    answer = await waiting
+                    response = await waiting
                 except StopAsyncIteration:
                     return
                 except (Unavailable, OutcomeUnknown) as error:
                     if self._leads(term):
                         raise
-                    raise Lost(error, written=False) from error
+                    raise LeaderLost(error, written=False) from error
                 finally:
                     await cancelled(waiting)
-                yield answer
+                yield response
 
     async def _while_leading(self, term: int, waiting: asyncio.Future[bytes]) -> None:
-        while not waiting.done():
-            deposed = asyncio.ensure_future(self._changed.wait())
+        if self._leads(term):
+            deposed = asyncio.ensure_future(self._changed.wait_until(lambda: not self._leads(term)))
             try:
-                if not self._leads(term):
-                    raise Lost(NotLeader("this manager does not lead any more"), written=False)
                 await asyncio.wait((waiting, deposed), return_when=asyncio.FIRST_COMPLETED)
             finally:
                 deposed.cancel()
+        if not waiting.done():
+            raise LeaderLost(NotLeader("this manager does not lead any more"), written=False)
 
     async def _forwarded_stream(
         self, method: _Method, data: bytes, leader: Member, channel: grpc.aio.Channel, context: _Context
     ) -> AsyncGenerator[bytes, None]:
         call_method: grpc.aio.UnaryStreamMultiCallable[bytes, bytes] = channel.unary_stream(method.path)
-        call = _begun(call_method, leader, data, context.time_remaining())
+        call = _start_call(call_method, leader, data, context.time_remaining())
         watch = asyncio.ensure_future(self._cancel_when_deposed(call, leader))
         try:
-            async for answer in call:
-                yield bytes(answer)
+            async for response in call:
+                yield bytes(response)
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
             raise lost_or_refused(error, leader) from error
         except asyncio.CancelledError:
             raise_if_cancelled()
             if watch.done() and not watch.cancelled():
-                raise Lost(NotLeader(f"manager {leader.node_id} does not lead any more"), written=False) from None
-            raise Lost(_replaced(leader), written=False) from None
+                raise LeaderLost(NotLeader(f"manager {leader.node_id} does not lead any more"), written=False) from None
+            raise LeaderLost(_replaced(leader), written=False) from None
         finally:
             call.cancel()
             await cancelled(watch)
 
     async def _cancel_when_deposed(self, call: Any, leader: Member) -> None:
-        """Waits for another leader: a stream may go on if there is none for a moment."""
-        while self._consensus.leadership().leader_id in ("", leader.node_id):
-            await self._changed.wait()
+        """Waits for another leader: a stream may continue if there is none for a moment."""
+        await self._changed.wait_until(lambda: self._consensus.leadership().leader_id not in ("", leader.node_id))
         call.cancel()
 
     # ------------------------------------------------------------------------------------------------ finding the leader
 
-    def _search(self) -> Search:
-        return Search(self._consensus, lambda: self._changed, self._rng, ELECTION_TIMEOUT)
+    def _search(self) -> LeaderSearch:
+        return LeaderSearch(self._consensus, self._changed, self._rng, ELECTION_TIMEOUT)
 
     def _leads(self, term: int) -> bool:
         leadership = self._consensus.leadership()
@@ -360,7 +356,7 @@ class Forwarder:
         try:
             await asyncio.wait((ready, deposed), timeout=CONNECT_TIMEOUT, return_when=asyncio.FIRST_COMPLETED)
             if not ready.done():
-                raise Lost(
+                raise LeaderLost(
                     Unavailable(f"the leader {leader.node_id} at {leader.address} is not reachable"), written=False
                 )
         finally:
@@ -370,8 +366,7 @@ class Forwarder:
 
     async def _until_deposed(self, leader: Member) -> None:
         """Waits until this member learns of another leader, or that there is none."""
-        while self._consensus.leadership().leader_id == leader.node_id:
-            await self._changed.wait()
+        await self._changed.wait_until(lambda: self._consensus.leadership().leader_id != leader.node_id)
 
 
 def is_repeatable(request: Any) -> bool:
@@ -394,13 +389,13 @@ def _replaced(leader: Member) -> Unavailable:
     return Unavailable(f"the connection to the leader {leader.node_id} was replaced")
 
 
-def _begun(method: Callable[..., Any], leader: Member, data: bytes, timeout: float | None) -> Any:
-    """Starts the call. Raises `Lost` if the connection is being replaced and accepts no new calls."""
+def _start_call(method: Callable[..., Any], leader: Member, data: bytes, timeout: float | None) -> Any:
+    """Starts the call. Raises `LeaderLost` if the connection is being replaced and accepts no new calls."""
     try:
         return method(data, metadata=forwarded_peer_metadata(current_peer()), timeout=timeout)
     except grpc.aio.UsageError as error:
-        raise Lost(_replaced(leader), written=False) from error
+        raise LeaderLost(_replaced(leader), written=False) from error
 
 
-async def _next(answers: AsyncIterator[bytes]) -> bytes:
-    return await anext(answers)
+async def _next(responses: AsyncIterator[bytes]) -> bytes:
+    return await anext(responses)

@@ -1,10 +1,10 @@
-"""Finds the leader for a call that `forwarding` passes on, and says why none answered."""
+"""Finds the leader for a call that `forwarder` forwards, and explains why none responded."""
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 import grpc
@@ -18,6 +18,7 @@ from swarm.errors import (
     Unavailable,
     from_rpc,
 )
+from swarm.pulse import Pulse
 from swarm.rpc.retry import Backoff
 from swarm.rpc.servers import is_forwarded
 
@@ -27,7 +28,7 @@ _BACKOFF = Backoff(first=0.02, maximum=0.25)
 _NO_MANAGER = "this host is no manager any more; ask another one"
 
 
-class Lost(Exception):
+class LeaderLost(Exception):
     """The call did not reach a leader, or the leader was lost. If `written` is set, the call may have taken effect."""
 
     def __init__(self, error: SwarmError, *, written: bool) -> None:
@@ -36,18 +37,16 @@ class Lost(Exception):
         self.written = written
 
 
-class Search:
+class LeaderSearch:
     """The search for a leader during one call, with its deadline and retries.
 
     While a leader serves the call, the search is paused. So a call may lose its leader late, and still find the next one.
     """
 
-    def __init__(
-        self, consensus: Consensus, change: Callable[[], asyncio.Event], rng: random.Random, timeout: float
-    ) -> None:
-        """`change` returns the event that the next change of leadership sets."""
+    def __init__(self, consensus: Consensus, changed: Pulse, rng: random.Random, timeout: float) -> None:
+        """`changed` beats at each change of leadership."""
         self._consensus = consensus
-        self._change = change
+        self._changed = changed
         self._rng = rng
         self._timeout = timeout
         self.restart()
@@ -71,7 +70,6 @@ class Search:
     async def leader(self) -> Member | None:
         consensus = self._consensus
         while True:
-            changed = self._change()
             leadership = consensus.leadership()
             if leadership.is_leader and leadership.ready:
                 return None
@@ -83,21 +81,21 @@ class Search:
                 for status in consensus.status().members:
                     if leadership.leader_id and status.member.node_id == leadership.leader_id:
                         return status.member
-            await self._wait(changed, self._no_leader())
+            await self._wait(self._no_leader())
 
-    async def again(self, lost: Lost) -> None:
+    async def again(self, lost: LeaderLost) -> None:
         """Waits before the next attempt. Raises the error in `lost` if the deadline has passed."""
         error = self._no_leader() if isinstance(lost.error, NotLeader) else lost.error
-        await self._wait(self._change(), error)
+        await self._wait(error)
 
-    async def _wait(self, changed: asyncio.Event, error: SwarmError) -> None:
+    async def _wait(self, error: SwarmError) -> None:
         """Waits until leadership changes or the retry delay has passed. Raises `error` after the deadline."""
         now, deadline = asyncio.get_running_loop().time(), self._since + self._left
         if now >= deadline:
             raise error
         with suppress(TimeoutError):
             async with asyncio.timeout_at(min(deadline, now + next(self._delays))):
-                await changed.wait()
+                await self._changed.wait()
 
     def _no_leader(self) -> Unavailable:
         """The error that explains why there is no leader."""
@@ -115,21 +113,21 @@ class Search:
 
 
 def lost_or_refused(error: grpc.aio.AioRpcError, leader: Member) -> Exception:
-    """Converts the error of a forwarded call: to `Lost` if another leader may answer, else to the leader's own error."""
+    """Converts the error of a forwarded call: to `LeaderLost` if another leader may respond, else to the leader's own error."""
     refusal = from_rpc(error, f"leader {leader.node_id}")
     said_by_leader = any(key == KIND_METADATA_KEY for key, _ in error.trailing_metadata() or ())
     if isinstance(refusal, NotLeader):
-        return Lost(refusal, written=False)
+        return LeaderLost(refusal, written=False)
     if isinstance(refusal, ManagerDemoted):  # the leader refused this host, not the caller
         return NotManager(_NO_MANAGER)
     if said_by_leader:
-        return Lost(refusal, written=True) if isinstance(refusal, OutcomeUnknown) else refusal
+        return LeaderLost(refusal, written=True) if isinstance(refusal, OutcomeUnknown) else refusal
     if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED):
-        return Lost(refusal, written=True)
+        return LeaderLost(refusal, written=True)
     return refusal
 
 
-def in_the_end(error: SwarmError, *, written: bool) -> SwarmError:
+def final_error(error: SwarmError, *, written: bool) -> SwarmError:
     """The error if no leader was found. If `written` is set, an earlier attempt may have taken effect."""
     if not written or not isinstance(error, Unavailable):
         return error

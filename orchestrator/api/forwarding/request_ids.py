@@ -1,8 +1,8 @@
-"""Computes the ids under which the store remembers writes. A repeated write changes nothing and returns the first answer.
+"""Computes the ids under which the store remembers writes. A repeated write changes nothing and returns the first response.
 
 Clients choose their request ids freely. If the store used these ids directly, a caller could guess the id of another caller
-and get its answer, for example another node's certificate. So the stored id is a hash of the method, the caller and the whole
-request. Only the same caller with the same request gets the answer again.
+and get its response, for example another node's certificate. So the stored id is a hash of the method, the caller and the whole
+request. Only the same caller with the same request gets the response again.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Calls the agents of many nodes.
 
 Most calls open a connection, which costs this manager 3 ms. If thousands began at once, they would all miss their deadlines,
-and the manager would answer nobody else meanwhile. So they take turns.
+and the manager would serve no other calls meanwhile. So each command has a concurrency limit.
 """
 
 from __future__ import annotations
@@ -19,46 +19,46 @@ from swarm.v1 import types_pb2
 from orchestrator.store.tables import node_name
 
 T = TypeVar("T")
-AnswerT = TypeVar("AnswerT")
+ResponseT = TypeVar("ResponseT")
 AgentChannel = Callable[[types_pb2.Node], grpc.aio.Channel]
 
-AT_ONCE = 50  # calls of one command that are in their turn
-TURN = 0.5  # seconds, at most; a slower call goes on, but holds up no other
+MAX_CONCURRENT = 50  # calls of one command
+SLOT_TIMEOUT = 0.5  # seconds; a slower call continues, but frees its slot
 
 
-class Callers:
-    """The calls of one command."""
+class ConcurrencyLimit:
+    """Limits the concurrent calls of one command."""
 
     def __init__(self) -> None:
-        self._free = asyncio.Semaphore(AT_ONCE)
+        self._free = asyncio.Semaphore(MAX_CONCURRENT)
 
     @contextlib.asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
+    async def slot(self) -> AsyncIterator[None]:
         await self._free.acquire()
-        with contextlib.ExitStack() as turn:
-            turn.callback(self._free.release)
-            turn.callback(asyncio.get_running_loop().call_later(TURN, turn.close).cancel)
+        with contextlib.ExitStack() as held:
+            held.callback(self._free.release)
+            held.callback(asyncio.get_running_loop().call_later(SLOT_TIMEOUT, held.close).cancel)
             yield
 
 
-async def in_turns(items: Iterable[T], call: Callable[[T], Awaitable[AnswerT]]) -> list[AnswerT]:
-    """Begins the calls in the order of `items`, and returns their answers in this order."""
-    callers = Callers()
+async def map_limited(items: Iterable[T], call: Callable[[T], Awaitable[ResponseT]]) -> list[ResponseT]:
+    """Starts the calls in the order of `items` under a concurrency limit, and returns their results in this order."""
+    limit = ConcurrencyLimit()
 
-    async def in_turn(item: T) -> AnswerT:
-        async with callers.turn():
+    async def limited(item: T) -> ResponseT:
+        async with limit.slot():
             return await call(item)
 
-    return await asyncio.gather(*map(in_turn, items))
+    return await asyncio.gather(*map(limited, items))
 
 
-async def ask_agents(
-    nodes: Iterable[types_pb2.Node], ask: Callable[[types_pb2.Node], Awaitable[AnswerT]]
-) -> tuple[list[tuple[types_pb2.Node, AnswerT | SwarmError]], list[str]]:
-    """Calls `ask` for all `nodes`. Returns their answers or errors, and a sentence for each unreachable node, sorted
+async def call_agents(
+    nodes: Iterable[types_pb2.Node], ask: Callable[[types_pb2.Node], Awaitable[ResponseT]]
+) -> tuple[list[tuple[types_pb2.Node, ResponseT | SwarmError]], list[str]]:
+    """Calls `ask` for all `nodes`. Returns their responses or errors, and a sentence for each unreachable node, sorted
     by name."""
 
-    async def ask_one(node: types_pb2.Node) -> AnswerT | SwarmError:
+    async def ask_one(node: types_pb2.Node) -> ResponseT | SwarmError:
         if node.status.state == types_pb2.NODE_STATE_DOWN:
             return Unavailable("it is down")
         try:
@@ -68,23 +68,23 @@ async def ask_agents(
             return from_rpc(error, "its agent")
 
     asked = list(nodes)
-    answers = zip(asked, await in_turns(asked, ask_one), strict=True)
-    found: list[tuple[types_pb2.Node, AnswerT | SwarmError]] = []
+    responses = zip(asked, await map_limited(asked, ask_one), strict=True)
+    found: list[tuple[types_pb2.Node, ResponseT | SwarmError]] = []
     missing = []
-    for node, answer in sorted(answers, key=lambda pair: node_name(pair[0])):
-        if isinstance(answer, Unavailable):
-            missing.append(f'node "{node_name(node)}" does not answer: {answer}')
+    for node, response in sorted(responses, key=lambda pair: node_name(pair[0])):
+        if isinstance(response, Unavailable):
+            missing.append(f'node "{node_name(node)}" does not answer: {response}')
         else:
-            found.append((node, answer))
+            found.append((node, response))
     return found, missing
 
 
-async def ask_agent(node: types_pb2.Node, ask: Callable[[types_pb2.Node], Awaitable[AnswerT]]) -> AnswerT:
+async def call_agent(node: types_pb2.Node, ask: Callable[[types_pb2.Node], Awaitable[ResponseT]]) -> ResponseT:
     """Calls `ask` for one node. Raises a SwarmError that names the node."""
-    answers, missing = await ask_agents([node], ask)
+    responses, missing = await call_agents([node], ask)
     if missing:
         raise FailedPrecondition(missing[0])
-    ((_, answer),) = answers
-    if isinstance(answer, SwarmError):
-        raise type(answer)(f'node "{node_name(node)}": {answer}')
-    return answer
+    ((_, response),) = responses
+    if isinstance(response, SwarmError):
+        raise type(response)(f'node "{node_name(node)}": {response}')
+    return response

@@ -68,7 +68,7 @@ def remove_node(
 
 
 def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
-    """What is lost with a node: a warning for each service or volume that goes on with other contents, or waits."""
+    """What is lost with a node: a warning for each service or volume that continues with other contents, or waits."""
     waits = "only older contents are left; `swarmctl status` names the ways out"
     for service, name in sorted(data_on(snapshot, node.id).items()):
         left = (each for each in candidates(snapshot, name) if not each.is_empty and not each.is_standalone)

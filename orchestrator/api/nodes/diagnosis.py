@@ -1,4 +1,4 @@
-"""Judges what nodes report about their clocks and about the packets that they exchange. Pure."""
+"""Evaluates what nodes report about their clocks and about the packets that they exchange. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ GROUP = 50  # nodes that exchange packets with each other, at most
 
 
 def partners(node_ids: Sequence[str], chosen: Container[str]) -> dict[str, list[str]]:
-    """Who exchanges packets with whom: each chosen node with the others of its group. Leaves out nodes without a partner.
+    """The nodes that exchange packets: each chosen node with the others of its group. Leaves out nodes without a partner.
 
     A group is a run of `node_ids`, because its members must begin at about the same time."""
     found, size = {}, len(node_ids)
@@ -44,7 +44,7 @@ def clock_findings(diagnosis: system.NodeDiagnosis, asked: float, answered: floa
 def tunnel_findings(
     received: Iterable[system.ReceivedProbes], names: Mapping[str, str], answered: Mapping[str, bool], port: int = 0
 ) -> Iterator[Finding]:
-    """Judges the probes that one node received. `answered`: whether each other node took part in the exchange."""
+    """Evaluates the probes that one node received. `answered`: whether each other node took part in the exchange."""
     silent, cut = [], {}
     for probes in received:
         if not answered.get(probes.node_id):

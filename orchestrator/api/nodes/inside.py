@@ -23,7 +23,7 @@ from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
 
 from orchestrator.api.lookup import find_service, find_task, name_of_task
-from orchestrator.api.nodes.agents import AgentChannel, in_turns
+from orchestrator.api.nodes.agents import AgentChannel, map_limited
 from orchestrator.consensus import Consensus
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.events import task_attributes
@@ -34,7 +34,7 @@ from orchestrator.store.threads import in_thread
 log = logging.getLogger(__name__)
 
 LOOK_TIMEOUT = 3.0  # seconds for a node to report the resource usage of its tasks
-MAX_LOOKED = 20_000  # tasks; their figures fit into one message
+MAX_INSPECTED = 20_000  # tasks; their figures fit into one message
 READ_TIMEOUT = 5.0  # seconds to catch up with the leader
 MAX_COMMAND = 200  # characters of a command in its event
 _ACTIONS = {"exec": "exec_start", "forward": "port-forward"}  # the other actions have the names of their commands
@@ -57,7 +57,7 @@ class InsideService(InsideServicer):
         self._recording: set[asyncio.Task[None]] = set()
 
     def _note(self, event: types_pb2.Event) -> None:
-        """Records who accesses a task. Nobody waits for this, because access must also work without a leader."""
+        """Records who accesses a task. The call does not wait for this, because access must also work without a leader."""
         attributes, action = event.attributes, action_without_arguments(event.action)
         log.info("%s: %s in task %s on node %s", attributes["user"], action, event.id, attributes["node"])
         recording = asyncio.create_task(self._recorded(event))
@@ -83,22 +83,22 @@ class InsideService(InsideServicer):
             raise NotFound(f"the node of task {name_of_task(task)} was removed")
         opened = inside.Opened(task_id=task.id, task_name=name_of_task(task), node_name=node_name(node))
         if not opening.resume:
-            self._note(use_of(current_peer().name, opening, task, self._store.snapshot()))
+            self._note(access_event(current_peer().name, opening, task, self._store.snapshot()))
         opening.reference = task.id
         connect, agent = NodeInsideStub(self._agent_channel(node)).Connect, f'the agent of node "{opened.node_name}"'
-        async for answer in relayed(connect, first, requests, agent, handshake=True):
-            if answer.HasField("opened"):
-                answer.opened.CopyFrom(opened)
-            yield answer
+        async for response in relayed(connect, first, requests, agent, handshake=True):
+            if response.HasField("opened"):
+                response.opened.CopyFrom(opened)
+            yield response
 
     async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
         """Asks the nodes of the tasks. Adds a notice for each node that does not answer."""
-        tasks = await self._looked_at(request.references)
-        if len(tasks) > MAX_LOOKED and request.hosts:
+        tasks = await self._running_tasks(request.references)
+        if len(tasks) > MAX_INSPECTED and request.hosts:
             tasks = ()
-        elif len(tasks) > MAX_LOOKED:
+        elif len(tasks) > MAX_INSPECTED:
             raise InvalidArgument(
-                f"{len(tasks)} tasks are too many to look at; name services with at most {MAX_LOOKED}"
+                f"{len(tasks)} tasks are too many to look at; name services with at most {MAX_INSPECTED}"
             )
         by_node: dict[str, list[types_pb2.Task]] = {}
         for task in tasks:
@@ -107,13 +107,13 @@ class InsideService(InsideServicer):
             for node in self._store.snapshot().nodes:
                 if node.status.state != types_pb2.NODE_STATE_DOWN:
                     by_node.setdefault(node.id, [])
-        answers = await in_turns(by_node, lambda node_id: self._look(node_id, by_node[node_id], request))
+        responses = await map_limited(by_node, lambda node_id: self._look(node_id, by_node[node_id], request))
         joined = inside.LookResponse()
-        for answer in answers:
-            joined.MergeFrom(answer)
+        for response in responses:
+            joined.MergeFrom(response)
         return joined
 
-    async def _looked_at(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
+    async def _running_tasks(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
         """The running tasks that the references mean, or all running tasks if there are no references."""
         if not references:
             return await in_thread(self._store.snapshot(), lambda snapshot: list(filter(_runs, snapshot.tasks)))
@@ -135,17 +135,17 @@ class InsideService(InsideServicer):
         names = {task.id: name_of_task(task) for task in tasks}
         try:
             request = inside.LookRequest(references=list(names), processes=wanted.processes, hosts=wanted.hosts)
-            answer: inside.LookResponse = await NodeInsideStub(self._agent_channel(node)).Look(
+            response: inside.LookResponse = await NodeInsideStub(self._agent_channel(node)).Look(
                 request, timeout=LOOK_TIMEOUT
             )
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
             return inside.LookResponse(notices=[f'node "{label}" does not answer: {from_rpc(error, "its agent")}'])
-        for task in answer.tasks:
+        for task in response.tasks:
             task.task_name, task.node_name = names[task.task_id], label
-        for host in answer.hosts:
+        for host in response.hosts:
             host.node_id = node_id
-        return answer
+        return response
 
     async def _task(self, reference: str, *, ended: bool = False) -> types_pb2.Task:
         """The task that a reference means. If `ended` is set, it may have ended."""
@@ -177,7 +177,7 @@ def running_task(snapshot: Snapshot, reference: str, *, ended: bool = False) -> 
         except NotFound:
             raise NotFound(
                 f'there is no service and no task "{reference}"; `swarmctl service ls` lists the services, and '
-                "`swarmctl ps --node NODE` the containers that people run by hand"
+                "`swarmctl ps --node NODE` the standalone containers"
             ) from None
         if ended or _runs(task):
             return task
@@ -200,7 +200,7 @@ def _runs(task: types_pb2.Task) -> bool:
     return task.status.state == types_pb2.TASK_STATE_RUNNING
 
 
-def use_of(who: str, opening: inside.Opening, task: types_pb2.Task, snapshot: Snapshot) -> types_pb2.Event:
+def access_event(who: str, opening: inside.Opening, task: types_pb2.Task, snapshot: Snapshot) -> types_pb2.Event:
     """The event that says who accessed which task, and how."""
     what = opening.WhichOneof("what") or ""
     attributes = task_attributes(task, snapshot) | {"user": who}

@@ -1,10 +1,10 @@
-"""Passes the calls of people on to one node.
+"""Proxies users' calls to one node.
 
-A node's agent has no network port for people. So the managers serve `Containers` and `BuildHost`, and pass each call on to the
+A node's agent has no network port for users. So the managers serve `Containers` and `BuildHost`, and proxy each call to the
 agent of the node that its metadata names. Without a name, `BuildHost` always chooses the same node while that is ready and has
 room. So its cache of layers speeds up later builds, and an image that was built is there when it is pushed.
 
-The messages are passed on as bytes. The server hides what the caller may not see, as in every answer (`swarm.rpc.servers`).
+The messages are passed on as bytes. The server hides what the caller may not see, as in every response (`swarm.rpc.servers`).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _IMAGES = "/swarm.v1.BuildHost/"
 
 
 def build_host(snapshot: Snapshot) -> types.Node:
-    """The node that works with images for people outside: a worker rather than a manager. Raises FailedPrecondition."""
+    """The node that builds and pushes images for remote users: a worker rather than a manager. Raises FailedPrecondition."""
     fitting = [
         node
         for node in snapshot.nodes
@@ -70,12 +70,12 @@ class NodeCalls(grpc.GenericRpcHandler):
         given = dict(handler_call_details.invocation_metadata or ())
         reference = bytes(given.get(NODE_METADATA_KEY, b"")).decode(errors="replace")
 
-        async def pass_on(requests: AsyncIterator[bytes], context: Any) -> AsyncIterator[bytes]:
+        async def proxy(requests: AsyncIterator[bytes], context: Any) -> AsyncIterator[bytes]:
             first = await first_request(requests)
             node = chosen_node(self._snapshot(), reference, service)
             log.info("%s: %s on node %s", current_peer().name, target, node_name(node))
             method: Any = self._agent_channel(node).stream_stream(target)
-            async for answer in relayed(method, first, requests, f'the agent of node "{node_name(node)}"'):
-                yield answer
+            async for response in relayed(method, first, requests, f'the agent of node "{node_name(node)}"'):
+                yield response
 
-        return grpc.stream_stream_rpc_method_handler(pass_on)
+        return grpc.stream_stream_rpc_method_handler(proxy)

@@ -1,4 +1,4 @@
-"""The gRPC service `System`: asks the agents of all nodes about their hosts and joins the answers.
+"""The gRPC service `System`: asks the agents of all nodes about their hosts and merges the responses.
 
 Every manager serves it from its own replica, even if there is no leader.
 """
@@ -19,7 +19,7 @@ from swarm.v1.overview_pb2 import Finding
 from swarm.v1.system_pb2_grpc import NodeSystemStub, SystemServicer
 
 from orchestrator.api.lookup import find_node
-from orchestrator.api.nodes.agents import AgentChannel, ask_agents, in_turns
+from orchestrator.api.nodes.agents import AgentChannel, call_agents, map_limited
 from orchestrator.api.nodes.diagnosis import clock_findings, partners, tunnel_findings
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.tables import node_name
@@ -27,11 +27,11 @@ from orchestrator.store.tables import node_name
 if TYPE_CHECKING:
     from swarm.v1.system_pb2_grpc import NodeSystemAsyncStub
 
-DISK_TIMEOUT = 300.0  # seconds; the node has to look at every file
+DISK_TIMEOUT = 300.0  # seconds; the node has to read the size of every file
 DIAGNOSIS_TIMEOUT = 60.0
 PROBES_TIMEOUT = 15.0
 
-AnswerT = TypeVar("AnswerT")
+ResponseT = TypeVar("ResponseT")
 
 
 class SystemService(SystemServicer):
@@ -44,51 +44,53 @@ class SystemService(SystemServicer):
         self._agent_channel = agent_channel
 
     async def GetDiskUsage(self, request: system.DiskUsageRequest, context: Any) -> system.DiskUsageResponse:
-        answers, missing = await self._ask(
+        responses, missing = await self._call(
             request.nodes, lambda agent: agent.GetDiskUsage(request, timeout=DISK_TIMEOUT)
         )
         joined = system.DiskUsageResponse(missing=missing)
-        for node, answer in answers:
-            for usage in answer.usage:
+        for node, response in responses:
+            for usage in response.usage:
                 usage.node_name = node_name(node)
-            joined.usage.extend(answer.usage)
+            joined.usage.extend(response.usage)
         return joined
 
     async def Prune(self, request: system.PruneRequest, context: Any) -> system.PruneResponse:
-        answers, missing = await self._ask(request.nodes, lambda agent: agent.Prune(request, timeout=DISK_TIMEOUT))
+        responses, missing = await self._call(request.nodes, lambda agent: agent.Prune(request, timeout=DISK_TIMEOUT))
         joined = system.PruneResponse(missing=missing)
-        for node, answer in answers:
-            for pruned in answer.pruned:
+        for node, response in responses:
+            for pruned in response.pruned:
                 pruned.node_name = node_name(node)
-            joined.pruned.extend(answer.pruned)
+            joined.pruned.extend(response.pruned)
         return joined
 
     async def Diagnose(self, request: system.DiagnoseRequest, context: Any) -> system.DiagnoseResponse:
-        """Has the nodes look at themselves, and exchange packets with other nodes meanwhile."""
+        """Makes the nodes run their checks, and exchange packets with other nodes meanwhile."""
         snapshot = self._store.snapshot()
         chosen = {find_node(snapshot, reference).id for reference in request.nodes} or set(snapshot.nodes.ids())
         response = system.DiagnoseResponse(nodes=sorted(node_name(snapshot.nodes[id_]) for id_ in chosen))
-        looks = in_turns(sorted(chosen), lambda id_: self._look(snapshot.nodes[id_], fix=request.fix))
-        of_tunnels, of_nodes = await asyncio.gather(self._exchange(snapshot, chosen), looks)
+        diagnoses = map_limited(sorted(chosen), lambda id_: self._diagnose(snapshot.nodes[id_], fix=request.fix))
+        of_tunnels, of_nodes = await asyncio.gather(self._exchange(snapshot, chosen), diagnoses)
         for findings in (of_tunnels, *of_nodes):
             response.findings.extend(findings)
         response.findings.sort(key=lambda finding: (finding.name, finding.type, finding.problem))
         return response
 
-    async def _look(self, node: types_pb2.Node, *, fix: bool) -> list[Finding]:
+    async def _diagnose(self, node: types_pb2.Node, *, fix: bool) -> list[Finding]:
         asked = self._clock.wall()
         request = system.DiagnoseRequest(fix=fix)
-        answers, missing = await self._ask([node.id], lambda agent: agent.Diagnose(request, timeout=DIAGNOSIS_TIMEOUT))
+        responses, missing = await self._call(
+            [node.id], lambda agent: agent.Diagnose(request, timeout=DIAGNOSIS_TIMEOUT)
+        )
         advice = f"start swarmd there, or open TCP port {node.description.agent_port or AGENT_PORT} for the managers"
         findings = [Finding(type="swarmd", problem=each, advice=advice) for each in missing]
-        for _, diagnosis in answers:
+        for _, diagnosis in responses:
             findings += [*diagnosis.findings, *clock_findings(diagnosis, asked, self._clock.wall())]
         for finding in findings:
             finding.name = node_name(node)
         return findings
 
     async def _exchange(self, snapshot: Snapshot, chosen: Collection[str]) -> list[Finding]:
-        """Has each chosen node exchange probes with its `partners`."""
+        """Makes each chosen node exchange probes with its `partners`."""
         ready = [node for node in snapshot.nodes if node.status.state == types_pb2.NODE_STATE_READY]
         addresses = {node.id: node.description.address for node in ready}
         names = {node.id: node_name(node) for node in ready}
@@ -101,32 +103,32 @@ class SystemService(SystemServicer):
             request = system.ProbesRequest(exchange_id=exchange_id, node_id=node.id, peers=others, port=port)
             return NodeSystemStub(self._agent_channel(node)).ExchangeProbes(request, timeout=PROBES_TIMEOUT)
 
-        answers, _ = await ask_agents((snapshot.nodes[id_] for id_ in peers), exchange)
-        answered = {node.id: not isinstance(answer, SwarmError) for node, answer in answers}
+        responses, _ = await call_agents((snapshot.nodes[id_] for id_ in peers), exchange)
+        answered = {node.id: not isinstance(response, SwarmError) for node, response in responses}
         findings = []
-        for node, answer in answers:
+        for node, response in responses:
             for finding in (
-                () if isinstance(answer, SwarmError) else tunnel_findings(answer.received, names, answered, port)
+                () if isinstance(response, SwarmError) else tunnel_findings(response.received, names, answered, port)
             ):
                 finding.name = names[node.id]
                 findings.append(finding)
         return findings
 
-    async def _ask(
-        self, references: Iterable[str], ask: Callable[[NodeSystemAsyncStub], Awaitable[AnswerT]]
-    ) -> tuple[list[tuple[types_pb2.Node, AnswerT]], list[str]]:
-        """Calls the agents of these nodes, or of all nodes. Returns the answers, and a sentence for each failure.
+    async def _call(
+        self, references: Iterable[str], ask: Callable[[NodeSystemAsyncStub], Awaitable[ResponseT]]
+    ) -> tuple[list[tuple[types_pb2.Node, ResponseT]], list[str]]:
+        """Calls the agents of these nodes, or of all nodes. Returns the responses, and a sentence for each failure.
 
         Raises NotFound, InvalidArgument."""
         snapshot = self._store.snapshot()
         nodes = {node.id: node for node in (find_node(snapshot, reference) for reference in references)}
-        answers, missing = await ask_agents(
+        responses, missing = await call_agents(
             nodes.values() or snapshot.nodes, lambda node: ask(NodeSystemStub(self._agent_channel(node)))
         )
         found = []
-        for node, answer in answers:
-            if isinstance(answer, SwarmError):
-                missing.append(f'node "{node_name(node)}": {answer}')
+        for node, response in responses:
+            if isinstance(response, SwarmError):
+                missing.append(f'node "{node_name(node)}": {response}')
             else:
-                found.append((node, answer))
+                found.append((node, response))
         return found, missing

@@ -14,7 +14,7 @@ from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.node_pb2 import ResolveImageResponse
 
 from orchestrator.api import lists, views
-from orchestrator.api.calls import Calls, Context, there
+from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.credentials import check_service_login, own_auth, with_service_login
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find_service
@@ -22,6 +22,7 @@ from orchestrator.api.progress import shown_progress, summarize
 from orchestrator.api.services import changes as services
 from orchestrator.api.services import port_conflicts
 from orchestrator.api.services.images import check_images, fits_no_node, pin_image
+from orchestrator.api.services.logs import LogStream
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.api.services.stacks import check_stack
 from orchestrator.api.volumes import moves as moving
@@ -34,7 +35,7 @@ from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
 from orchestrator.validation import check_service_spec
 
-WATCH_PAUSE = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
+WATCH_DELAY_PER_TASK = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
 
 
 def _writer_warnings(snapshot: Snapshot, request: control_pb2.UpdateServiceRequest) -> list[str]:
@@ -46,7 +47,7 @@ def _writer_warnings(snapshot: Snapshot, request: control_pb2.UpdateServiceReque
 
 
 class ServiceCalls(Calls):
-    """See the module's description."""
+    """A part of `ControlService`."""
 
     async def CheckImages(
         self, request: control_pb2.CheckImagesRequest, context: Context
@@ -58,14 +59,14 @@ class ServiceCalls(Calls):
         self, request: control_pb2.CheckStackRequest, context: Context
     ) -> control_pb2.CheckStackResponse:
         snapshot = await self._read()
-        answer = check_stack(snapshot, request, ids=self._ids)
+        response = check_stack(snapshot, request, ids=self._ids)
         used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
         ports = [port for spec in request.services for port in spec.ports if port_key(port) not in used]
         try:
             await check_ports_free(snapshot, ports, self._agent_channel)
         except InUse as error:
-            answer.problems.append(str(error))
-        return answer
+            response.problems.append(str(error))
+        return response
 
     async def CreateService(
         self, request: control_pb2.CreateServiceRequest, context: Context
@@ -84,7 +85,7 @@ class ServiceCalls(Calls):
             return with_service_login(snapshot, changes, "", request.login) if request.login.name else changes
 
         written = await self._write(types_pb2.Service, request.request_id, decide)
-        return control_pb2.CreateServiceResponse(service=there(written), warnings=warnings)
+        return control_pb2.CreateServiceResponse(service=require_written(written), warnings=warnings)
 
     async def ListServices(
         self, request: control_pb2.ListRequest, context: Context
@@ -113,9 +114,9 @@ class ServiceCalls(Calls):
         warnings += _writer_warnings(self._store.snapshot(), request)
         if request.dry_run:
             preview = partial(services.preview_change, request=request, now=now, ids=self._ids)
-            answer = await in_thread(await self._read(), preview)
-            answer.warnings.extend(warnings)
-            return answer
+            response = await in_thread(await self._read(), preview)
+            response.warnings.extend(warnings)
+            return response
 
         def decide(snapshot: Snapshot) -> list[Change]:
             changes = services.change_service(snapshot, request, now, ids=self._ids)
@@ -141,40 +142,40 @@ class ServiceCalls(Calls):
     async def RebalanceServices(
         self, request: control_pb2.RebalanceServicesRequest, context: Context
     ) -> control_pb2.RebalanceServicesResponse:
-        now, answer = self._clock.wall(), control_pb2.RebalanceServicesResponse()
+        now, response = self._clock.wall(), control_pb2.RebalanceServicesResponse()
 
         def decide(snapshot: Snapshot) -> list[Change]:
             plan = services.plan_of(snapshot, request.references, now)
             begun = [*plan.begin, *plan.later] if request.dry_run else plan.begin
             moves = fitting(services.shown_moves(snapshot, begun), services.MAX_PREVIEWED)
-            answer.Clear()
-            answer.moves.extend(moves)
-            answer.unfinished = bool(plan.begin or plan.later or plan.under_way)
+            response.Clear()
+            response.moves.extend(moves)
+            response.unfinished = bool(plan.begin or plan.later or plan.under_way)
             return [*begin_moves(snapshot, plan.begin[: len(moves)], now, self._ids)]
 
         if request.dry_run:
             decide(await self._read())
         else:
             await self._write(types_pb2.Task, request.request_id, decide)
-        return answer
+        return response
 
     async def MoveService(
         self, request: control_pb2.MoveServiceRequest, context: Context
     ) -> control_pb2.MoveServiceResponse:
-        answer = control_pb2.MoveServiceResponse()
+        response = control_pb2.MoveServiceResponse()
 
         def decide(snapshot: Snapshot) -> list[Change]:
             changes, planned = moving.move(snapshot, request, self._clock.wall(), ids=self._ids)
-            answer.CopyFrom(planned)
+            response.CopyFrom(planned)
             return changes
 
         if request.dry_run:
             decide(await self._read())
         else:
             await self._write(types_pb2.Volume, request.request_id, decide)
-            if not answer.HasField("service"):  # the request was repeated
+            if not response.HasField("service"):  # the request was repeated
                 decide(self._store.snapshot())
-        return answer
+        return response
 
     async def ListRevisions(
         self, request: control_pb2.GetRequest, context: Context
@@ -218,7 +219,7 @@ class ServiceCalls(Calls):
             service: types_pb2.Service | None = find_service(snapshot, request.reference)
             shown: control_pb2.ServiceProgress | None = None
             while service is not None:
-                # Clients of the first release do not send `before`. They judge by themselves how earlier updates ended.
+                # Clients of the first release do not send `before`. They determine by themselves how earlier updates ended.
                 before = request.before if request.HasField("before") else service.update_status
                 progress = await in_thread(
                     snapshot, partial(measure, service=service, before=before, now=self._clock.wall())
@@ -227,11 +228,11 @@ class ServiceCalls(Calls):
                 if current != shown:
                     yield current
                     shown = current
-                await asyncio.sleep(current.summary.desired * WATCH_PAUSE)
+                await asyncio.sleep(current.summary.desired * WATCH_DELAY_PER_TASK)
                 try:
                     under_way = progress.outcome == control_pb2.OUTCOME_UNSPECIFIED
                     async with asyncio.timeout(progress.stable_in or (SLOW if under_way else None)):
-                        snapshot = await views.next_about(watch, service.id)
+                        snapshot = await views.next_change_of(watch, service.id)
                 except TimeoutError:  # the monitor period is over, or a task has taken long for a step
                     snapshot = self._store.snapshot()
                 service = snapshot.services.get(service.id)
@@ -239,8 +240,6 @@ class ServiceCalls(Calls):
     async def ServiceLogs(
         self, request: control_pb2.ServiceLogsRequest, context: Context
     ) -> AsyncIterator[control_pb2.LogRecord]:
-        from orchestrator.api.services.logs import LogStream
-
         async for record in LogStream(self._store, self._agent_channel, request, rng=self._rng).records():
             yield record
 

@@ -27,7 +27,7 @@ from orchestrator.store.states import is_paused
 from orchestrator.store.tables import node_name
 from orchestrator.validation import check_service_spec
 
-MAX_PREVIEWED = 1000  # replaced or removed tasks in the answer to a dry run
+MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
 
 
 def create_service(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, ids: IdSource) -> list[Change]:
@@ -68,8 +68,10 @@ def update_service(
     if current is not None and current.spec.task == stored.task:
         if stored.ports != service.spec.ports and is_paused(service):
             changed.ClearField("update_status")  # a paused update would keep the new ports from the tasks
-        if _went_back(service) and replicas_of(stored) == replicas_of(service.spec):
-            changed.ClearField("update_status")  # somebody asked for what runs, so that is no problem any more
+        if _was_rolled_back(service) and replicas_of(stored) == replicas_of(service.spec):
+            changed.ClearField(
+                "update_status"
+            )  # the user requested the spec that runs, so the rollback is no problem any more
         return [Update(changed)] if changed != service else []
     number = 1 + max((revision.number for revision in snapshot.revisions.of_service(service.id)), default=0)
     revision = types_pb2.ServiceRevision(id=ids(), service_id=service.id, number=number, spec=stored)
@@ -99,7 +101,7 @@ def _check_kernel_names(spec: types_pb2.ServiceSpec, *, known: types_pb2.Service
             )
 
 
-def _went_back(service: types_pb2.Service) -> bool:
+def _was_rolled_back(service: types_pb2.Service) -> bool:
     return service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_COMPLETED
 
 
@@ -299,16 +301,16 @@ def check_dependencies(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, known
             raise NotFound(
                 f'service "{spec.name}" depends on service "{each.service}", which does not exist; create it first'
             )
-    ways = [[spec.name, each.service] for each in spec.depends_on]
+    chains = [[spec.name, each.service] for each in spec.depends_on]
     seen: set[str] = set()
-    while ways:
-        way = ways.pop()
-        if way[-1] == spec.name:
-            raise InvalidArgument(f"depends_on: services would wait for each other: {' → '.join(way)}")
-        other = snapshot.services.by_name(way[-1])
-        if other is not None and way[-1] not in seen:
-            seen.add(way[-1])
-            ways += [[*way, each.service] for each in other.spec.depends_on]
+    while chains:
+        chain = chains.pop()
+        if chain[-1] == spec.name:
+            raise InvalidArgument(f"depends_on: services would wait for each other: {' → '.join(chain)}")
+        other = snapshot.services.by_name(chain[-1])
+        if other is not None and chain[-1] not in seen:
+            seen.add(chain[-1])
+            chains += [[*chain, each.service] for each in other.spec.depends_on]
 
 
 def check_published_ports(snapshot: Snapshot, spec: types_pb2.ServiceSpec, *, service_id: str) -> None:

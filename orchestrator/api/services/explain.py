@@ -20,14 +20,14 @@ MAX_WAITING = 20  # tasks that are listed
 def explain_service(snapshot: Snapshot, reference: str, now: float) -> ExplainServiceResponse:
     """Raises NotFound, InvalidArgument (ambiguous)."""
     service = find_service(snapshot, reference)
-    answer = ExplainServiceResponse(summary=summarize(TaskCounts(snapshot), service))
+    response = ExplainServiceResponse(summary=summarize(TaskCounts(snapshot), service))
     revision = snapshot.revisions.get(service.revision_id)
     if revision is None:
-        return answer
-    answer.spread.extend(revision.spec.task.placement.spread)
+        return response
+    response.spread.extend(revision.spec.task.placement.spread)
     is_global = mode_name(service.spec).startswith("global")
     for found in verdicts(snapshot, service, revision, now):
-        answer.nodes.append(
+        response.nodes.append(
             NodeVerdict(
                 node_name=node_name(found.node),
                 tasks=found.tasks,
@@ -36,12 +36,12 @@ def explain_service(snapshot: Snapshot, reference: str, now: float) -> ExplainSe
                 next=found.next and not is_global,
             )
         )
-    answer.nodes.sort(key=lambda node: node.node_name)
+    response.nodes.sort(key=lambda node: node.node_name)
     waiting = (
         task
         for task in snapshot.tasks.of_service(service.id)
         if is_live(task) and task.status.state in (types.TASK_STATE_NEW, types.TASK_STATE_PENDING)
     )
     for task in sorted(waiting, key=lambda task: (task.slot, task.node_id))[:MAX_WAITING]:
-        answer.waiting.append(WaitingTask(task_name=name_of_task(task), reason=task.status.message))
-    return answer
+        response.waiting.append(WaitingTask(task_name=name_of_task(task), reason=task.status.message))
+    return response

@@ -39,10 +39,10 @@ async def check_images(images: Iterable[str], resolve: Resolver, *, default_regi
             found=[CheckImagesResponse.Image(reference=image, digest=found.digest, platforms=found.platforms)]
         )
 
-    answer = CheckImagesResponse()
+    response = CheckImagesResponse()
     for each in await asyncio.gather(*map(look_up, images)):
-        answer.MergeFrom(each)
-    return answer
+        response.MergeFrom(each)
+    return response
 
 
 async def pin_image(
@@ -88,7 +88,7 @@ def fits_no_node(task: TaskSpec, nodes: Collection[Node]) -> list[str]:
 
 
 async def _platforms_of(image: str, digest: str, resolve: Resolver, default_registry: str) -> ResolveImageResponse:
-    """Asks for an image of which the digest is known. No answer is no problem: all nodes will run the same version."""
+    """Asks for an image of which the digest is known. A failure is harmless: all nodes will run the same version."""
     with contextlib.suppress(SwarmError):
         reference = image if "@" in image else f"{image}@{digest}"
         return ResolveImageResponse(
@@ -100,9 +100,9 @@ async def _platforms_of(image: str, digest: str, resolve: Resolver, default_regi
 async def _pinned(
     before: TaskSpec, image: str, resolve: Resolver, default_registry: str
 ) -> tuple[ResolveImageResponse, list[str]]:
-    """Asks for the digest and the platforms of an image. Returns also warnings. Raises NotFound.
+    """Asks for the digest and the platforms of an image. Also returns warnings. Raises NotFound.
 
-    If nobody answers, the service keeps what it has. `before` is its spec, or empty if it had another image.
+    If the registry does not respond, the service keeps what it has. `before` is its spec, or empty if it had another image.
     """
     known = ResolveImageResponse(digest=before.container.image_digest, platforms=before.placement.platforms)
     try:

@@ -27,7 +27,7 @@ from swarm.v1.node_pb2_grpc import NodeAgentStub
 from orchestrator.api.listing import matching
 from orchestrator.api.lists import SERVICE_FILTERS
 from orchestrator.api.lookup import find_service, find_task, name_of_task
-from orchestrator.api.nodes.agents import AgentChannel, Callers
+from orchestrator.api.nodes.agents import AgentChannel, ConcurrencyLimit
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.states import is_live, is_wanted
 from orchestrator.store.tables import node_name
@@ -35,8 +35,8 @@ from orchestrator.store.threads import in_thread
 
 QUEUE_BATCHES = 4
 AGENT_TIMEOUT = 5.0  # seconds that an agent may be silent before its logs count as missing
-ANSWER_TIMEOUT = 10.0  # seconds to wait for the next record, unless the caller follows the logs
-PAUSE = 0.0001  # seconds between two looks for new tasks, for each task of the services
+RECORD_TIMEOUT = 10.0  # seconds to wait for the next record, unless the caller follows the logs
+SCAN_DELAY_PER_TASK = 0.0001  # seconds between two scans for new tasks, for each task of the services
 _BACKOFF = Backoff(first=0.1, maximum=10.0)
 
 Batches = asyncio.Queue[list[Line] | None]  # None marks the end
@@ -62,7 +62,7 @@ class LogStream:
         self._request = request
         self._rng = rng
         self._service_id = self._task_id = ""  # at most one is set; neither with filters
-        self._callers = Callers()
+        self._limit = ConcurrencyLimit()
         self._begun: set[str] = set()  # ids of the tasks for which reading has begun
 
     async def records(self) -> AsyncIterator[control_pb2.LogRecord]:
@@ -87,7 +87,7 @@ class LogStream:
             except NotFound:
                 raise NotFound(
                     f'there is no service and no task "{reference}"; `swarmctl service ls` lists the services, and '
-                    "`swarmctl ps --node NODE` the containers that people run by hand"
+                    "`swarmctl ps --node NODE` the standalone containers"
                 ) from None
 
     def _services(self, snapshot: Snapshot) -> list[str]:
@@ -106,7 +106,7 @@ class LogStream:
                 yield batch
 
     def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:
-        """For the tasks that nobody reads yet."""
+        """Readers for the tasks that have none yet."""
         found = []
         for node_id, tasks in _batches(task for task in self._tasks(snapshot) if task.id not in self._begun):
             self._begun.update(task.id for task in tasks)
@@ -117,7 +117,7 @@ class LogStream:
                     self._request,
                     node_id,
                     tasks,
-                    callers=self._callers,
+                    limit=self._limit,
                     rng=self._rng,
                 )
             )
@@ -163,9 +163,11 @@ class LogStream:
                 while True:
                     for reader in await in_thread(snapshot, self._new_readers):
                         group.create_task(reader.read(queue, follow=True))
-                    if not self._is_there(snapshot):
+                    if not self._may_have_more(snapshot):
                         return
-                    await asyncio.sleep(PAUSE * sum(map(snapshot.tasks.count_of_service, self._services(snapshot))))
+                    await asyncio.sleep(
+                        SCAN_DELAY_PER_TASK * sum(map(snapshot.tasks.count_of_service, self._services(snapshot)))
+                    )
                     snapshot = (await watch.next()).snapshot
 
     def _tasks(self, snapshot: Snapshot) -> list[types_pb2.Task]:
@@ -179,7 +181,7 @@ class LogStream:
             found += [task for task in tasks if has_log(task)] if self._request.ended else _current(tasks)
         return found
 
-    def _is_there(self, snapshot: Snapshot) -> bool:
+    def _may_have_more(self, snapshot: Snapshot) -> bool:
         """Whether more records can come: a service still exists, or the requested task has not ended."""
         task = snapshot.tasks.get(self._task_id)
         if self._task_id:
@@ -198,11 +200,11 @@ class NodeLogs:
         node_id: str,
         tasks: Sequence[types_pb2.Task],
         *,
-        callers: Callers,
+        limit: ConcurrencyLimit,
         rng: random.Random,
     ) -> None:
-        self._callers = callers
-        self._silent_since = math.inf  # the wait for the first turn does not count
+        self._limit = limit
+        self._silent_since = math.inf  # the first wait for the concurrency limit does not count
         self._store, self._agent_channel, self._node_id, self._rng = store, agent_channel, node_id, rng
         self._names = {task.id: name_of_task(task) for task in tasks}
         self._request = node_pb2.TaskLogsRequest(task_ids=list(self._names), tail=wanted.tail, in_runs=True)
@@ -214,10 +216,10 @@ class NodeLogs:
     async def read(self, queue: Batches, *, follow: bool) -> None:
         """Puts the lines into the queue. Continues after a lost connection where it stopped.
 
-        An agent may be silent for a moment, for example while its role changes. A notice tells of a longer silence."""
+        An agent may be silent for a moment, for example while its role changes. A longer silence causes a notice."""
         self._request.follow = follow
         loop = asyncio.get_running_loop()
-        delays, self._silent_since, told = _BACKOFF.delays(self._rng), math.inf, False
+        delays, self._silent_since, notified = _BACKOFF.delays(self._rng), math.inf, False
         while True:
             snapshot = self._store.snapshot()
             node = snapshot.nodes.get(self._node_id)
@@ -234,14 +236,14 @@ class NodeLogs:
             if error is None or isinstance(error, NotFound):  # the end, or there is no log
                 return
             if self._request.since.ToNanoseconds() != before:
-                delays, self._silent_since, told = _BACKOFF.delays(self._rng), loop.time(), False
+                delays, self._silent_since, notified = _BACKOFF.delays(self._rng), loop.time(), False
             is_down = node.status.state == types_pb2.NODE_STATE_DOWN
             if is_down or loop.time() - self._silent_since >= AGENT_TIMEOUT:
                 label = node_name(node)
-                if not told:
+                if not notified:
                     sentence = f'node "{label}" is not reachable, its logs are missing here: {error}'
                     await self._notice(queue, label, sentence, missing=True)
-                    told = True
+                    notified = True
                 if not follow:
                     return
             if follow and all(task_id not in snapshot.tasks for task_id in self._names):
@@ -257,12 +259,12 @@ class NodeLogs:
         Moves the start of the request behind the last line, so that the next call continues there."""
         request, label, call = self._request, node_name(node), None
         try:
-            async with self._callers.turn(), asyncio.timeout(ANSWER_TIMEOUT):
+            async with self._limit.slot(), asyncio.timeout(RECORD_TIMEOUT):
                 self._silent_since = min(self._silent_since, asyncio.get_running_loop().time())
                 call = NodeAgentStub(self._agent_channel(node)).TaskLogs(request)
                 await call.wait_for_connection()
             while True:
-                async with asyncio.timeout(None if request.follow else ANSWER_TIMEOUT):
+                async with asyncio.timeout(None if request.follow else RECORD_TIMEOUT):
                     record = await call.read()
                 if not isinstance(record, control_pb2.LogRecord):  # the end
                     return None
@@ -281,7 +283,7 @@ class NodeLogs:
             raise_if_cancelled()
             raise _Replaced from None
         except TimeoutError:
-            return SwarmError(f"it did not answer within {ANSWER_TIMEOUT:g} s")
+            return SwarmError(f"it did not answer within {RECORD_TIMEOUT:g} s")
         finally:
             if call is not None:
                 call.cancel()
@@ -289,11 +291,11 @@ class NodeLogs:
 
 def _current(tasks: Sequence[types_pb2.Task]) -> list[types_pb2.Task]:
     """The live tasks of each slot, or the last task if none is live. Skips removed slots if the service has others."""
-    wanted = {_place(task) for task in tasks if is_wanted(task)}
+    wanted = {_slot_of(task) for task in tasks if is_wanted(task)}
     slots: dict[tuple[int, str], list[types_pb2.Task]] = {}
     for task in filter(has_log, tasks):
-        if not wanted or _place(task) in wanted:
-            slots.setdefault(_place(task), []).append(task)
+        if not wanted or _slot_of(task) in wanted:
+            slots.setdefault(_slot_of(task), []).append(task)
     return [
         task
         for found in slots.values()
@@ -303,7 +305,7 @@ def _current(tasks: Sequence[types_pb2.Task]) -> list[types_pb2.Task]:
     ]
 
 
-def _place(task: types_pb2.Task) -> tuple[int, str]:
+def _slot_of(task: types_pb2.Task) -> tuple[int, str]:
     return task.slot, "" if task.slot else task.node_id
 
 

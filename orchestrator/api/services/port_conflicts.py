@@ -1,7 +1,7 @@
-"""Published ports that programs of the hosts use already.
+"""Published ports that processes on the hosts use already.
 
-A service is refused if a node cannot give it a port that it publishes. What changes later, the nodes report themselves:
-a node that joins, or a program that starts while its node is away (`NodeDescription.port_conflicts`).
+A service is refused if a node cannot give it a port that it publishes. The nodes report later conflicts themselves, for example
+after a join, or if a process took the port while the agent was down (`NodeDescription.port_conflicts`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2
 from swarm.v1.system_pb2_grpc import NodeSystemStub
 
-from orchestrator.api.nodes.agents import AgentChannel, ask_agents
+from orchestrator.api.nodes.agents import AgentChannel, call_agents
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
@@ -25,7 +25,7 @@ MAX_ASKED = 100  # nodes; connecting to all nodes of a larger swarm takes too lo
 async def check_ports_free(
     snapshot: Snapshot, ports: Iterable[types_pb2.PortConfig], agent_channel: AgentChannel
 ) -> None:
-    """Raises InUse if programs of the nodes use these ports.
+    """Raises InUse if processes on the nodes use these ports.
 
     A port in ingress mode must be free on every node, and one in host mode on some node."""
     wanted = {port_key(port): port for port in ports if port.published_port}
@@ -33,12 +33,12 @@ async def check_ports_free(
         return
     ready = [snapshot.nodes[id_] for id_ in snapshot.nodes.ids_in(types_pb2.NODE_STATE_READY)[:MAX_ASKED]]
     request = system.PortConflictsRequest(ports=wanted.values())
-    answers, _ = await ask_agents(
+    responses, _ = await call_agents(
         ready, lambda node: NodeSystemStub(agent_channel(node)).FindPortConflicts(request, timeout=TIMEOUT)
     )
     users: dict[tuple[str, int], list[str]] = {}
-    for node, answer in answers:
-        for conflict in () if isinstance(answer, SwarmError) else answer.conflicts:
+    for node, response in responses:
+        for conflict in () if isinstance(response, SwarmError) else response.conflicts:
             users.setdefault(_key(conflict), []).append(f'{conflict.program} on node "{node_name(node)}"')
     for key, programs in users.items():
         if wanted[key].mode != types_pb2.PUBLISH_MODE_HOST or len(programs) == len(ready):

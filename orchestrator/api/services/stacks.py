@@ -1,6 +1,6 @@
-"""Checks a whole stack before anything of it is made.
+"""Checks a whole stack before any part of it is created.
 
-Each part is created in a copy of the state that nobody keeps. So the next part is checked as if the ones before were there.
+Each part is created in a temporary copy of the state. So the next part is checked as if the ones before were there.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def check_stack(
     snapshot: Snapshot, request: control_pb2.CheckStackRequest, *, ids: IdSource
 ) -> control_pb2.CheckStackResponse:
     """All reasons why the stack cannot be deployed, and which files have new content."""
-    answer = control_pb2.CheckStackResponse()
+    response = control_pb2.CheckStackResponse()
     gone = [service_id for service_id in request.removed if service_id in snapshot.services]
     snapshot = snapshot.with_changes(Remove(kinds.SERVICE, service_id) for service_id in gone)
 
@@ -33,7 +33,7 @@ def check_stack(
         try:
             networks.remove_network(_left_by(snapshot, old, {spec.name for spec in request.services}), old)
         except SwarmError as error:
-            answer.problems.append(str(error))
+            response.problems.append(str(error))
         snapshot = snapshot.with_changes([Remove(kinds.NETWORK, old.id)])
 
     def attempt(part: control_pb2.CheckStackRequest.File | types_pb2.NetworkSpec | types_pb2.ServiceSpec) -> None:
@@ -41,7 +41,7 @@ def check_stack(
         try:
             snapshot = snapshot.with_changes(_changes(snapshot, part, ids))
         except SwarmError as error:
-            answer.problems.append(str(error))
+            response.problems.append(str(error))
 
     for file in request.files:
         kind = generic.called("CreateObject", file.kind)
@@ -49,7 +49,7 @@ def check_stack(
         if stored is None:
             attempt(file)
         elif not hmac.compare_digest(keyed_digest(request.key, stored.spec.data), file.digest):
-            answer.changed.append(f"{file.kind} {file.spec.name}")
+            response.changed.append(f"{file.kind} {file.spec.name}")
     for network in request.networks:
         attempt(network)
         if snapshot.networks.by_name(network.name) is None:  # a stand-in, so that its services are not refused as well
@@ -58,7 +58,7 @@ def check_stack(
             )
     for service in request.services:
         attempt(service)
-    return answer
+    return response
 
 
 def _left_by(snapshot: Snapshot, network: types_pb2.Network, names: set[str]) -> Snapshot:

@@ -47,7 +47,7 @@ def check_secret_update(snapshot: Snapshot, old: types.FileSpec, new: types.File
         try:
             before = credentials(plan, old.data).variables["RESTIC_PASSWORD"]
         except InvalidArgument:
-            continue  # the new content mends the secret
+            continue  # the new content repairs the secret
         if after != before and status.HasField("contents_at") and WRONG_PASSWORD not in status.problem:
             raise FailedPrecondition(
                 f'secret "{old.name}" keeps its content: another RESTIC_PASSWORD cannot open the backups in {plan.target}. '

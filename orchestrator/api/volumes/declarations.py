@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument
 from swarm.names import is_volume_name
 from swarm.specs.templates import expanded, values_of
-from swarm.specs.volumes import has_primary, is_single_writer
+from swarm.specs.volumes import has_primary, is_single_writer, volume_mounts
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2 import VolumeUsers
 
@@ -32,7 +32,7 @@ from orchestrator.store.tables import node_name
 
 
 def mounts_volume(task: types.TaskSpec, name: str) -> bool:
-    return any(mount.type == types.MOUNT_TYPE_VOLUME and mount.source == name for mount in task.container.mounts)
+    return any(mount.source == name for mount in volume_mounts(task))
 
 
 def name_declared(snapshot: Snapshot, container: types.ContainerSpec) -> None:
@@ -69,13 +69,13 @@ def check_update(snapshot: Snapshot, old: types.VolumeSpec, new: types.VolumeSpe
 
 
 def check_removal(snapshot: Snapshot, volume: types.Volume) -> None:
-    """Raises InUse if a service uses a volume with a home, also if it was created before the declaration."""
+    """Raises InUse if a service uses a volume with a primary node, also if it was created before the declaration."""
     if has_primary(volume):
         check_unused(snapshot, f'volume "{volume.spec.name}"', lambda task: mounts_volume(task, volume.spec.name))
 
 
 def check_one_primary(snapshot: Snapshot, name: str) -> None:
-    """Raises FailedPrecondition if several nodes have different contents of a volume that shall have a home."""
+    """Raises FailedPrecondition if several nodes have different contents of a volume that is to get a primary node."""
     primaries = {
         node_id
         for service in snapshot.services
@@ -90,13 +90,12 @@ def check_one_primary(snapshot: Snapshot, name: str) -> None:
 
 
 def _volumes_of(task: types.Task, spec: types.ServiceSpec, snapshot: Snapshot) -> set[str]:
-    """The names of the volumes that a task with this spec mounts on its node."""
+    """The names of the volumes that a task mounts. Unlike `volume_names`, it needs a node and fills in all placeholders."""
     node = snapshot.nodes.get(task.node_id)
-    sources = [mount.source for mount in spec.task.container.mounts if mount.type == types.MOUNT_TYPE_VOLUME]
-    if node is None or not any(sources):
+    if node is None or not (mounts := volume_mounts(spec.task)):
         return set()
     values = values_of(task, spec, node.description)
-    return {expanded(source, values) for source in sources if source}
+    return {expanded(mount.source, values) for mount in mounts}
 
 
 def tasks_using(snapshot: Snapshot) -> Mapping[tuple[str, str], list[types.Task]]:
@@ -116,9 +115,7 @@ def services_using(snapshot: Snapshot) -> Mapping[str, set[str]]:
     A stopped service uses the volumes of its last tasks. Only these tasks show which names had placeholders."""
     found: defaultdict[str, set[str]] = defaultdict(set)
     for service in snapshot.services:
-        sources = {
-            mount.source for mount in service.spec.task.container.mounts if mount.type == types.MOUNT_TYPE_VOLUME
-        }
+        sources = {mount.source for mount in volume_mounts(service.spec.task)}
         if any("{{" in source for source in sources):
             sources.update(
                 *(_volumes_of(task, service.spec, snapshot) for task in snapshot.tasks.of_service(service.id))
@@ -176,11 +173,11 @@ def _keeps_slot(snapshot: Snapshot, service: types.Service, volume: types.Volume
 
 def volume_users(snapshot: Snapshot, node_id: str, names: Sequence[str]) -> VolumeUsers:
     """Why a node must keep its volumes of these names, if Docker's clients ask it to remove them."""
-    answer, services = VolumeUsers(), services_using(snapshot)
+    response, services = VolumeUsers(), services_using(snapshot)
     for name in dict.fromkeys(names):
-        answer.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))
+        response.uses.extend(VolumeUsers.Use(volume=name, service=each) for each in sorted(services.get(name, ())))
         found = candidates(snapshot, name) if may_conflict(snapshot, name) else []
         own = on_node(found, node_id, own=True)
         if own is not None and any(rivals(each.contents, [own]) for each in found if each.node is not None):
-            answer.newest.append(name)
-    return answer
+            response.newest.append(name)
+    return response

@@ -1,6 +1,6 @@
 """Moves services with their volumes to another node, and lets a copy become the volume.
 
-These functions only write what somebody decided into the volume's home. `orchestrator.controllers.volumes.primaries`
+These functions only write the operator's decision into `Volume.home`. `orchestrator.controllers.volumes.primaries`
 carries it out.
 """
 
@@ -48,7 +48,7 @@ from orchestrator.store.tables import node_name
 def promote(
     snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest, now: float, *, ids: IdSource
 ) -> list[Change]:
-    """Chooses the contents of a volume whose home is lost, or whose contents conflict.
+    """Chooses the contents of a volume whose primary node is lost, or whose contents conflict.
 
     Raises NotFound, FailedPrecondition, InUse, InvalidArgument."""
     volume = _to_promote(snapshot, request)
@@ -89,8 +89,8 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
             return volume if volume.id else types_pb2.Volume(spec=types_pb2.VolumeSpec(name=name, driver=DRIVER))
         for service in snapshot.services:
             if mounts_volume(service.spec.task, name):
-                way = _advice_without_primary(snapshot, service, name)
-                raise FailedPrecondition(f'volume "{name}" has no copies; to continue elsewhere: {way}')
+                remedy = _advice_without_primary(snapshot, service, name)
+                raise FailedPrecondition(f'volume "{name}" has no copies; to continue elsewhere: {remedy}')
     volume = find(snapshot, kinds.VOLUME, name)
     if not volume.home.node_id and not candidates(snapshot, volume.spec.name):
         raise FailedPrecondition(f'volume "{volume.spec.name}" has no home yet, because no task has used it')
@@ -169,12 +169,12 @@ def move(
     if reason := demand.static_refusal(node, refusals):
         advice = f"; to allow it: {to_allow(service, node)}" if refusals.constraints else ""
         raise FailedPrecondition(f'node "{node_name(node)}" {explain_one(reason, refusals, demand)}{advice}')
-    answer = control_pb2.MoveServiceResponse(service=service)
+    response = control_pb2.MoveServiceResponse(service=service)
     volumes = _names(snapshot, service, slot)
     if not volumes:
         moves = [Move(task, node.id) for task in tasks if task.node_id != node.id]
-        answer.tasks.extend(each.task for each in moves)
-        return [*begin_moves(snapshot, moves, now, ids)], answer
+        response.tasks.extend(each.task for each in moves)
+        return [*begin_moves(snapshot, moves, now, ids)], response
     if features.level_of(snapshot.cluster) < NEEDS.level:
         raise FailedPrecondition("volumes can move when every manager runs this version; update the others, and repeat")
     _check_can_receive(node)
@@ -185,18 +185,18 @@ def move(
             changes += _stay(changed)
             continue
         if is_lost(snapshot, changed):
-            way = (
+            remedy = (
                 remedy_commands(snapshot, changed)
                 if _has_primary(snapshot, name)
                 else _advice_without_primary(snapshot, service, name)
             )
-            raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {way}')
+            raise FailedPrecondition(f'volume "{name}" {where_lost(snapshot, changed)}; wait for it, or: {remedy}')
         _check_can_receive(snapshot.nodes[changed.home.node_id])
         changed.home.next_node_id, changed.home.rate = node.id, request.rate
         changed.home.ClearField("leaving_since")
-        answer.volumes.append(changed)
+        response.volumes.append(changed)
         changes.append(_written(snapshot, changed))
-    return changes, answer
+    return changes, response
 
 
 def follow_drain(
@@ -272,7 +272,7 @@ def _movable(
 def _with_primary(
     snapshot: Snapshot, service: types_pb2.Service, name: str, source: str, *, now: float, ids: IdSource
 ) -> types_pb2.Volume:
-    """A copy of the volume's object with a home, or a new object. Raises FailedPrecondition."""
+    """A copy of the volume's object with a primary node, or a new object. Raises FailedPrecondition."""
     declared = snapshot.table(kinds.VOLUME).by_name(name)
     if declared is not None:
         volume = copy_of(declared)

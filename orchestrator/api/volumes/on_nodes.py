@@ -1,6 +1,6 @@
 """Lists, removes and copies volumes by calling the agents of the nodes that hold them.
 
-The managers do not track volumes. They ask the nodes for each call. The answer names the nodes that did not reply, because
+The managers do not track volumes. They ask the nodes for each call. The response names the nodes that did not reply, because
 these may hold the volume too.
 """
 
@@ -24,7 +24,7 @@ from swarm.volume_versions import Relation, compare
 from orchestrator.api.in_use import check_unused
 from orchestrator.api.listing import Predicate, matching, page
 from orchestrator.api.lookup import find_node, name_of_task
-from orchestrator.api.nodes.agents import AgentChannel, ask_agent, ask_agents
+from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents
 from orchestrator.api.volumes.backups import backed_up
 from orchestrator.api.volumes.declarations import (
     check_dispensable,
@@ -42,9 +42,9 @@ from orchestrator.store.tables import node_name, reported_volumes
 if TYPE_CHECKING:
     from swarm.v1.node_pb2_grpc import NodeVolumesAsyncStub
 
-MAX_MISSING = 3  # nodes without an answer that an error names
-LIST_TIMEOUT = 5.0  # seconds for a node's answer
-SIZES_TIMEOUT = 300.0  # seconds; to measure sizes, the node has to look at every file
+MAX_MISSING = 3  # unreachable nodes that an error names
+LIST_TIMEOUT = 5.0  # seconds for a node's response
+SIZES_TIMEOUT = 300.0  # seconds; to measure sizes, the node has to read the size of every file
 REMOVE_TIMEOUT = 600.0
 
 _FILTERS: Mapping[str, Predicate[control_pb2.VolumeSummary]] = {
@@ -90,26 +90,26 @@ class NodeVolumes:
         volume = snapshot.table(kinds.VOLUME).by_name(name) or types_pb2.Volume()
         needed = {volume.home.next_node_id, *(copy.node_id for copy in volume.copies)} if request.node else ()
         removal = node_pb2.RemoveNodeVolumeRequest(name=name, keep_copy=any(node.id in needed for node in nodes))
-        answers, missing = await ask_agents(
+        responses, missing = await call_agents(
             nodes, lambda node: self._agent(node).Remove(removal, timeout=REMOVE_TIMEOUT)
         )
-        response = control_pb2.RemoveVolumeResponse(missing=missing)
-        for node, answer in answers:
-            if not isinstance(answer, SwarmError):
-                response.nodes.append(node_name(node))
-                response.reclaimed_bytes += answer.reclaimed_bytes
-            elif not isinstance(answer, NotFound):
-                raise type(answer)(f'node "{node_name(node)}": {answer}')
-        if removal.keep_copy and not response.nodes and not missing:
+        result = control_pb2.RemoveVolumeResponse(missing=missing)
+        for node, response in responses:
+            if not isinstance(response, SwarmError):
+                result.nodes.append(node_name(node))
+                result.reclaimed_bytes += response.reclaimed_bytes
+            elif not isinstance(response, NotFound):
+                raise type(response)(f'node "{node_name(node)}": {response}')
+        if removal.keep_copy and not result.nodes and not missing:
             raise InUse(
                 f'node "{request.node}" only keeps a copy of volume "{name}", which the swarm needs; for fewer copies: '
                 f"swarmctl volume update --copies N {name}"
             )
-        if not response.nodes and (request.node or not volume.id):
+        if not result.nodes and (request.node or not volume.id):
             raise NotFound(
                 f'volume "{name}" was not found{_and_missing(missing)}; `swarmctl volume ls` lists what is there'
             )
-        return response
+        return result
 
     async def removed_copy(
         self, snapshot: Snapshot, request: control_pb2.RemoveVolumeRequest
@@ -124,8 +124,8 @@ class NodeVolumes:
                 "`swarmctl volume ls` shows what it has"
             )
         removal = node_pb2.RemoveNodeVolumeRequest(name=name)
-        answer = await ask_agent(node, lambda node: self._agent(node).RemoveCopy(removal, timeout=REMOVE_TIMEOUT))
-        return control_pb2.RemoveVolumeResponse(nodes=[node_name(node)], reclaimed_bytes=answer.reclaimed_bytes)
+        response = await call_agent(node, lambda node: self._agent(node).RemoveCopy(removal, timeout=REMOVE_TIMEOUT))
+        return control_pb2.RemoveVolumeResponse(nodes=[node_name(node)], reclaimed_bytes=response.reclaimed_bytes)
 
     async def transferred(
         self, snapshot: Snapshot, requests: AsyncIterator[control_pb2.VolumeTransfer]
@@ -150,18 +150,18 @@ class NodeVolumes:
             start.apart = source.spec.name != start.name or not counts
         async with aclosing(
             relayed(self._agent(node).Transfer, first, requests, f'node "{node_name(node)}"')
-        ) as answers:
-            async for answer in answers:
-                yield answer
+        ) as responses:
+            async for response in responses:
+                yield response
 
     async def backups(
         self, snapshot: Snapshot, request: control_pb2.ListBackupsRequest, own_id: str
     ) -> control_pb2.ListBackupsResponse:
-        """Lets a node look into the volume's repository. `own_id`: this manager's node. Raises SwarmError."""
+        """Lists the backups in the volume's repository through a node. `own_id`: this manager's node. Raises SwarmError."""
         volume = backed_up(snapshot, request.volume)
         node = find_node(snapshot, request.node or (own_id if is_lost(snapshot, volume) else volume.home.node_id))
         place = repository(snapshot, volume.spec.backups, volume.spec.name)
-        return await ask_agent(node, lambda node: self._agent(node).ListBackups(place, timeout=LOOK_TIMEOUT))
+        return await call_agent(node, lambda node: self._agent(node).ListBackups(place, timeout=LOOK_TIMEOUT))
 
     async def _holder(self, snapshot: Snapshot, start: control_pb2.VolumeTransfer.Start) -> types_pb2.Node:
         """The node that the caller named, or the only one that has the volume. Raises NotFound, InvalidArgument."""
@@ -174,7 +174,7 @@ class NodeVolumes:
             return snapshot.nodes[volume.home.node_id]
         summaries, missing = await self._summaries(snapshot, sizes=False)
         holders = {node.node_id for one in summaries if one.spec.name == start.name for node in one.nodes}
-        if missing:  # the contents that count may be on a node that did not answer
+        if missing:  # the current contents may be on a node that did not answer
             holders.update(node.id for node in snapshot.nodes.with_volume(start.name))
         if len(holders) == 1:
             return snapshot.nodes[holders.pop()]
@@ -193,33 +193,33 @@ class NodeVolumes:
             found[volume.spec.name] = _summary(snapshot, volume)
         timeout = SIZES_TIMEOUT if sizes else LIST_TIMEOUT
         request = node_pb2.ListNodeVolumesRequest(sizes=sizes)
-        answers, missing = await ask_agents(
+        responses, missing = await call_agents(
             snapshot.nodes, lambda node: self._agent(node).List(request, timeout=timeout)
         )
         using = tasks_using(snapshot)
-        for node, answer in answers:
-            if isinstance(answer, SwarmError):
-                missing.append(f'node "{node_name(node)}": {answer}')
+        for node, response in responses:
+            if isinstance(response, SwarmError):
+                missing.append(f'node "{node_name(node)}": {response}')
                 continue
-            for volume_there in answer.volumes:
-                name = volume_there.spec.name
-                volume_there.node_id, volume_there.node_name = node.id, node_name(node)
+            for node_volume in response.volumes:
+                name = node_volume.spec.name
+                node_volume.node_id, node_volume.node_name = node.id, node_name(node)
                 tasks = {task.id: name_of_task(task) for task in using.get((node.id, name), ())}
-                for id_ in volume_there.tasks:  # the agent also knows which tasks use anonymous volumes
+                for id_ in node_volume.tasks:  # the agent also knows which tasks use anonymous volumes
                     task = snapshot.tasks.get(id_)
                     tasks[id_] = id_ if task is None else name_of_task(task)
-                volume_there.tasks[:] = sorted(tasks.values())
-                summary = found.setdefault(name, control_pb2.VolumeSummary(spec=volume_there.spec))
-                summary.nodes.append(volume_there)
+                node_volume.tasks[:] = sorted(tasks.values())
+                summary = found.setdefault(name, control_pb2.VolumeSummary(spec=node_volume.spec))
+                summary.nodes.append(node_volume)
         _add_missing(snapshot, found)
-        for node, answer in answers:
-            if not isinstance(answer, SwarmError):
-                _add_unused_copies(snapshot, found, node, answer.stored_copies)
+        for node, response in responses:
+            if not isinstance(response, SwarmError):
+                _add_unused_copies(snapshot, found, node, response.stored_copies)
         services = services_using(snapshot)
         for name in services.keys() - found.keys():
             if any(node.status.state == types_pb2.NODE_STATE_DOWN for node in snapshot.nodes.with_volume(name)):
                 found[name] = control_pb2.VolumeSummary(spec=types_pb2.VolumeSpec(name=name))
-        copies = {node.id: answer.copies for node, answer in answers if not isinstance(answer, SwarmError)}
+        copies = {node.id: response.copies for node, response in responses if not isinstance(response, SwarmError)}
         for summary in found.values():
             for copy in summary.copies:  # the times in the nodes' reports are older
                 if summary.id in copies.get(copy.node_id, ()):
@@ -250,7 +250,7 @@ def _entry(found: dict[str, control_pb2.VolumeSummary], name: str) -> control_pb
 
 
 def _add_missing(snapshot: Snapshot, found: dict[str, control_pb2.VolumeSummary]) -> None:
-    """Notes the nodes that have lost the files of a volume. Their answers are newer than their reports."""
+    """Notes the nodes that have lost the files of a volume. Their responses are newer than their reports."""
     lost = {(name, node.id) for node in snapshot.nodes for name in node.description.missing_volumes}
     lost |= {(one.spec.name, one.home.node_id) for one in snapshot.table(kinds.VOLUME) if is_gone(snapshot, one)}
     for name, node_id in sorted(lost):
@@ -267,7 +267,7 @@ def _add_unused_copies(
 ) -> None:
     """Notes the copies of one node that no volume needs.
 
-    A copy may be all that is left of a lost home. So it is superseded only if the home has answered with the volume, and
+    A copy may be all that is left of a lost primary node. So it is superseded only if the primary node reported the volume, and
     the volume has all writes of the copy."""
     for copy in stored:
         for at in copy.earlier:

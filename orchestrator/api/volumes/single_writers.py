@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from swarm.errors import FailedPrecondition
 from swarm.specs.modes import mode_name
-from swarm.specs.volumes import binds, has_primary, is_directory, is_single_writer
+from swarm.specs.volumes import binds, has_primary, is_directory, is_single_writer, volume_mounts
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.scheduler.volumes.remedies import volume_named
@@ -89,5 +89,4 @@ def _starts_first(spec: types.ServiceSpec) -> bool:
 
 
 def _written(spec: types.ServiceSpec) -> Iterator[types.Mount]:
-    mounts = spec.task.container.mounts
-    return (mount for mount in mounts if mount.type == types.MOUNT_TYPE_VOLUME and mount.source and not mount.read_only)
+    return (mount for mount in volume_mounts(spec.task) if not mount.read_only)

@@ -121,9 +121,9 @@ def service_endpoints_of(
 
 
 def attached_containers(node: types.Node) -> Iterator[tuple[dispatcher.Endpoint, dispatcher.ServiceEndpoint]]:
-    """The containers that people run by hand on networks of the swarm. For other nodes, each is a service with one task."""
-    for answer in node.attachments:
-        attachment, container_id = answer.attachment, answer.request.container_id
+    """The standalone containers on networks of the swarm. For other nodes, each is a service with one task."""
+    for allocation in node.attachments:
+        attachment, container_id = allocation.attachment, allocation.request.container_id
         if attachment.address:
             name = next(iter(attachment.aliases), container_id[:12])
             endpoint = dispatcher.Endpoint(

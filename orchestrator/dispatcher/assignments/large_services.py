@@ -39,7 +39,7 @@ class Threshold(NamedTuple):
         network = snapshot.networks.get(group.network_id)
         if len(snapshot.nodes) <= self.nodes or network is None:
             return 0
-        if group.named:  # a resolver could not tell which service it must ask for
+        if group.named:  # a resolver could not know which service to request
             return 0
         if int(network.subnet.partition("/")[2] or 0) < SHORTEST_PREFIX:
             return 0

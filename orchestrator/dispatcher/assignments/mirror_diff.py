@@ -16,19 +16,19 @@ class MirrorDiff:
 
     index: int
     networks: dict[str, Fragments] = field(default_factory=dict)  # network → its changes
-    everybody: Fragments = field(default_factory=dict)  # changes of the ingress network and of peers
+    all_nodes: Fragments = field(default_factory=dict)  # changes of the ingress network and of peers
     nodes: dict[str, Fragments] = field(default_factory=dict)  # node → changes for this node only
     network_nodes: dict[str, set[str]] = field(default_factory=dict)  # changed network → its nodes
     readers: dict[Reader, Fragments] = field(default_factory=dict)  # what each session gets of large services
     sampled: bool = False  # a large service changed
     programs_all: bool = False  # the endpoint table of the ingress network changes
-    replacing: set[str] = field(default_factory=set)  # nodes with news of a task that replaces another
+    replacing: set[str] = field(default_factory=set)  # nodes with an update of a task that replaces another
     joined: set[str] = field(default_factory=set)  # nodes that were added to a network
     begin_serving: dict[wire.Key, str] = field(default_factory=dict)  # known endpoints that now serve → service
 
     def concerned(self) -> set[str] | None:
         """The nodes that receive changes. None means all nodes."""
-        if self.everybody:
+        if self.all_nodes:
             return None
         return {*self.nodes, *self._network_parts, *(reader.node_id for reader in self.readers)}
 
@@ -43,14 +43,14 @@ class MirrorDiff:
 
     def of(self, node_id: str, reader: Reader | None = None) -> Fragments:
         """The changes for `node_id`. Do not modify the result: sessions may share it."""
-        parts = [self.everybody] if self.everybody else []
+        parts = [self.all_nodes] if self.all_nodes else []
         parts += self._network_parts.get(node_id, ())
         own = self.nodes.get(node_id)
         if own:
             parts.append(own)
         if reader in self.readers:
             parts.append(self.readers[reader])
-        if len(parts) == 1 and not self.everybody:
+        if len(parts) == 1 and not self.all_nodes:
             return parts[0]
         peer = wire.peer_key(node_id)
         if len(parts) == 1 and peer not in parts[0]:

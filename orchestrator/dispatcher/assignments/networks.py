@@ -23,7 +23,7 @@ class Group:
         self.endpoints = Section(self.name)
         self.on_node: dict[str, set[wire.Key]] = {}
         self.serving: dict[wire.Key, str] = {}  # endpoint → its node
-        self.named: set[wire.Key] = set()  # endpoints whose hostname does not tell their service
+        self.named: set[wire.Key] = set()  # endpoints whose hostname does not name their service
         self.size = 0  # number of endpoints that a large group has or will have; 0 for a small group
 
     @property
@@ -111,7 +111,7 @@ class Contents:
                 continue
             group.size = large_size(group) if endpoints else 0
             if group.large != change.was_large:
-                self._move(group, change)
+                self._apply_events(group, change)
             if group.large or change.was_large:
                 large[group] = change
             else:
@@ -120,8 +120,8 @@ class Contents:
         changes, self._changes, self._group_changes = self._changes, {}, {}
         return changes, large
 
-    def _move(self, group: Group, change: GroupChange) -> None:
-        """Moves the group out of the shared section, or back. `samples` tells the nodes."""
+    def _apply_events(self, group: Group, change: GroupChange) -> None:
+        """Moves the group out of the shared section, or back. `samples` updates the nodes."""
         network_id, endpoints = group.network_id, group.endpoints.fragments
         for key in {**endpoints, **change.fragments}:
             self._store(network_id, key, None if group.large else endpoints.get(key))

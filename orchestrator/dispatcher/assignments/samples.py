@@ -1,4 +1,4 @@
-"""Decides what each session of this manager gets of the large groups of endpoints (`contents`).
+"""Decides what each session of this manager gets of the large groups of endpoints (`networks`).
 
 A session gets the whole group if its agent wants it or is too old to say so. Otherwise it gets a *sample*: its node's
 own endpoints and a few random serving ones of other nodes. So virtual IPs and published ports work before the agent
@@ -68,7 +68,7 @@ class _Audience:
         self._draw_again_if_grown(defaultdict(dict))
 
     def notice(self, reader: Reader) -> Fragments:
-        """Tells the agent that the service is large, and whether it has all endpoints."""
+        """Notifies the agent that the service is large, and whether it has all endpoints."""
         if reader.wanted is None:
             return {}
         group = self.group
@@ -224,7 +224,7 @@ class Samples:
         return {reader: fragments for reader, fragments in sent.items() if fragments}
 
     def _begin(self, audience: _Audience, node_ids: Iterable[str], sent: Sent) -> None:
-        """A group has grown large. These nodes may be using it, so they keep all of it until their agents have looked."""
+        """A group has grown large. These nodes may be using it, so they keep all of it until their agents have checked."""
         for reader in self._on(node_ids):
             if reader.wanted is not None:
                 reader.wanted.add(audience.group.name)

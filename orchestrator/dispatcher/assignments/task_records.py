@@ -1,4 +1,4 @@
-"""Follows the assigned tasks: what their nodes need for them, their endpoints, and what their agents must hear.
+"""Follows the assigned tasks: what their nodes need for them, their endpoints, and the updates for their agents.
 
 Each task has a small record of what it added to the mirrors, so that a change can undo this. Most status reports
 change neither the task's signature nor its phase, and cost nothing more. Pure.
@@ -67,7 +67,7 @@ class TaskRecords:
     def apply(
         self, snapshot: Snapshot, task_ids: Iterable[str], node_ids: Iterable[str], diff: MirrorDiff | None
     ) -> None:
-        """Takes the tasks and nodes that may have changed. Adds what agents must hear of their tasks to `diff`."""
+        """Takes the tasks and nodes that may have changed. Adds the updates for their agents to `diff`."""
         tasks = snapshot.tasks
         for node_id in node_ids:
             node = snapshot.nodes.get(node_id)

@@ -4,8 +4,8 @@ A node's *mirror* contains:
 
 * the node's tasks that are not removed yet, and the objects that they need (`task_records`), for example revisions and
   networks;
-* the networks of containers that people run by hand on the node;
-* the volumes whose home or copy is on the node (`volume_places`);
+* the networks of the node's standalone containers;
+* the volumes that have their primary or a copy on the node (`volumes`);
 * the ingress network;
 * all endpoints and services on these networks, but only `samples` of large services;
 * every other node, as a peer.
@@ -75,7 +75,9 @@ class Mirrors:
         self._tasks = TaskRecords(self._needs, self._contents)
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, Section] = {}  # by name
-        self._attachments: dict[str, frozenset[tuple[str, str]]] = {}  # node → networks and people's containers there
+        self._attachments: dict[
+            str, frozenset[tuple[str, str]]
+        ] = {}  # node → its standalone containers, with their networks
         self._volume_places = VolumeLocations()
         followed: tuple[Kind[Any], ...] = (kinds.NODE, kinds.VOLUME, kinds.SERVICE, kinds.TASK)
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
@@ -109,7 +111,7 @@ class Mirrors:
         self._send_samples(large, moves, diff)
         return diff
 
-    # ------------------------------------------------------------------------------------------ what a session asks
+    # ----------------------------------------------------------------------------------------- queries of a session
 
     def complete(self, node_id: str, held: Digests | None = None, reader: Reader | None = None) -> list[bytes]:
         """All fragments of the node's mirror. `held` is None for an agent that does not know sections.
@@ -164,10 +166,10 @@ class Mirrors:
         name, key = peer_section(node_id), wire.peer_key(node_id)
         change = self._peers.setdefault(name, Section(name)).put(key, fragment)
         if change is not None and diff is not None:
-            diff.everybody[key] = change
+            diff.all_nodes[key] = change
 
     def _follow_attachments(self, node_id: str) -> None:
-        """Updates the containers that people run by hand on this node. The node needs their networks."""
+        """Updates the standalone containers of this node. The node needs their networks."""
         node = self._snapshot.nodes.get(node_id)
         found = {(one.network_id, one.task_id): (one, name) for one, name in attached_containers(node)} if node else {}
         before, after = self._attachments.pop(node_id, frozenset()), frozenset(found)
@@ -215,7 +217,7 @@ class Mirrors:
             fragment = fragment_of(self._snapshot, (kinds.NETWORK, network_id))
             diff.networks.setdefault(network_id, {})[wire.network_key(network_id)] = fragment
         if self._ingress_id in diff.networks:
-            diff.everybody.update(diff.networks.pop(self._ingress_id))
+            diff.all_nodes.update(diff.networks.pop(self._ingress_id))
             diff.programs_all = True
         for network_id in diff.networks:
             # Copy the set, because the diff may be read after the next batch was applied.
@@ -255,7 +257,7 @@ class Mirrors:
         return moves
 
     def _content(self, key: Key) -> Fragments:
-        """The object itself and, for a network, its endpoints and services. Only few services have logins."""
+        """The object itself and, for a network, its endpoints and services. Only few services have registry credentials."""
         if key[0] is kinds.SERVICE_LOGINS and self._snapshot.get(*key) is None:
             return {}
         content = {wire_key(key): fragment_of(self._snapshot, key)}

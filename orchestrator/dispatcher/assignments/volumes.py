@@ -1,7 +1,7 @@
 """Finds the nodes that must know a volume without running a task that uses it.
 
-These are its home, the node that it moves to, the nodes with copies, and every node that reports contents of it. The last
-ones learn that their contents are outdated, or that the volume allows a single writer.
+These are its primary node, the node that it moves to, the nodes with copies, and every node that reports contents of it.
+The last ones learn that their contents are outdated, or that the volume allows a single writer.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The leader's side of the dispatcher. It judges all nodes, including those with sessions at other managers.
+"""The leader's side of the dispatcher. It tracks all nodes, including those with sessions at other managers.
 
-It decides which session of a node counts, which nodes are alive, and which reports are written to the store. It also
+It decides which session of a node is the active one, which nodes are alive, and which reports are written to the store. It also
 decides up to which index all live nodes have programmed the endpoint table. Pure modules make these decisions
 (`registry`, `liveness`, `statuses`, `nodes`, `watermark`). This module feeds them and carries out the results.
 
@@ -24,7 +24,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.assignments.tracker import MirrorDiff
 from orchestrator.dispatcher.dispatcher import Dispatcher
-from orchestrator.dispatcher.leader.leases import Answer, LeaseOffice
+from orchestrator.dispatcher.leader.leases import LeaseGranter, Reply
 from orchestrator.dispatcher.leader.nodes import Cloned, Down, NodeIntents, Ready
 from orchestrator.dispatcher.leader.registry import Claim, SessionRegistry
 from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
@@ -37,11 +37,11 @@ from orchestrator.store import Change, Transactions
 
 log = logging.getLogger(__name__)
 
-GATHER = 0.03  # seconds between two log entries with statuses; a single status is written at once
-GATHER_NODES = 0.015  # seconds to gather changes of nodes into one log entry, for each node in the entry before
-LONGEST_GATHER = 0.25  # seconds
-WATERMARK_PAUSE = 0.05  # seconds between two announcements
-FAILED_COMMIT_PAUSE = 0.2
+STATUS_BATCH_DELAY = 0.03  # seconds between two log entries with statuses; a single status is written at once
+NODE_BATCH_DELAY = 0.015  # seconds to batch changes of nodes into one log entry, for each node in the entry before
+MAX_NODE_BATCH_DELAY = 0.25  # seconds
+WATERMARK_INTERVAL = 0.05  # seconds between two announcements
+COMMIT_RETRY_DELAY = 0.2
 
 
 class RelayedManager(Protocol):
@@ -79,16 +79,16 @@ class LeaderSide:
         self._registry = SessionRegistry()
         self._liveness = Liveness(hub.fitting_period(), now)
         self._acknowledgements = AcknowledgementTable()
-        self._moved_to = hub.mirrors.index
+        self._applied_index = hub.mirrors.index
         self._intents = NodeIntents()
-        self._leases = LeaseOffice(lambda timeout: transactions.barrier(timeout=timeout), hub.store_snapshot)
+        self._leases = LeaseGranter(lambda timeout: transactions.barrier(timeout=timeout), hub.store_snapshot)
         self._down: set[str] = set()  # nodes that this leader declared down
         self._leaving: set[str] = set()  # nodes that announced in their current session that they leave
         self._relays: dict[str, RelayedManager] = {}
         self._expected: dict[str, float] = {}  # node → time until which the watermark waits for its first session
         self._statuses_waiting = asyncio.Event()
         self._intents_waiting = asyncio.Event()
-        self._watermark_moves = asyncio.Event()
+        self._watermark_stale = asyncio.Event()
         self._expect_nodes(now)
 
     def _expect_nodes(self, now: float) -> None:
@@ -111,48 +111,48 @@ class LeaderSide:
         """The number of sessions in the whole cluster."""
         return len(self._registry)
 
-    # ----------------------------------------------------------------------------------------- what sessions here report
+    # ------------------------------------------------------------------------------------------ this manager's sessions
 
-    def began(self, session: Session, *, resumed: bool) -> None:
-        self.announced(session.node_id, session.session_id, session.hello, via="", resumed=resumed)
+    def session_started(self, session: Session, *, resumed: bool) -> None:
+        self.register_session(session.node_id, session.session_id, session.hello, via="", resumed=resumed)
         if session.leaving:
             self.leaving(session)
 
-    def ended(self, session: Session) -> None:
-        self.over(session.node_id, session.session_id)
+    def session_ended(self, session: Session) -> None:
+        self.unregister_session(session.node_id, session.session_id)
 
     def leaving(self, session: Session) -> None:
-        self.left(session.node_id, session.session_id)
+        self.node_left(session.node_id, session.session_id)
 
-    def described(self, session: Session) -> None:
-        self.redescribed(session.node_id, session.session_id, session.hello.description)
+    def description_changed(self, session: Session) -> None:
+        self.update_description(session.node_id, session.session_id, session.hello.description)
 
     def alive(self, node_id: str) -> None:
         self.heard(node_id)
 
-    def lease_asked(self, session: Session, request: int) -> None:
-        answer = partial(self._hub.grant, session.session_id)
-        self.lease_wanted(session.node_id, session.session_id, request, answer)
+    def lease_requested(self, session: Session, request: int) -> None:
+        reply = partial(self._hub.grant, session.session_id)
+        self.request_lease(session.node_id, session.session_id, request, reply)
 
     def programmed(self, node_id: str, index: int) -> None:
         self._acknowledgements.acknowledged(node_id, index)
-        self._watermark_moves.set()
+        self._watermark_stale.set()
 
-    def moved(self, diff: MirrorDiff | None) -> None:
+    def mirrors_changed(self, diff: MirrorDiff | None) -> None:
         snapshot = self._hub.snapshot
         index = self._hub.mirrors.index
         concerned = None if diff is None else diff.programming()
         node_ids = snapshot.nodes.ids() if concerned is None else concerned
-        self._acknowledgements.changed(node_ids, index, max(1, index - self._moved_to))
-        self._moved_to = index
-        self._watermark_moves.set()
+        self._acknowledgements.changed(node_ids, index, max(1, index - self._applied_index))
+        self._applied_index = index
+        self._watermark_stale.set()
 
-    def reported(self) -> None:
+    def statuses_queued(self) -> None:
         self._statuses_waiting.set()
 
-    # ------------------------------------------------------------------------------------ the same, from everywhere else
+    # --------------------------------------------------------------------------------------- sessions at any manager
 
-    def announced(
+    def register_session(
         self, node_id: str, session_id: str, hello: dispatcher.SessionHello, *, via: str, resumed: bool
     ) -> None:
         """A session of a node began at the manager `via`. An empty `via` means this manager."""
@@ -175,14 +175,14 @@ class LeaderSide:
         self._intents.put(node_id, Ready(hello.boot_id, hello.description))
         self._intents_waiting.set()
 
-    def over(self, node_id: str, session_id: str) -> None:
+    def unregister_session(self, node_id: str, session_id: str) -> None:
         """A session ended. The node still counts as alive until it has been silent for too long."""
         if self._registry.end(node_id, session_id):
             self._liveness.disconnected(node_id, self._hub.clock.monotonic())
             self._acknowledgements.drop(node_id)
-            self._watermark_moves.set()
+            self._watermark_stale.set()
 
-    def left(self, node_id: str, session_id: str) -> None:
+    def node_left(self, node_id: str, session_id: str) -> None:
         """The node of this session leaves the swarm.
 
         The node is down from now on, even if the session still sends heartbeats. Its tasks are replaced at once, and
@@ -195,26 +195,26 @@ class LeaderSide:
         self._leaving.add(node_id)
         self._liveness.forget(node_id)
         self._acknowledgements.drop(node_id)
-        self._watermark_moves.set()
+        self._watermark_stale.set()
         self._intents.put(node_id, Down(NODE_LEFT))
         self._intents_waiting.set()
 
-    def redescribed(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
-        """The node of this session has another description now."""
+    def update_description(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
+        """The node of this session changed its description."""
         holder = self._registry.holder(node_id)
         if holder is not None and holder.session_id == session_id and node_id not in self._leaving:
             self.heard(node_id, holder.via)
             self._intents.put(node_id, Ready(holder.boot_id, description))
             self._intents_waiting.set()
 
-    def lease_wanted(self, node_id: str, session_id: str, request: int, answer: Answer) -> None:
-        """The node asked for leases in this session. A host that only has a copy of its state directory gets none."""
+    def request_lease(self, node_id: str, session_id: str, request: int, reply: Reply) -> None:
+        """The node requested leases in this session. A host that only has a copy of its state directory gets none."""
         holder = self._registry.holder(node_id)
         if holder is not None and holder.session_id == session_id:
-            self._leases.ask(node_id, request, answer)
+            self._leases.ask(node_id, request, reply)
 
     def heard(self, node_id: str, via: str = "") -> None:
-        """Notes a sign of life from a node whose session is at `via`."""
+        """Records a heartbeat from a node whose session is at `via`."""
         holder = self._registry.holder(node_id)
         if holder is None or holder.via != via or node_id in self._leaving:
             return
@@ -245,7 +245,7 @@ class LeaderSide:
         self._liveness.manager_lost(relay.manager_id, self._hub.clock.monotonic())
         for claim in self._registry.end_via(relay.manager_id):
             self._acknowledgements.drop(claim.node_id)
-        self._watermark_moves.set()
+        self._watermark_stale.set()
 
     def _end(self, loser: Claim, end: dispatcher.SessionEnd) -> None:
         if loser.via == "":
@@ -259,7 +259,7 @@ class LeaderSide:
         """Runs until the leadership ends."""
         try:
             async with asyncio.TaskGroup() as group:
-                group.create_task(self._judge())
+                group.create_task(self._check_liveness())
                 group.create_task(self._write_statuses())
                 group.create_task(self._write_nodes())
                 group.create_task(self._announce_watermark())
@@ -269,7 +269,7 @@ class LeaderSide:
             for relay in self._relays.values():
                 relay.close()
 
-    async def _judge(self) -> None:
+    async def _check_liveness(self) -> None:
         nodes = None
         while True:
             now = self._hub.clock.monotonic()
@@ -280,11 +280,9 @@ class LeaderSide:
             silent = [self._hub.snapshot.nodes.get(node_id) for node_id in self._liveness.late(now)]
             slow = self._slow_nodes.among((node for node in silent if node is not None), now, self.period)
             gone = self._slow_nodes.gone if is_sparse(self._hub.snapshot) else set()
-            for node_id in self._liveness.judge(now, slow, gone):
+            for node_id in self._liveness.expire(now, slow, gone):
                 why = (
-                    "its host does not answer"
-                    if node_id in gone
-                    else f"no heartbeat for {self._liveness.allowance:g} s"
+                    "its host does not answer" if node_id in gone else f"no heartbeat for {self._liveness.timeout:g} s"
                 )
                 log.warning("node %s: %s; it is down", node_id, why)
                 self._down.add(node_id)
@@ -297,7 +295,7 @@ class LeaderSide:
                 self._acknowledgements.drop(node_id)
             for relay in self._relays.values():
                 relay.alive(self.period, self._hub.clock.wall())
-            self._watermark_moves.set()
+            self._watermark_stale.set()
             await asyncio.sleep(TICK)
 
     def _follow_period(self, now: float) -> None:
@@ -321,8 +319,8 @@ class LeaderSide:
     async def _announce_watermark(self) -> None:
         announced = 0
         while True:
-            await self._watermark_moves.wait()
-            self._watermark_moves.clear()
+            await self._watermark_stale.wait()
+            self._watermark_stale.clear()
             watermark = self._acknowledgements.watermark(self._hub.catch_up())
             if watermark <= announced:
                 continue
@@ -332,26 +330,26 @@ class LeaderSide:
                 relay.watermark(watermark)
             # Only stopping tasks wait for the watermark. Without this pause, each status of a starting service would
             # cause an announcement.
-            await asyncio.sleep(WATERMARK_PAUSE)
+            await asyncio.sleep(WATERMARK_INTERVAL)
 
     async def _write_statuses(self) -> None:
         queue = self._hub.statuses
         now = self._hub.clock.monotonic
-        rest_until = 0.0
+        next_write_at = 0.0
         while True:
             await self._statuses_waiting.wait()
             self._statuses_waiting.clear()
             while queue:
-                await asyncio.sleep(max(0.0, rest_until - now()))
+                await asyncio.sleep(max(0.0, next_write_at - now()))
                 batch = queue.take()
-                rest_until = now() + GATHER
-                with self._returned_unless_done(batch) as done:
+                next_write_at = now() + STATUS_BATCH_DELAY
+                with self._requeued_unless_done(batch) as done:
                     if await self._commit(status_changes(self._hub.snapshot, batch)):
                         done()
                         self._acknowledge(batch)
 
     @contextlib.contextmanager
-    def _returned_unless_done(self, batch: StatusBatch) -> Generator[Callable[[], None], None, None]:
+    def _requeued_unless_done(self, batch: StatusBatch) -> Generator[Callable[[], None], None, None]:
         """Returns the batch to the queue unless it was committed, even if the leadership ends meanwhile."""
         committed = False
 
@@ -363,15 +361,15 @@ class LeaderSide:
             yield done
         finally:
             if not committed:
-                self._hub.statuses.give_back(batch)
+                self._hub.statuses.requeue(batch)
 
     async def _commit(self, changes: Sequence[Change]) -> bool:
         """Whether all changes were written. Writing a status twice does no harm."""
         try:
             await self._transactions.commit_in_parts(changes)
         except SwarmError as error:
-            log.warning("statuses of tasks were not written and are tried again: %s", error)
-            await asyncio.sleep(FAILED_COMMIT_PAUSE)
+            log.warning("cannot write task statuses, retrying: %s", error)
+            await asyncio.sleep(COMMIT_RETRY_DELAY)
             return False
         return True
 
@@ -383,22 +381,22 @@ class LeaderSide:
                 relay.acknowledge(sequence)
 
     async def _write_nodes(self) -> None:
-        now, rest_until = self._hub.clock.monotonic, 0.0
+        now, next_write_at = self._hub.clock.monotonic, 0.0
         while True:
             await self._intents_waiting.wait()
             self._intents_waiting.clear()
-            await asyncio.sleep(max(GATHER_NODES, rest_until - now()))
+            await asyncio.sleep(max(NODE_BATCH_DELAY, next_write_at - now()))
             intents = self._intents.take()
             changes = intents.changes(self._hub.store_snapshot(), self._hub.clock.wall())
-            rest_until = now() + min(LONGEST_GATHER, GATHER_NODES * len(changes))
+            next_write_at = now() + min(MAX_NODE_BATCH_DELAY, NODE_BATCH_DELAY * len(changes))
             try:
                 await self._transactions.commit_in_parts(changes)
             except SwarmError as error:
-                self._intents.give_back(intents)
+                self._intents.requeue(intents)
                 self._intents_waiting.set()
                 if not isinstance(error, Conflict):  # on a conflict, decide again at once
-                    log.warning("the state of nodes was not written and is tried again: %s", error)
-                    await asyncio.sleep(FAILED_COMMIT_PAUSE)
+                    log.warning("cannot write the state of nodes, retrying: %s", error)
+                    await asyncio.sleep(COMMIT_RETRY_DELAY)
 
 
 def relay_reporter(relay: RelayedManager) -> str:

@@ -20,7 +20,7 @@ PAUSE = 0.2  # seconds after a failed check
 
 log = logging.getLogger(__name__)
 
-Answer = Callable[[dispatcher.Leases], None]
+Reply = Callable[[dispatcher.Leases], None]
 
 
 def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:
@@ -34,19 +34,19 @@ def leased_volumes(snapshot: Snapshot, node_id: str) -> Sequence[str]:
     )
 
 
-class LeaseOffice:
-    """Answers the nodes' requests. Only the newest request of each node counts.
+class LeaseGranter:
+    """Handles the nodes' lease requests. Only the newest request of each node counts.
 
     `barrier` makes the next read of the store linearizable, within a timeout in seconds. It raises SwarmError."""
 
     def __init__(self, barrier: Callable[[float], Awaitable[object]], snapshot: Callable[[], Snapshot]) -> None:
         self._barrier = barrier
         self._snapshot = snapshot
-        self._requests: dict[str, tuple[int, Answer]] = {}  # by node
+        self._requests: dict[str, tuple[int, Reply]] = {}  # by node
         self._waiting = asyncio.Event()
 
-    def ask(self, node_id: str, request: int, answer: Answer) -> None:
-        self._requests[node_id] = request, answer
+    def ask(self, node_id: str, request: int, reply: Reply) -> None:
+        self._requests[node_id] = request, reply
         self._waiting.set()
 
     async def run(self) -> None:
@@ -62,5 +62,5 @@ class LeaseOffice:
                 await asyncio.sleep(PAUSE)  # the nodes ask again with their next heartbeats
                 continue
             snapshot = self._snapshot()
-            for node_id, (request, answer) in requests.items():
-                answer(dispatcher.Leases(request=request, volume_ids=leased_volumes(snapshot, node_id)))
+            for node_id, (request, reply) in requests.items():
+                reply(dispatcher.Leases(request=request, volume_ids=leased_volumes(snapshot, node_id)))

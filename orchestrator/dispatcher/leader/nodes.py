@@ -62,7 +62,7 @@ class NodeIntents:
         taken._clones, self._clones = self._clones, {}
         return taken
 
-    def give_back(self, other: NodeIntents) -> None:
+    def requeue(self, other: NodeIntents) -> None:
         """Returns intents that could not be written. Newer intents for the same nodes stay."""
         self._states = {**other._states, **self._states}
         self._clones = {**other._clones, **self._clones}
@@ -90,7 +90,7 @@ class NodeIntents:
                 if not wanted.description.address:
                     wanted.description.address = node.description.address
             case Down(message):
-                if message == NODE_LEFT:  # containers that people run by hand have no network of the swarm any more
+                if message == NODE_LEFT:  # its standalone containers are detached from the swarm's networks
                     wanted.description.ClearField("attachments")
                 wanted.status.state = types.NODE_STATE_DOWN
                 wanted.status.message = message

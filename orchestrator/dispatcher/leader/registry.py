@@ -1,4 +1,4 @@
-"""Decides which session counts if a node id has several.
+"""Decides which session is the active one if a node id has several.
 
 An agent increments its boot counter on disk at each start. This gives the rules for two sessions of one node id:
 
@@ -6,7 +6,7 @@ An agent increments its boot counter on disk at each start. This gives the rules
 * The same boot id means that the same process reconnected, perhaps to another manager. The newer session wins.
 * Two boot ids with the same counter mean that two hosts run copies of one state directory.
 
-The last case may be a restored backup if it happens once. If both hosts keep coming back in turn, it is a clone, and
+The last case may be a restored backup if it happens once. If the two hosts keep replacing each other, it is a clone, and
 the later session is refused with that reason. Pure.
 """
 
@@ -34,7 +34,7 @@ class Claim:
 
 @dataclass(frozen=True)
 class Verdict:
-    """The decision about a claim. `accepted` says whether the new session counts.
+    """The decision about a claim. `accepted` says whether the new session becomes the active one.
 
     `loser` is the session that must end with `reason`, or None if no session must end.
     """
@@ -93,7 +93,7 @@ class SessionRegistry:
         return _superseded(True, holder, same_boot)
 
     def end(self, node_id: str, session_id: str) -> bool:
-        """A session ended. Returns whether it was the one that counted."""
+        """A session ended. Returns whether it was the active one."""
         history = self._nodes.get(node_id)
         if history is None or history.holder is None or history.holder.session_id != session_id:
             return False
@@ -101,7 +101,7 @@ class SessionRegistry:
         return True
 
     def end_via(self, manager_id: str) -> list[Claim]:
-        """The connection to a manager broke. Its sessions no longer count and are returned."""
+        """The connection to a manager broke. Deactivates its sessions and returns them."""
         ended = [h.holder for h in self._nodes.values() if h.holder is not None and h.holder.via == manager_id]
         for claim in ended:
             self._nodes[claim.node_id].holder = None
@@ -126,5 +126,5 @@ def _superseded(accepted: bool, loser: Claim, same_boot: bool) -> Verdict:
         loser,
         dispatcher.SESSION_END_REASON_SUPERSEDED,
         f"a newer session of node {loser.node_id} began: another daemon runs with this node's identity "
-        "(where its state directory was copied to, let the host leave and join anew)",
+        "(where its state directory was copied to, let the host leave and join again)",
     )

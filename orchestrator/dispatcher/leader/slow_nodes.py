@@ -9,8 +9,8 @@ from swarm.rpc.probe import Probe
 from swarm.v1 import types_pb2 as types
 
 PROBE_TIMEOUT = 1.0  # seconds for a connection to a node
-FRESH = 1.5  # seconds for which a probe that failed counts
-AT_ONCE = 100  # probes; if thousands of nodes are silent, the leader is busy enough
+FAILURE_TTL = 1.5  # seconds for which a failed probe is valid
+MAX_PROBES = 100  # probes; if thousands of nodes are silent, the leader is busy enough
 
 
 class SlowNodes:
@@ -18,29 +18,29 @@ class SlowNodes:
 
     def __init__(self, probe: Callable[[types.Node], Probe]) -> None:
         self._probe = probe
-        self._probes: dict[str, Probe] = {}  # that have no answer yet
-        self._answers: dict[str, tuple[float, bool]] = {}  # node → when it came, and whether the agent lives
+        self._probes: dict[str, Probe] = {}  # in progress
+        self._results: dict[str, tuple[float, bool]] = {}  # node → time of the result, and whether the agent is alive
         self.gone: set[str] = set()  # the nodes of the last call whose hosts do not answer at all
 
     def among(self, silent: Iterable[types.Node], now: float = 0.0, period: float = 1.0) -> set[str]:
-        """The ids of the silent nodes whose agents live, as far as we know. Call it repeatedly while they are silent.
+        """The ids of the silent nodes whose agents are alive, as far as we know. Call it repeatedly while they are silent.
 
-        A node that lives is asked again after `period` seconds, the others at once."""
+        A node that is alive is probed again after `period` seconds, the others at once."""
         nodes = {node.id: node for node in silent}
         for node_id in self._probes.keys() - nodes.keys():
             self._probes.pop(node_id).close()
-        answers = self._answers = {node_id: self._answers.get(node_id, (-math.inf, True)) for node_id in nodes}
+        results = self._results = {node_id: self._results.get(node_id, (-math.inf, True)) for node_id in nodes}
         self.gone.intersection_update(nodes)
         due = [
             (at, node_id)
-            for node_id, (at, lives) in answers.items()
+            for node_id, (at, lives) in results.items()
             if at + period * lives <= now and node_id not in self._probes
         ]
-        for _, node_id in sorted(due)[: AT_ONCE - len(self._probes)]:
+        for _, node_id in sorted(due)[: MAX_PROBES - len(self._probes)]:
             self._probes[node_id] = self._probe(nodes[node_id])
         for node_id, probe in list(self._probes.items()):
             if (lives := probe.lives(PROBE_TIMEOUT)) is not None:
-                answers[node_id] = now, lives
+                results[node_id] = now, lives
                 (self.gone.discard if lives or probe.refused else self.gone.add)(node_id)
                 del self._probes[node_id]
-        return {node_id for node_id, (at, lives) in answers.items() if lives or at + FRESH < now}
+        return {node_id for node_id, (at, lives) in results.items() if lives or at + FAILURE_TTL < now}

@@ -3,15 +3,14 @@
 `RelayClient` is a follower's `Uplink`. It keeps one stream to the leader open and sends:
 
 * the sessions that began and ended;
-* the nodes that were heard, four times per heartbeat period. An empty list is sent too, as the follower's own sign of
-  life;
+* the nodes that were heard, four times per heartbeat period. An empty list is sent too, as the follower's own heartbeat;
 * the index that each agent has programmed;
-* statuses in batches, with a few batches on their way at a time.
+* statuses in batches, with a few batches in flight at a time.
 
-The leader sends acknowledgements, the watermark, sessions that must end, and its own signs of life. If the stream
-breaks, the follower announces everything again on the next one. `relay_service` is the leader's end of the stream.
+The leader sends acknowledgements, the watermark, sessions that must end, and its own heartbeats. If the stream
+breaks, the follower announces everything again on the next one. `server` is the leader's end of the stream.
 
-A busy manager reads only a few messages of a stream each second. So messages that wait travel together.
+A busy manager reads only a few messages of a stream each second. So queued messages are bundled.
 """
 
 from __future__ import annotations
@@ -37,19 +36,19 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
 from orchestrator.dispatcher.assignments.tracker import MirrorDiff
 from orchestrator.dispatcher.dispatcher import Dispatcher
-from orchestrator.dispatcher.liveness import judge_tick
+from orchestrator.dispatcher.liveness import relay_interval
 from orchestrator.dispatcher.sessions.session import Session
 from orchestrator.dispatcher.sessions.statuses import StatusBatch
 
 log = logging.getLogger(__name__)
 
-GATHER = 0.002  # seconds in which a follower gathers statuses; the leader gathers them again
-GATHER_ACKS = 0.02  # seconds between two messages with programmed indexes
-MAX_FLIGHTS = 3  # unacknowledged batches of statuses
-UNHEARD_TIMEOUT = 3.0  # seconds without a message from the leader, after which the stream is reopened
-UNHEARD_ELECTIONS = 3.0  # the same in election timeouts; the longer time applies, and at least a heartbeat period
+STATUS_BATCH_DELAY = 0.002  # seconds in which a follower batches statuses; the leader batches them again
+ACK_INTERVAL = 0.02  # seconds between two messages with programmed indexes
+MAX_IN_FLIGHT = 3  # unacknowledged batches of statuses
+SILENCE_TIMEOUT = 3.0  # seconds without a message from the leader, after which the stream is reopened
+SILENCE_ELECTIONS = 3.0  # the same in election timeouts; the longer time applies, and at least a heartbeat period
 MAXIMUM_QUEUE = 10_000  # messages that wait for a slow peer
-BUNDLE_BYTES = 64 << 10  # waiting messages travel together until they have this size
+BUNDLE_BYTES = 64 << 10  # queued messages are bundled up to this size
 _BACKOFF = Backoff(first=0.05, maximum=1.0)
 
 
@@ -64,8 +63,8 @@ class RelayClient:
         self._heard: set[str] = set()
         self._programmed: dict[str, int] = {}
         self._watermark = 0
-        self._answered = asyncio.Event()
-        self._takes_more = False  # the leader
+        self._responded = asyncio.Event()
+        self._takes_more = False  # whether the leader accepts bundles
         self._programmed_waiting = asyncio.Event()
         self._statuses_waiting = asyncio.Event()
         self._batches: list[StatusBatch] = []  # sent but not acknowledged, in order
@@ -73,11 +72,11 @@ class RelayClient:
 
     # ----------------------------------------------------------------------------------------------------- the sessions
 
-    def began(self, session: Session, *, resumed: bool) -> None:
+    def session_started(self, session: Session, *, resumed: bool) -> None:
         if not resumed:  # `_relay` announces the earlier sessions
             self._send(self._session_message(session, resumed=False))
 
-    def ended(self, session: Session) -> None:
+    def session_ended(self, session: Session) -> None:
         self._heard.discard(session.node_id)
         relayed = dispatcher.RelaySession(node_id=session.node_id, session_id=session.session_id, ended=True)
         self._send(dispatcher.RelayUp(session=relayed))
@@ -85,7 +84,7 @@ class RelayClient:
     def leaving(self, session: Session) -> None:
         self._send(self._session_message(session, resumed=True))
 
-    def described(self, session: Session) -> None:
+    def description_changed(self, session: Session) -> None:
         relayed = dispatcher.RelayDescription(
             node_id=session.node_id, session_id=session.session_id, description=session.hello.description
         )
@@ -94,7 +93,7 @@ class RelayClient:
     def alive(self, node_id: str) -> None:
         self._heard.add(node_id)
 
-    def lease_asked(self, session: Session, request: int) -> None:
+    def lease_requested(self, session: Session, request: int) -> None:
         relayed = dispatcher.RelayLeaseRequest(node_id=session.node_id, session_id=session.session_id, request=request)
         self._send(dispatcher.RelayUp(lease_request=relayed))
 
@@ -102,10 +101,10 @@ class RelayClient:
         self._programmed[node_id] = index
         self._programmed_waiting.set()
 
-    def moved(self, diff: MirrorDiff | None) -> None:
+    def mirrors_changed(self, diff: MirrorDiff | None) -> None:
         pass  # the leader has its own mirrors
 
-    def reported(self) -> None:
+    def statuses_queued(self) -> None:
         self._statuses_waiting.set()
 
     def _send(self, message: dispatcher.RelayUp) -> None:
@@ -139,15 +138,15 @@ class RelayClient:
                 await self._relay()
             except Unavailable as error:
                 raise_if_cancelled()
-                log.info("the relay to the leader broke and is opened again: %s", error)
-            if self._hub.clock.monotonic() - began > unheard_timeout(self._hub):
+                log.info("the relay to the leader broke, reconnecting: %s", error)
+            if self._hub.clock.monotonic() - began > silence_timeout(self._hub):
                 delays = _BACKOFF.delays(self._rng)
             await asyncio.sleep(next(delays))
 
     async def _relay(self) -> None:
         """Runs one stream until it breaks. Raises Unavailable."""
         queue: asyncio.Queue[dispatcher.RelayUp] = asyncio.Queue()
-        self._queue, self._answered = queue, asyncio.Event()
+        self._queue, self._responded = queue, asyncio.Event()
         self._send(dispatcher.RelayUp(hello=dispatcher.RelayHello(manager_id=self._hub.node_id, takes_more=True)))
         for session in self._hub.sessions():
             self._send(self._session_message(session, resumed=True))
@@ -157,16 +156,16 @@ class RelayClient:
         try:
             async with self._open_channel() as channel:
                 call = DispatcherRelayStub(channel).Relay(self._outgoing(queue))
-                await self._while_it_lasts(call)
+                await self._exchange(call)
         finally:
             self._queue = None
             for batch in reversed(self._batches):  # newest first, so that newer statuses win
-                self._hub.statuses.give_back(batch)
+                self._hub.statuses.requeue(batch)
             self._batches.clear()
 
     async def _outgoing(self, queue: asyncio.Queue[dispatcher.RelayUp]) -> AsyncIterator[dispatcher.RelayUp]:
         yield await queue.get()  # the hello
-        await self._answered.wait()
+        await self._responded.wait()
         while True:
             message = await queue.get()
             size = message.ByteSize()
@@ -175,7 +174,7 @@ class RelayClient:
                 size += message.more[-1].ByteSize()
             yield message
 
-    async def _while_it_lasts(self, call: Any) -> None:
+    async def _exchange(self, call: Any) -> None:
         """Sends and receives until the stream breaks. Raises Unavailable."""
         try:
             async with asyncio.TaskGroup() as group:
@@ -192,17 +191,17 @@ class RelayClient:
 
     async def _receive(self, call: Any) -> str:
         """Handles the leader's messages. Returns why the stream ended."""
-        timeout = unheard_timeout(self._hub)
+        timeout = silence_timeout(self._hub)
         try:
             while self._queue is not None:
-                timeout = unheard_timeout(self._hub)
+                timeout = silence_timeout(self._hub)
                 async with asyncio.timeout(timeout):
-                    answer = await call.read()
-                if answer is grpc.aio.EOF:
+                    message = await call.read()
+                if message is grpc.aio.EOF:
                     return "the leader ended the relay"
-                self._takes_more = answer.takes_more
-                self._answered.set()
-                for each in (answer, *answer.more):
+                self._takes_more = message.takes_more
+                self._responded.set()
+                for each in (message, *message.more):
                     self._take(each)
         except TimeoutError:
             return f"the leader was silent for {timeout:g} s"
@@ -211,23 +210,23 @@ class RelayClient:
             if isinstance(refusal, PermissionDenied | NodeRemoved):
                 self._hub.dismiss()
             return str(refusal)
-        return "the leader took nothing in for too long"
+        return "the leader did not read the relay for too long"
 
-    def _take(self, answer: dispatcher.RelayDown) -> None:
-        match answer.WhichOneof("message"):
+    def _take(self, message: dispatcher.RelayDown) -> None:
+        match message.WhichOneof("message"):
             case "status_ack":
-                while self._batches and self._batches[0].number <= answer.status_ack.sequence:
+                while self._batches and self._batches[0].number <= message.status_ack.sequence:
                     self._hub.acknowledge(self._batches.pop(0).sequences)
                 self._batch_done.set()
             case "watermark":
-                self._watermark = answer.watermark.index
-                self._hub.announce_watermark(answer.watermark.index)
+                self._watermark = message.watermark.index
+                self._hub.announce_watermark(message.watermark.index)
             case "leases":
-                self._hub.grant(answer.leases.session_id, answer.leases.leases)
+                self._hub.grant(message.leases.session_id, message.leases.leases)
             case "supersede":
-                self._hub.end_session(answer.supersede.session_id, answer.supersede.end)
+                self._hub.end_session(message.supersede.session_id, message.supersede.end)
             case "heartbeat_period":
-                self._hub.leader_alive(seconds_of(answer.heartbeat_period))
+                self._hub.leader_alive(seconds_of(message.heartbeat_period))
             case "leader_alive":
                 self._hub.leader_alive()
             case _:
@@ -238,7 +237,7 @@ class RelayClient:
             self._send(dispatcher.RelayUp(alive=dispatcher.RelayAlive(node_ids=sorted(self._heard))))
             self._heard.clear()
             before = self._hub.catch_up()
-            await asyncio.sleep(judge_tick(self._hub.period))
+            await asyncio.sleep(relay_interval(self._hub.period))
             if self._watermark < before:
                 # The leader may expect a later index of a node than the one that this manager sent it. Indexes that change
                 # nothing for a node count as programmed, too.
@@ -255,7 +254,7 @@ class RelayClient:
             self._programmed.clear()
             if acks:
                 self._send(dispatcher.RelayUp(acks=dispatcher.RelayAcks(acks=acks)))
-                await asyncio.sleep(GATHER_ACKS)
+                await asyncio.sleep(ACK_INTERVAL)
 
     async def _send_statuses(self) -> None:
         self._statuses_waiting.set()
@@ -263,16 +262,16 @@ class RelayClient:
             await self._statuses_waiting.wait()
             self._statuses_waiting.clear()
             while self._hub.statuses:
-                await asyncio.sleep(GATHER)
+                await asyncio.sleep(STATUS_BATCH_DELAY)
                 batch = self._hub.statuses.take()
                 self._batches.append(batch)
                 self._batch_done.clear()
                 relayed = dispatcher.RelayStatuses(sequence=batch.number, nodes=batch.by_node())
                 self._send(dispatcher.RelayUp(statuses=relayed))
-                while len(self._batches) >= MAX_FLIGHTS:
+                while len(self._batches) >= MAX_IN_FLIGHT:
                     await self._batch_done.wait()
                     self._batch_done.clear()
 
 
-def unheard_timeout(hub: Dispatcher) -> float:
-    return max(UNHEARD_TIMEOUT, UNHEARD_ELECTIONS * hub.election_timeout(), hub.period)
+def silence_timeout(hub: Dispatcher) -> float:
+    return max(SILENCE_TIMEOUT, SILENCE_ELECTIONS * hub.election_timeout(), hub.period)

@@ -1,4 +1,4 @@
-"""The leader's end of the streams on which followers relay their sessions (`relay`)."""
+"""The leader's end of the streams on which followers relay their sessions (see `client`)."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayServicer
 
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.leader.hub import LeaderSide, relay_reporter
-from orchestrator.dispatcher.liveness import judge_tick
-from orchestrator.dispatcher.relay.client import MAXIMUM_QUEUE, unheard_timeout
+from orchestrator.dispatcher.liveness import relay_interval
+from orchestrator.dispatcher.relay.client import MAXIMUM_QUEUE, silence_timeout
 
 log = logging.getLogger(__name__)
 
-SILENT_TICKS = 4  # judge ticks without a message, after which a follower counts as silent
+SILENT_TICKS = 4  # relay intervals without a message, after which a follower counts as silent
 
 
 class RelayConnection:
@@ -93,7 +93,7 @@ class RelayServicer(DispatcherRelayServicer):
         if leader is None:
             raise NotLeader("this manager does not lead; relay to the leader")
         try:
-            async with asyncio.timeout(unheard_timeout(self._hub)):
+            async with asyncio.timeout(silence_timeout(self._hub)):
                 first = await anext(requests)
         except (TimeoutError, StopAsyncIteration) as error:
             raise InvalidArgument("the relay began without a hello") from error
@@ -124,7 +124,9 @@ class RelayServicer(DispatcherRelayServicer):
             while True:
                 following = asyncio.ensure_future(anext(messages))
                 try:
-                    while not (await asyncio.wait({following}, timeout=SILENT_TICKS * judge_tick(leader.period)))[0]:
+                    while not (await asyncio.wait({following}, timeout=SILENT_TICKS * relay_interval(leader.period)))[
+                        0
+                    ]:
                         leader.relay_silent(connection.manager_id)
                     message = following.result()
                 finally:
@@ -136,7 +138,7 @@ class RelayServicer(DispatcherRelayServicer):
         except ResourceExhausted as error:
             log.warning("the relay of manager %s ends: %s", connection.manager_id, error)
         except Exception:
-            log.exception("what manager %s relayed could not be taken in", connection.manager_id)
+            log.exception("cannot handle a message that manager %s relayed", connection.manager_id)
             raise
         finally:
             connection.close()
@@ -145,21 +147,21 @@ class RelayServicer(DispatcherRelayServicer):
         manager_id = connection.manager_id
         match message.WhichOneof("message"):
             case "session" if message.session.ended:
-                leader.over(message.session.node_id, message.session.session_id)
+                leader.unregister_session(message.session.node_id, message.session.session_id)
             case "session":
                 relayed = message.session
-                leader.announced(
+                leader.register_session(
                     relayed.node_id, relayed.session_id, relayed.hello, via=manager_id, resumed=relayed.resumed
                 )
                 if relayed.leaving:
-                    leader.left(relayed.node_id, relayed.session_id)
+                    leader.node_left(relayed.node_id, relayed.session_id)
             case "description":
                 changed = message.description
-                leader.redescribed(changed.node_id, changed.session_id, changed.description)
+                leader.update_description(changed.node_id, changed.session_id, changed.description)
             case "lease_request":
                 wanted = message.lease_request
-                answer = partial(connection.grant, wanted.session_id)
-                leader.lease_wanted(wanted.node_id, wanted.session_id, wanted.request, answer)
+                reply = partial(connection.grant, wanted.session_id)
+                leader.request_lease(wanted.node_id, wanted.session_id, wanted.request, reply)
             case "alive":
                 for node_id in message.alive.node_ids:
                     leader.heard(node_id, manager_id)
@@ -168,7 +170,7 @@ class RelayServicer(DispatcherRelayServicer):
                     leader.programmed(ack.node_id, ack.index)
             case "statuses":
                 self._offer(relay_reporter(connection), message.statuses)
-                leader.reported()
+                leader.statuses_queued()
             case _:
                 pass  # a message of a newer version
 

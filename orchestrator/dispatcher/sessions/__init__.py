@@ -1,0 +1,3 @@
+"""The state of this manager's sessions: outgoing messages (`outbox`, `send_queue`, `settings`) and incoming reports
+(`reports`, `statuses`, `uplink`). It may import `assignments` and `liveness`, but not `leader` or `relay`.
+"""

@@ -46,9 +46,7 @@ def check_description(description: types.NodeDescription) -> None:
         )
     for request in description.attachments:
         if not _CONTAINER_ID.fullmatch(request.container_id):  # others must not take it for a task or a service
-            raise InvalidArgument(
-                f"{request.container_id[:MAX_WORD]!r} is no id of a container that people run by hand"
-            )
+            raise InvalidArgument(f"{request.container_id[:MAX_WORD]!r} is not the id of a standalone container")
     for title, text in _words(description):
         if not is_word(text):
             raise InvalidArgument(f"the node's {title} {text[:MAX_WORD]!r} contains control characters; remove them")

@@ -1,17 +1,14 @@
 """Builds the settings that each session receives.
 
-One part is the same for all sessions: the managers, the certificate authority, the logins for registries and the
+One part is the same for all sessions: the managers, the certificate authority, the registry credentials and the
 heartbeat period. It is built once for each batch of store events. The other part is the session's own node, as it is
 stored. Pure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from swarm.clock import duration, seconds_of
 from swarm.v1 import dispatcher_pb2 as dispatcher
-from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.liveness import MINIMUM_PERIOD, heartbeat_period
 from orchestrator.store import Snapshot, kinds
@@ -21,25 +18,12 @@ class SettingsSource:
     """The settings of all sessions for one snapshot and one heartbeat period in seconds."""
 
     def __init__(self, snapshot: Snapshot, period: float) -> None:
-        self._managers: dict[str, str] = {}  # node id → address of the cluster port
         self._common = dispatcher.SessionSettings()
-        self.move(snapshot, None, period)
+        self.update(snapshot, period)
 
-    def move(self, snapshot: Snapshot, node_ids: Iterable[str] | None, period: float) -> bool:
-        """Updates the settings to `snapshot`. `node_ids` are the nodes that may have changed, or None for all.
-
-        Returns whether the common part changed, which affects every session.
-        """
+    def update(self, snapshot: Snapshot, period: float) -> bool:
+        """Returns whether the common part changed, which affects every session."""
         self._nodes = snapshot.nodes  # not the snapshot, whose tasks would stay in memory
-        if node_ids is None:
-            self._managers.clear()
-            node_ids = snapshot.nodes.ids()
-        for node_id in node_ids:
-            node = snapshot.nodes.get(node_id)
-            if node is not None and node.role == types.NODE_ROLE_MANAGER and node.manager.address:
-                self._managers[node_id] = node.manager.address
-            else:
-                self._managers.pop(node_id, None)
         before, self._common = self._common, self._make_common(snapshot, period)
         return self._common != before
 
@@ -47,8 +31,9 @@ class SettingsSource:
         common = dispatcher.SessionSettings(
             heartbeat_period=duration(period),
             managers=[
-                dispatcher.ManagerEndpoint(node_id=node_id, address=address)
-                for node_id, address in sorted(self._managers.items())
+                dispatcher.ManagerEndpoint(node_id=node.id, address=node.manager.address)
+                for node in sorted(snapshot.nodes.managers(), key=lambda node: node.id)
+                if node.manager.address
             ],
         )
         cluster = snapshot.cluster
@@ -74,7 +59,7 @@ class SettingsSource:
 
 
 def is_sparse(snapshot: Snapshot) -> bool:
-    """Whether heartbeats are rare only because the swarm is large, and not because somebody wants patience with its nodes."""
+    """Whether heartbeats are rare only because the swarm is large, and not because the operator configured a long period."""
     configured = seconds_of(snapshot.cluster.spec.heartbeat_period) if snapshot.cluster is not None else 0.0
     return configured <= MINIMUM_PERIOD < heartbeat_period(len(snapshot.nodes))
 

@@ -21,7 +21,7 @@ from orchestrator.store import SetTaskStatus, Snapshot, states
 MAXIMUM_PENDING = 100_000  # tasks with a waiting status: about 30 MB
 MAXIMUM_BATCH = 4_000  # statuses in one batch: about 1 MB
 MAXIMUM_BATCH_BYTES = 2 << 20  # limit for unusually long statuses; a message holds 4 MiB
-_AGENTS_STATES = frozenset(  # managers write the other states; unknown numbers are ignored
+_AGENT_STATES = frozenset(  # managers write the other states; unknown numbers are ignored
     state for state in types.TaskState.values() if types.TASK_STATE_ACCEPTED <= state <= types.TASK_STATE_REJECTED
 )
 
@@ -95,7 +95,7 @@ class StatusQueue:
             number += 1
         return number
 
-    def give_back(self, batch: StatusBatch) -> None:
+    def requeue(self, batch: StatusBatch) -> None:
         """Returns a batch that was not committed to the queue. Newer statuses stay."""
         newer, self._pending = self._pending, batch.statuses
         for task_id, (node_id, status) in newer.items():
@@ -116,13 +116,13 @@ def status_changes(snapshot: Snapshot, batch: StatusBatch) -> list[SetTaskStatus
     changes = []
     for task_id, (node_id, status) in batch.statuses.items():
         task = snapshot.tasks.get(task_id)
-        if task is None or task.node_id != node_id or status.state not in _AGENTS_STATES:
+        if task is None or task.node_id != node_id or status.state not in _AGENT_STATES:
             continue
         if task.status.state == types.TASK_STATE_ORPHANED:
-            news = not task.status.stopped  # its node came back and reports how the task ended
+            is_new = not task.status.stopped  # its node came back and reports how the task exited
         else:
-            news = status.state >= task.status.state and not states.is_ended(task) and _differs(task.status, status)
-        if news:
+            is_new = status.state >= task.status.state and not states.is_ended(task) and _differs(task.status, status)
+        if is_new:
             changes.append(SetTaskStatus(task_id, status))
     return changes
 

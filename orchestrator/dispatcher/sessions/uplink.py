@@ -25,23 +25,23 @@ class Uplink(Protocol):
         """Runs until cancelled."""
         ...
 
-    def began(self, session: Session, *, resumed: bool) -> None:
+    def session_started(self, session: Session, *, resumed: bool) -> None:
         """A session began. `resumed` is set if it began before this uplink existed."""
         ...
 
-    def ended(self, session: Session) -> None: ...
+    def session_ended(self, session: Session) -> None: ...
 
     def leaving(self, session: Session) -> None:
         """The node announced in this session that it leaves the swarm."""
         ...
 
-    def described(self, session: Session) -> None:
+    def description_changed(self, session: Session) -> None:
         """The node's description changed during the session."""
         ...
 
     def alive(self, node_id: str) -> None: ...
 
-    def lease_asked(self, session: Session, request: int) -> None:
+    def lease_requested(self, session: Session, request: int) -> None:
         """The node asks for leases of its volumes."""
         ...
 
@@ -49,11 +49,11 @@ class Uplink(Protocol):
         """The node has applied every change up to `index`."""
         ...
 
-    def moved(self, diff: MirrorDiff | None) -> None:
+    def mirrors_changed(self, diff: MirrorDiff | None) -> None:
         """The mirrors changed. `diff` is None if they were rebuilt."""
         ...
 
-    def reported(self) -> None:
+    def statuses_queued(self) -> None:
         """The status queue is not empty."""
         ...
 
@@ -61,8 +61,8 @@ class Uplink(Protocol):
 async def for_leadership(
     known: Leadership, work: Coroutine[Any, Any, None] | None, current: Callable[[], Leadership], changed: asyncio.Event
 ) -> None:
-    """Runs `work` until the leadership differs from `known`. Returns after a pause if the work fails."""
-    another = asyncio.create_task(_another_leadership(known, current, changed))
+    """Runs `work` until the leadership differs from `known`. Returns after a delay if the work fails."""
+    another = asyncio.create_task(_leadership_change(known, current, changed))
     running = [asyncio.create_task(work)] if work is not None else []
     try:
         await asyncio.wait({another, *running}, return_when=asyncio.FIRST_COMPLETED)
@@ -71,10 +71,10 @@ async def for_leadership(
     finally:
         for result in await cancelled(another, *running):
             if isinstance(result, Exception):
-                log.error("the dispatcher's link to the leadership failed and is made anew", exc_info=result)
+                log.error("the dispatcher's uplink failed and is restarted", exc_info=result)
 
 
-async def _another_leadership(known: Leadership, current: Callable[[], Leadership], changed: asyncio.Event) -> None:
+async def _leadership_change(known: Leadership, current: Callable[[], Leadership], changed: asyncio.Event) -> None:
     while True:
         now = current()
         if (now.leader_id, now.is_leader and now.ready) != (known.leader_id, known.is_leader and known.ready):

@@ -16,9 +16,8 @@ from swarm.clock import timestamp
 from swarm.feature_levels import Need
 from swarm.specs.constraints import parse_constraint
 from swarm.specs.templates import in_slot
-from swarm.specs.volumes import binds, has_lost, has_primary
+from swarm.specs.volumes import binds, has_lost, has_primary, volume_mounts
 from swarm.v1.types_pb2 import (
-    MOUNT_TYPE_VOLUME,
     NODE_STATE_DOWN,
     NODE_STATE_READY,
     HeldVolume,
@@ -63,12 +62,11 @@ def volumes_with_primary(snapshot: Snapshot, task: TaskSpec, service: str = "", 
 
     With the name of the service and a slot, also those with names like `data-{{.Task.Slot}}`."""
     volumes = snapshot.table(kinds.VOLUME)
-    for mount in task.container.mounts:
-        if mount.type == MOUNT_TYPE_VOLUME and mount.source:
-            # By name, because it may have been declared after the service was created.
-            volume = volumes.by_name(in_slot(mount.source, service, slot))
-            if volume is not None and has_primary(volume):
-                yield volume
+    for mount in volume_mounts(task):
+        # By name, because it may have been declared after the service was created.
+        volume = volumes.by_name(in_slot(mount.source, service, slot))
+        if volume is not None and has_primary(volume):
+            yield volume
 
 
 def has_slot_volumes(task: TaskSpec) -> bool:

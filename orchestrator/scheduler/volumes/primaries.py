@@ -15,8 +15,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from swarm.specs.templates import expanded, in_slot, values_of
-from swarm.specs.volumes import binds, is_directory
-from swarm.v1.types_pb2 import MOUNT_TYPE_VOLUME, Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
+from swarm.specs.volumes import binds, is_directory, volume_mounts
+from swarm.v1.types_pb2 import Node, NodeDescription, Service, ServiceSpec, Task, TaskSpec
 
 from orchestrator.scheduler.filters import Demand, demand_of
 from orchestrator.scheduler.volumes.contents import conflict_on
@@ -42,12 +42,11 @@ def local_volumes(snapshot: Snapshot, task: TaskSpec, *, with_fresh: bool = True
     """The names of the volumes that are directories of their node, as the spec writes them.
 
     `with_fresh`: also caches, for which no task waits."""
-    for mount in task.container.mounts:
-        if mount.type == MOUNT_TYPE_VOLUME and mount.source:
-            declared = snapshot.table(kinds.VOLUME).get(mount.declared.id)
-            specs = [mount.volume.spec, *([declared.spec] if declared is not None else [])]
-            if is_directory(*specs) if with_fresh else binds(*specs):
-                yield mount.source
+    for mount in volume_mounts(task):
+        declared = snapshot.table(kinds.VOLUME).get(mount.declared.id)
+        specs = [mount.volume.spec, *([declared.spec] if declared is not None else [])]
+        if is_directory(*specs) if with_fresh else binds(*specs):
+            yield mount.source
 
 
 def primary_of(snapshot: Snapshot, task: Task, spec: TaskSpec) -> Primary | None:

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from functools import cached_property
 
 from swarm.specs.templates import in_slot
+from swarm.specs.volumes import volume_mounts
 from swarm.v1.types_pb2 import (
-    MOUNT_TYPE_VOLUME,
     NODE_STATE_READY,
     TASK_STATE_ASSIGNED,
     TASK_STATE_RUNNING,
@@ -22,8 +22,7 @@ from orchestrator.store.task_table import slot_key
 
 def volume_names(task: TaskSpec, service: str, slot: int) -> set[str]:
     """The named volumes of a task, whatever their options."""
-    mounts = (mount for mount in task.container.mounts if mount.type == MOUNT_TYPE_VOLUME and mount.source)
-    return {in_slot(mount.source, service, slot) for mount in mounts}
+    return {in_slot(mount.source, service, slot) for mount in volume_mounts(task)}
 
 
 class OldWriters:

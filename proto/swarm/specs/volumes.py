@@ -20,6 +20,11 @@ SHORTEST_PERIOD = 1.0  # seconds between two copies
 MAX_OPTION = 4000  # characters; the kernel accepts one page
 
 
+def volume_mounts(task: types.TaskSpec) -> list[types.Mount]:
+    """The task's mounts of named volumes. Their names may contain placeholders."""
+    return [mount for mount in task.container.mounts if mount.type == types.MOUNT_TYPE_VOLUME and mount.source]
+
+
 def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
     """Checks driver, options and labels, but not the name. Raises InvalidArgument."""
     check_labels(f"{prefix}labels", spec.labels)

@@ -84,9 +84,9 @@ class Host:
             lambda: tls,
             clock=SystemClock(),
             rng=random.Random(node_id),
+            swarm_size=lambda: plan.size,
             connect=self.connect,
         )
-        self.client.crowd = lambda: plan.size
 
     def connect(self, *where, **options):
         """A channel that counts what managers send."""

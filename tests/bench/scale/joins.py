@@ -10,12 +10,12 @@ import asyncio
 import time
 
 from swarm.enrolment.joining import fetch_ca
+from swarm.feature_levels import known_to_nodes
 from swarm.identity.keys import check_issued, new_key_and_request
 from swarm.identity.tokens import parse_token
 from swarm.names import MANAGER_TLS_NAME
 from swarm.rpc.channels import open_enrolment_channel
 from swarm.rpc.loop import run
-from swarm.since import known_to_nodes
 from swarm.v1 import control_pb2 as control
 from swarm.v1.enrolment_pb2 import JoinRequest
 from swarm.v1.enrolment_pb2_grpc import EnrolmentStub

@@ -93,7 +93,7 @@ def test_a_manager_without_a_processor_blames_no_node(simulate, manager, seconds
 
 
 def test_the_simulation_finds_a_leader_that_blames_a_crowd(simulate, monkeypatch):
-    monkeypatch.setattr(liveness, "CROWD_FACTOR", liveness.SLOW_FACTOR)
+    monkeypatch.setattr(liveness, "MASS_SILENCE_FACTOR", liveness.SLOW_FACTOR)
     down, tasks = simulate(stalling("m2", 100))
     assert down
     assert tasks > TASKS

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.v1 import types_pb2 as types
 
-from agent.session.outbox import BATCH_DELAY, MAX_BATCH, MAX_FLIGHTS, Outbox
+from agent.session.outbox import BATCH_DELAY, MAX_BATCH, MAX_IN_FLIGHT, Outbox
 
 PREPARING, RUNNING = types.TASK_STATE_PREPARING, types.TASK_STATE_RUNNING
 
@@ -48,7 +48,7 @@ def test_a_few_batches_are_under_way_and_the_next_collects() -> None:
         batch = outbox.take(0.0)
         assert batch is not None
         sent.append(batch.sequence)
-    assert len(sent) == MAX_FLIGHTS
+    assert len(sent) == MAX_IN_FLIGHT
     outbox.put("d", status(RUNNING), 0.0, urgent=True)
     outbox.put("e", status(RUNNING), 0.0, urgent=True)
     assert outbox.due_at() is None and outbox.take(0.0) is None
@@ -116,7 +116,7 @@ def test_batches_are_bounded() -> None:
 
 def test_in_a_large_swarm_tasks_that_start_together_are_reported_together() -> None:
     outbox, running = Outbox(), types.TaskStatus(state=types.TASK_STATE_RUNNING)
-    outbox.sparing = True
+    outbox.large_swarm = True
     outbox.put("slow", types.TaskStatus(state=types.TASK_STATE_PREPARING), 0.0, urgent=False)
     outbox.put("quick", running, 0.0, urgent=True)
     assert outbox.due_at() == 1.0

@@ -268,7 +268,7 @@ async def test_a_removed_node_stops_asking(tmp_path: Path) -> None:
 async def test_a_node_id_that_somebody_else_uses_is_reported_and_not_fought_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client, "CONFLICT_PAUSE", 3600.0)
+    monkeypatch.setattr(client, "CONFLICT_DELAY", 3600.0)
 
     async def cloned(talk: Conversation) -> None:
         await talk.start()

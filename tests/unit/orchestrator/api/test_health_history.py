@@ -8,20 +8,20 @@ from pathlib import Path
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.api.health_history import KEPT, PERIOD, Curve, Health, HealthHistory
+from orchestrator.api.health_history import KEPT, PERIOD, Health, HealthHistory, HealthSeries
 from orchestrator.store import Create, Store
 from tests.unit.orchestrator.api.support import CONTEXT, Api, web
 
 START = 1_700_000_040.0  # the beginning of a period
 
 
-def points(curve: Curve, now: float) -> list[tuple[float, int, int]]:
+def points(curve: HealthSeries, now: float) -> list[tuple[float, int, int]]:
     """The minute, and the healthy and desired tasks of each point."""
     return [((at - START) / PERIOD, health.healthy, health.desired) for at, health in curve.points(now)]
 
 
 def test_a_short_failure_stays_visible() -> None:
-    curve = Curve()
+    curve = HealthSeries()
     curve.note(START, Health(3, 3, 1))
     curve.note(START + 70, Health(3, 1, 1))
     curve.note(START + 75, Health(3, 3, 1))
@@ -29,7 +29,7 @@ def test_a_short_failure_stays_visible() -> None:
 
 
 def test_a_failure_is_worse_than_many_starting_tasks() -> None:
-    curve = Curve()
+    curve = HealthSeries()
     curve.note(START, Health(9, 0, 1))
     curve.note(START + 1, Health(9, 8, 1, failing=True))
     curve.note(START + 2, Health(9, 9, 1))
@@ -37,14 +37,14 @@ def test_a_failure_is_worse_than_many_starting_tasks() -> None:
 
 
 def test_a_scaled_service_has_its_new_size() -> None:
-    curve = Curve()
+    curve = HealthSeries()
     curve.note(START, Health(3, 3, 1))
     curve.note(START + 5, Health(5, 5, 1))
     assert points(curve, START + 10) == [(0, 5, 5)]
 
 
 def test_old_points_are_forgotten_but_the_curve_reaches_back_to_them() -> None:
-    curve = Curve()
+    curve = HealthSeries()
     for minute in range(2 * KEPT):
         curve.note(START + minute * PERIOD, Health(3, minute % 2, 1))
     kept = points(curve, START + 2 * KEPT * PERIOD)

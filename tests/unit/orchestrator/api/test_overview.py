@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2
 from swarm.v1.control_pb2 import Filter
 from swarm.v1.overview_pb2 import ListEventsRequest
 
-from orchestrator.api.overview import REPEATED, EventRecorder
+from orchestrator.api.overview import DEDUPLICATION_WINDOW, EventRecorder
 from orchestrator.store import Create, Remove, kinds
 from tests.unit.orchestrator.api.support import CONTEXT, Api, first, web
 
@@ -72,6 +72,6 @@ async def test_a_used_port_is_one_event_and_not_one_for_each_connection(api: Api
     before = api.log.index
     await asyncio.gather(*(recorder.record(types_pb2.Event.FromString(event.SerializeToString())) for _ in range(5)))
     assert api.log.index == before + 1
-    api.clock.advance(REPEATED + 1)
+    api.clock.advance(DEDUPLICATION_WINDOW + 1)
     await recorder.record(event)
     assert api.log.index == before + 2

@@ -13,7 +13,7 @@ def run(liveness: Liveness, since: float, until: float) -> list[tuple[float, str
     ticks = int((until - since) * 4)
     for tick in range(1, ticks + 1):
         now = since + tick / 4
-        found += [(now, node_id) for node_id in liveness.judge(now)]
+        found += [(now, node_id) for node_id in liveness.expire(now)]
     return found
 
 
@@ -79,8 +79,8 @@ def test_a_manager_that_is_lost_again_and_again_does_not_keep_its_silent_nodes_a
 def test_time_in_which_the_judge_did_not_run_is_nobodys_silence() -> None:
     liveness = Liveness(1.0, 0.0)
     liveness.heard("n1", 10.0)
-    assert liveness.judge(10.1) == []
-    assert liveness.judge(60.0) == []  # stopped for 50 s: the node may have beaten all the while
+    assert liveness.expire(10.1) == []
+    assert liveness.expire(60.0) == []  # stopped for 50 s: the node may have beaten all the while
     assert run(liveness, 60.0, 70.0) != []
 
 
@@ -121,5 +121,5 @@ def test_a_silent_node_whose_agent_lives_gets_more_time_but_not_forever() -> Non
     assert liveness.late(11.0) == []
     assert liveness.late(12.0) == ["slow", "dead"]
     for tick in range(40, 100):
-        down = liveness.judge(tick / 4, {"slow"})
+        down = liveness.expire(tick / 4, {"slow"})
         assert down == ({13.0: ["dead"], 10.0 + 3 * SLOW_FACTOR: ["slow"]}.get(tick / 4, []))

@@ -74,7 +74,7 @@ async def test_a_description_may_change_during_a_session(manager: str) -> None:
                 agent.say(dispatcher.AgentMessage(description=description))
                 await swarm.until(lambda: bool(swarm.store.snapshot().nodes["n1"].description.attachments))
             await agent.until(lambda: agent.ended is not None)
-            assert agent.ended is not None and "'t1' is no id of a container" in agent.ended.message
+            assert agent.ended is not None and "'t1' is not the id of a standalone container" in agent.ended.message
         (kept,) = swarm.store.snapshot().nodes["n1"].description.attachments
         assert kept.container_id == "a" * 64
 
@@ -507,7 +507,7 @@ async def test_a_node_cannot_claim_another_nodes_address() -> None:
 
 async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each session with another host name was written to the log, and every node's data plane made anew."""
-    monkeypatch.setattr(session_service, "BEGINNINGS", (0.001, 2))
+    monkeypatch.setattr(session_service, "SESSION_RATE", (0.001, 2))
     world = await founded()
     async with swarm_of(world.store, "m1") as swarm:
         for number in range(3):
@@ -520,7 +520,7 @@ async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down(monkeypat
 
 
 async def test_a_node_that_sends_all_the_time_is_read_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session_service, "MESSAGES", (0.001, 100))
+    monkeypatch.setattr(session_service, "MESSAGE_RATE", (0.001, 100))
     world = await founded()
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED)))
     await world.commit(Create(task("t2", "n2", BACK, address=6, state=types.TASK_STATE_ASSIGNED)))

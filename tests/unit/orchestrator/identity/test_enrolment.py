@@ -236,7 +236,7 @@ async def test_a_repeated_join_returns_no_certificate_of_a_role_that_the_token_d
         node_id = (await call_join(cluster, manager, request)).node_id
         node = with_role(cluster.store.snapshot().nodes[node_id], MANAGER)
         await cluster.transactions.commit([Update(node)])
-        with pytest.raises(grpc.aio.AioRpcError, match="has another role since; join anew"):
+        with pytest.raises(grpc.aio.AioRpcError, match="has another role since; join again"):
             await call_join(cluster, manager, request)
 
 

@@ -28,7 +28,7 @@ from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlS
 
 from orchestrator.api.forwarding import channels, forwarder
 from orchestrator.api.forwarding.channels import PeerChannels
-from orchestrator.api.forwarding.forwarder import Forwarder, Place
+from orchestrator.api.forwarding.forwarder import Forwarder, Route
 from orchestrator.consensus import ConsensusStatus, Leadership, Member, MemberStatus
 from orchestrator.store import features
 from tests.unit.orchestrator.identity.certificates import TestAuthority
@@ -77,7 +77,7 @@ class _Control(ControlServicer):
         self.serve: Callable[[], Awaitable[None]] | None = None
         self.stream: Callable[[], AsyncIterator[Any]] | None = None
 
-    async def _answer(self) -> str:
+    async def _call_locally(self) -> str:
         self.calls.append((current_peer().role.value, current_peer().name, is_forwarded()))
         self.began.set()
         if self.serve is not None:
@@ -85,11 +85,11 @@ class _Control(ControlServicer):
         return self.node_id
 
     async def GetInfo(self, request, context):  # type: ignore[no-untyped-def]
-        return control_pb2.GetInfoResponse(node_id=await self._answer())
+        return control_pb2.GetInfoResponse(node_id=await self._call_locally())
 
     async def GetNode(self, request, context):  # type: ignore[no-untyped-def]
         answer = control_pb2.GetNodeResponse()
-        answer.node.id = await self._answer()
+        answer.node.id = await self._call_locally()
         return answer
 
     async def GetService(self, request, context):  # type: ignore[no-untyped-def]
@@ -99,24 +99,24 @@ class _Control(ControlServicer):
 
     async def RemoveService(self, request, context):  # type: ignore[no-untyped-def]
         self.request_ids.append(request.request_id)
-        return control_pb2.RemoveResponse(id=await self._answer())
+        return control_pb2.RemoveResponse(id=await self._call_locally())
 
     RemoveNetwork = RemoveService
 
     async def WatchService(self, request, context):  # type: ignore[no-untyped-def]
         answer = control_pb2.ServiceProgress()
-        answer.summary.service.id = await self._answer()
+        answer.summary.service.id = await self._call_locally()
         _mount(answer.summary).options["o"] = "password=geheim"
         yield answer
         await asyncio.Event().wait()
 
     async def ServiceLogs(self, request, context):  # type: ignore[no-untyped-def]
-        yield control_pb2.LogRecord(node_id=await self._answer())
+        yield control_pb2.LogRecord(node_id=await self._call_locally())
         if request.follow:
             await asyncio.Event().wait()
 
     async def ListTasks(self, request, context):  # type: ignore[no-untyped-def]
-        raise Conflict(f"{await self._answer()} says so")
+        raise Conflict(f"{await self._call_locally()} says so")
 
 
 class _Manager:
@@ -137,9 +137,9 @@ class _Manager:
             add_ControlServicer_to_server,
             self.control,
             {
-                "GetInfo": Place.ANYWHERE,
-                "WatchService": Place.LEADER_RESUMED,
-                "ServiceLogs": Place.ANYWHERE_IF_FOUND if cluster.logs_anywhere else Place.LEADER,
+                "GetInfo": Route.ANYWHERE,
+                "WatchService": Route.LEADER_RESUMED,
+                "ServiceLogs": Route.ANYWHERE_IF_FOUND if cluster.logs_anywhere else Route.LEADER,
             },
         )
         self.member = Member(node_id, f"127.0.0.1:{self.server.listen_tls('127.0.0.1:0', lambda: self.tls)}")

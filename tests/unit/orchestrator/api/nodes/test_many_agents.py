@@ -10,11 +10,11 @@ from swarm.identity.peers import TlsMaterial
 
 from orchestrator.api.forwarding import channels
 from orchestrator.api.nodes import agents
-from orchestrator.api.nodes.agents import AT_ONCE, in_turns
+from orchestrator.api.nodes.agents import MAX_CONCURRENT, map_limited
 
 
 async def test_only_some_calls_are_under_way_and_the_answers_keep_their_order(monkeypatch):
-    monkeypatch.setattr(agents, "TURN", 600.0)
+    monkeypatch.setattr(agents, "SLOT_TIMEOUT", 600.0)
     under_way, most = set(), []
 
     async def call(number):
@@ -25,15 +25,15 @@ async def test_only_some_calls_are_under_way_and_the_answers_keep_their_order(mo
         under_way.remove(number)
         return -number
 
-    assert await in_turns(range(1000), call) == [-number for number in range(1000)]
-    assert AT_ONCE / 2 < max(most) <= AT_ONCE
+    assert await map_limited(range(1000), call) == [-number for number in range(1000)]
+    assert MAX_CONCURRENT / 2 < max(most) <= MAX_CONCURRENT
 
 
 async def test_slow_calls_hold_up_no_others(monkeypatch):
-    monkeypatch.setattr(agents, "TURN", 0.001)
-    all_began = asyncio.Barrier(4 * AT_ONCE)
+    monkeypatch.setattr(agents, "SLOT_TIMEOUT", 0.001)
+    all_began = asyncio.Barrier(4 * MAX_CONCURRENT)
     async with asyncio.timeout(60):
-        assert len(set(await in_turns(range(4 * AT_ONCE), lambda _: all_began.wait()))) == 4 * AT_ONCE
+        assert len(set(await map_limited(range(4 * MAX_CONCURRENT), lambda _: all_began.wait()))) == 4 * MAX_CONCURRENT
 
 
 async def test_a_connection_that_makes_room_for_others_stays_until_its_calls_end(monkeypatch, tmp_path):

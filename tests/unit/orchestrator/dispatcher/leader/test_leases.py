@@ -11,7 +11,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.leader import leases
-from orchestrator.dispatcher.leader.leases import LeaseOffice, leased_volumes
+from orchestrator.dispatcher.leader.leases import LeaseGranter, leased_volumes
 from orchestrator.store import Create, Snapshot
 from tests.unit.orchestrator.dispatcher.managers import Agent, swarm_of
 from tests.unit.orchestrator.dispatcher.worlds import World
@@ -46,7 +46,7 @@ async def test_each_request_is_answered_after_a_check_that_began_later(monkeypat
     def answer(given: dispatcher.Leases) -> None:
         answers.put_nowait(given.request)
 
-    office = LeaseOffice(barrier, Snapshot)
+    office = LeaseGranter(barrier, Snapshot)
     running = asyncio.create_task(office.run())
     office.ask("n1", 1, answer)
     first = await checks.get()

@@ -15,18 +15,18 @@ async def test_every_session_hears_of_managers_and_only_its_own_hears_of_a_worke
 
     worker = copy_of(world.store.snapshot().nodes["n1"])
     worker.spec.labels["disk"] = "ssd"
-    assert not source.move(await world.commit(Update(worker)), ["n1"], 1.0)
+    assert not source.update(await world.commit(Update(worker)), 1.0)
     assert source.of("n1").node.spec.labels["disk"] == "ssd"
 
     promoted = copy_of(world.store.snapshot().nodes["n3"])
     promoted.role, promoted.manager.address = types.NODE_ROLE_MANAGER, node(3, manager=True).manager.address
-    assert source.move(await world.commit(Update(promoted)), ["n3"], 1.0)
+    assert source.update(await world.commit(Update(promoted)), 1.0)
     assert [manager.node_id for manager in source.of("n2").managers] == ["n3"]
 
-    assert source.move(await world.commit(Remove(kinds.NODE, "n3")), ["n3"], 1.0)
+    assert source.update(await world.commit(Remove(kinds.NODE, "n3")), 1.0)
     assert not source.of("n2").managers
 
-    assert source.move(world.store.snapshot(), (), 2.0)
+    assert source.update(world.store.snapshot(), 2.0)
     assert source.of("n2").heartbeat_period.ToSeconds() == 2
 
 
@@ -41,7 +41,7 @@ async def test_every_session_gets_the_logins_for_registries() -> None:
     world = World()
     source = SettingsSource(await world.found(3), 1.0)
     login = types.Login(id="l1", spec=types.LoginSpec(name="registry.example", username="ann", password="sesame"))
-    assert source.move(await world.commit(Create(login)), (), 1.0)
+    assert source.update(await world.commit(Create(login)), 1.0)
     assert list(source.of("n1").logins) == [login.spec]
-    assert source.move(await world.commit(Remove(kinds.LOGIN, "l1")), (), 1.0)
+    assert source.update(await world.commit(Remove(kinds.LOGIN, "l1")), 1.0)
     assert not source.of("n1").logins

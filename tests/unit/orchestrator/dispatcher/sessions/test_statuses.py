@@ -41,7 +41,7 @@ def test_what_was_not_committed_waits_again_behind_what_is_newer() -> None:
     queue.offer("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING), update("t2", types.TASK_STATE_READY)])
     batch = queue.take()
     queue.offer("s", 2, "n1", [update("t1", types.TASK_STATE_RUNNING)])
-    queue.give_back(batch)
+    queue.requeue(batch)
     again = queue.take()
     assert again.sequences == {"s": 2}
     assert {id_: status.state for id_, (_, status) in again.statuses.items()} == {
