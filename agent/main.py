@@ -43,11 +43,11 @@ async def _run(options: Options) -> None:
     from swarm.host import stalls
     from swarm.identity.peers import TlsFiles
 
+    from agent.daemon import Daemon
     from agent.host.layout import Directories
     from agent.images.storage.eviction import evict_when_full
     from agent.images.store import BuildahImages
     from agent.network.plane import LinuxDataPlane
-    from agent.node.daemon import Daemon
     from agent.runtime.apparmor import load_profile
     from agent.runtime.oci import OciRuntime
     from agent.tasks.files import open_store

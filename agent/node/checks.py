@@ -1,4 +1,4 @@
-"""Looks for what keeps this host from working well in a swarm. Each problem comes with what to do about it."""
+"""The checks of `swarmctl doctor` on this host. Each finding comes with advice."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PROGRAMS = ("conmon", "buildah", "nsenter", "mount")
 OLDEST_KERNEL = (5, 16)
 CONNECT_TIMEOUT = 3.0
 COMMAND_TIMEOUT = 20.0
-# Each is tried in a network namespace that ends with the command.
+# Each is tried in a temporary network namespace.
 _DEVICES = {
     "bridge": "ip link add name bridge0 type bridge",
     "VXLAN": "ip link add name vxlan0 type vxlan id 1 dstport 4789",
@@ -64,14 +64,12 @@ def missing_controllers() -> Iterator[Finding]:
     for name in ("cpu", "memory", "pids"):
         root = host.controller(name)
         if host.version_2_only and root is not None:
-            there = name in (root / "cgroup.controllers").read_text().split()
+            enabled = name in (root / "cgroup.controllers").read_text().split()
         else:
-            there = root is not None
-        if not there:
+            enabled = root is not None
+        if not enabled:
             advice = f"boot the kernel with cgroup_enable={name}"
-            yield finding(
-                "cgroups", f"the control group controller {name} is off, so its limits have no effect", advice
-            )
+            yield finding("cgroups", f"the cgroup controller {name} is off, so its limits have no effect", advice)
 
 
 def old_kernel(release: str) -> Iterator[Finding]:
@@ -81,7 +79,7 @@ def old_kernel(release: str) -> Iterator[Finding]:
 
 
 def port_findings(conflicts: Mapping[PortKey, str], silenced: Mapping[PortKey, str]) -> Iterator[Finding]:
-    """Ports that services publish and programs of this host use. The programs in `silenced` began later."""
+    """Published ports that processes of this host use too. The processes in `silenced` started later."""
     advice = "stop the program, or publish another port"
     for (protocol, number), program in conflicts.items():
         yield finding("ports", f"{program} uses port {number}/{protocol}, so it does not lead to its service", advice)

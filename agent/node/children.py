@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 _PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
 OPEN_FILES = 1 << 20  # same as in the unit file of docs/operating.md; some programs loop over all allowed descriptors
-REAP_AFTER = 5.0  # seconds that a zombie may wait for the code that started it
+REAP_DELAY = 5.0  # seconds that a zombie may wait for the code that started it
 
 
 def become_subreaper() -> None:
@@ -56,7 +56,7 @@ class OrphanReaper:
         """Reaps the zombies that are due at `now` (monotonic seconds). Returns their process ids."""
         zombies = {pid for pid in _children() if _is_zombie(pid)}
         self._seen = {pid: self._seen.get(pid, now) for pid in zombies}
-        due = [pid for pid, since in self._seen.items() if now - since >= REAP_AFTER]
+        due = [pid for pid, since in self._seen.items() if now - since >= REAP_DELAY]
         for pid in due:
             with contextlib.suppress(ChildProcessError):  # the code that started it was faster
                 os.waitpid(pid, os.WNOHANG)

@@ -1,7 +1,7 @@
 """Docker's socket on this host.
 
 `swarmd` opens the socket, and starts the process that serves it (`python -m orchestrator.docker_api`) at the first
-connection. The process ends when nobody uses it, so hosts without Docker's clients pay nothing. Clients that connect meanwhile
+connection. The process exits when it is idle, so hosts without Docker's clients pay nothing. Clients that connect meanwhile
 wait in the kernel's queue.
 
 Containers such as Traefik mount the socket's file. If a new `swarmd` made a new file, they would lose the API. So a process
@@ -40,14 +40,14 @@ GROUP = "docker"  # may use the socket, which means to be root on this host
 BACKLOG = 1024  # clients that may wait for the process
 START_TIMEOUT = 120.0  # seconds, on a slow host
 KEEPER, SERVER = "docker-socket.pid", "docker-api.pid"  # in the run directory
-KEEPER_PAUSE = 2.0  # seconds
+KEEPER_CHECK_INTERVAL = 2.0  # seconds
 _KEEP = ("sleep", "infinity")
 _PIDFD_GETFD = 438  # number of the system call on all architectures
 _BACKOFF = Backoff(first=0.2, maximum=15.0)
 
 
 class DockerSocket:
-    """Serves the API at `path` while `run` runs. Afterwards the process serves those who use it already."""
+    """Serves the API at `path` while `run` runs. Afterwards the process keeps serving its open connections."""
 
     def __init__(self, options: Options, program: Sequence[str] = python("-m", "orchestrator.docker_api")) -> None:
         self._options = options
@@ -58,12 +58,12 @@ class DockerSocket:
         if path is None:
             return
         try:
-            listening = self._kept(path) or self._opened(path)
+            listening = self._inherit(path) or self._open(path)
         except (SwarmError, OSError) as error:
             log.warning("Docker's API is off: %s", error)
             return
         log.info("Docker's clients find this host at %s", path)
-        over_tls = self._agreed(self._opened_address())
+        over_tls = self._choose_tcp_socket(self._open_tcp())
         with listening, over_tls or nullcontext():
             keeping = asyncio.create_task(self._replace_keepers(listening))
             try:
@@ -81,14 +81,14 @@ class DockerSocket:
                     process = await self._start(listening, over_tls)
                 except (SwarmError, OSError) as error:
                     wait = next(delays)
-                    log.error("Docker's API did not start (%s; see docker-api.log); again in %.1f s", error, wait)
+                    log.error("Docker's API did not start (%s; see docker-api.log); retrying in %.1f s", error, wait)
                     await asyncio.sleep(wait)
                     continue
                 delays = _BACKOFF.delays(random.Random())
             with process:
                 how = await process.ended()
             if how != "exit code 0":
-                log.warning("the process of Docker's API ended: %s", how or "it was not our child")
+                log.warning("the process of Docker's API exited: %s", how or "it was not our child")
 
     async def _start(self, listening: socket.socket, over_tls: socket.socket | None) -> processes.Handle:
         options, passed = self._options, [listening.fileno()]
@@ -107,8 +107,8 @@ class DockerSocket:
     def _tls_directory(self) -> str:
         return str(self._options.docker_tls or self._options.certificates)
 
-    def _agreed(self, opened: socket.socket | None) -> socket.socket | None:
-        """The TCP socket to use. The process of an earlier `swarmd` would accept nobody on a new one.
+    def _choose_tcp_socket(self, opened: socket.socket | None) -> socket.socket | None:
+        """The TCP socket to use. The process of an earlier `swarmd` would not accept connections on a new one.
 
         If that process serves the same address with the same certificate, its socket replaces `opened`. Otherwise it only
         finishes its requests, and a new process gets the next clients."""
@@ -120,7 +120,7 @@ class DockerSocket:
             if opened is None and "--tls" not in given:
                 return None
             if opened is not None and given.get("--tls") == self._tls_directory:
-                theirs = _taken(process, int(given["--tls-fd"]))
+                theirs = _copy_socket(process, int(given["--tls-fd"]))
                 if theirs is not None and theirs.getsockname() == opened.getsockname():
                     opened.close()
                     return theirs
@@ -139,8 +139,8 @@ class DockerSocket:
 
     # -------------------------------------------------------------------------------------------------------- the socket
 
-    def _opened(self, path: Path) -> socket.socket:
-        """A new socket. Raises FailedPrecondition if another program serves the path, or if its directory does not exist."""
+    def _open(self, path: Path) -> socket.socket:
+        """A new socket. Raises FailedPrecondition if another process serves the path, or if its directory does not exist."""
         if not path.parent.is_dir():
             raise FailedPrecondition(f"there is no directory {path.parent}")
         if path.is_socket():
@@ -164,7 +164,7 @@ class DockerSocket:
             os.umask(before)
         return listening
 
-    def _opened_address(self) -> socket.socket | None:
+    def _open_tcp(self) -> socket.socket | None:
         """The network address at which the API is served too, if there is one."""
         address = self._options.docker_address
         if not address:
@@ -196,9 +196,9 @@ class DockerSocket:
         (self._options.run / KEEPER).write_text(f"{keeper.pid} {descriptor}")
 
     async def _replace_keepers(self, listening: socket.socket) -> None:
-        """Starts another keeper if somebody has killed the last one."""
+        """Starts another keeper if the last one was killed."""
         while True:
-            await asyncio.sleep(KEEPER_PAUSE)
+            await asyncio.sleep(KEEPER_CHECK_INTERVAL)
             try:
                 keeper, _ = self._keeper()
                 if keeper is not None:
@@ -217,13 +217,13 @@ class DockerSocket:
             return None, 0
         return processes.find(pid, lambda each: processes.command_line(each)[:2] == list(_KEEP)), descriptor
 
-    def _kept(self, path: Path) -> socket.socket | None:
-        """The socket that an earlier `swarmd` opened at this path. If it opened another one, nobody needs that any more."""
+    def _inherit(self, path: Path) -> socket.socket | None:
+        """The socket that an earlier `swarmd` opened at this path. Closes one at another path."""
         keeper, descriptor = self._keeper()
         if keeper is None:
             return None
         with keeper:
-            found = _taken(keeper, descriptor)
+            found = _copy_socket(keeper, descriptor)
             if found is not None and found.getsockname() == str(path) and path.is_socket():
                 return found
             if found is not None:
@@ -233,7 +233,7 @@ class DockerSocket:
 
 
 async def _first_client(*sockets: socket.socket | None) -> None:
-    """Waits until somebody connects."""
+    """Waits until a client connects."""
     waiting = [asyncio.create_task(processes.readable(each.fileno())) for each in sockets if each is not None]
     try:
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
@@ -241,7 +241,7 @@ async def _first_client(*sockets: socket.socket | None) -> None:
         await cancelled(*waiting)
 
 
-def _taken(owner: processes.Handle, descriptor: int) -> socket.socket | None:
+def _copy_socket(owner: processes.Handle, descriptor: int) -> socket.socket | None:
     """A copy of another process's socket. None if the kernel refuses."""
     taken = ctypes.CDLL(None, use_errno=True).syscall(_PIDFD_GETFD, owner.descriptor, descriptor, 0)
     if taken < 0:

@@ -1,8 +1,8 @@
-"""Finds what on this host harms its tasks or its manager: a full disk, too little memory, an old certificate.
+"""Finds the host's problems that affect its tasks or its manager: a full disk, memory pressure, an expiring certificate.
 
-The agent tells the managers, so that `swarmctl status` names it and no new tasks come to a node whose disk is full.
-`swarmctl doctor` asks the same functions. A reported problem has to improve a little before it counts as gone, so that
-a disk at the limit does not cause a report every few seconds.
+The agent reports them to the managers, so that `swarmctl status` shows them and no new tasks are placed on a node whose
+disk is full. `swarmctl doctor` calls the same functions. A reported problem has to improve a little before it counts as
+gone, so that a disk at the limit does not cause a report every few seconds.
 """
 
 from __future__ import annotations
@@ -26,14 +26,15 @@ CLOCK_DIFFERS = "clock-differs"
 CERTIFICATE_EXPIRING = "certificate-expiring"
 MANAGER_ENDED = "manager-ended"
 
-FILLING_SHARE = 0.1  # of a disk is free, and less than
-FILLING_BYTES = 20 << 30  # too
-WAITING_SHARE = 10.0  # percent of a minute in which all programs waited for memory
+# A disk is filling up if its free space is below both of these.
+FILLING_SHARE = 0.1
+FILLING_BYTES = 20 << 30
+WAITING_SHARE = 10.0  # percent of a minute in which all processes waited for memory
 MAX_SKEW = 5.0  # seconds
-LATE_SHARE = 0.25  # of its life is left to a certificate that was not renewed
-RELIEF = 1.2  # a reported problem is gone when its figure is better than the limit by this factor
-_MOUNTED = ("", "images", "volumes", "containers", "manager")  # directories of STATE that may be disks of their own
-_MAKE_ROOM = "`swarmctl system df` shows what takes the space, and `swarmctl system prune` frees some"
+LATE_SHARE = 0.25  # a certificate that was not renewed is reported if less of its lifetime is left
+HYSTERESIS = 1.2  # a reported problem is gone when its figure is better than the limit by this factor
+_MOUNTED = ("", "images", "volumes", "containers", "manager")  # directories of STATE that may be separate disks
+_FREE_SPACE = "`swarmctl system df` shows what takes the space, and `swarmctl system prune` frees some"
 
 
 def disk_problems(state: Path, known: Collection[str] = ()) -> Iterator[HostProblem]:
@@ -53,15 +54,15 @@ def _of_disk(place: Path, disk: os.statvfs_result, known: Collection[str]) -> It
     size, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
     used = (disk.f_blocks - disk.f_bfree) * disk.f_frsize
     percent = int(100 * used / max(1, used + free))  # as `df` does: space reserved for root does not count
-    full, filling = (RELIEF if kind in known else 1.0 for kind in (DISK_FULL, DISK_FILLING))
+    full, filling = (HYSTERESIS if kind in known else 1.0 for kind in (DISK_FULL, DISK_FILLING))
     if free < reserve(disk) * full:
-        yield HostProblem(kind=DISK_FULL, problem=f"has a full disk ({place}, {percent} %)", advice=_MAKE_ROOM)
+        yield HostProblem(kind=DISK_FULL, problem=f"has a full disk ({place}, {percent} %)", advice=_FREE_SPACE)
     elif disk.f_files and disk.f_favail < disk.f_files * 0.01 * full:
         text = f"has a full disk ({place} has room for only {disk.f_favail} more files)"
-        yield HostProblem(kind=DISK_FULL, problem=text, advice=_MAKE_ROOM)
+        yield HostProblem(kind=DISK_FULL, problem=text, advice=_FREE_SPACE)
     elif free < min(FILLING_BYTES, size * FILLING_SHARE) * filling:
         text = f"has little room on its disk ({place} is {percent} % full)"
-        yield HostProblem(kind=DISK_FILLING, problem=text, advice=_MAKE_ROOM)
+        yield HostProblem(kind=DISK_FILLING, problem=text, advice=_FREE_SPACE)
 
 
 def memory_problems(
@@ -73,7 +74,7 @@ def memory_problems(
     except OSError:
         return
     waited = float(found[1]) if found else 0.0
-    if waited >= WAITING_SHARE / (RELIEF if MEMORY_SHORT in known else 1.0):
+    if waited >= WAITING_SHARE / (HYSTERESIS if MEMORY_SHORT in known else 1.0):
         yield HostProblem(
             kind=MEMORY_SHORT,
             problem=f"is short of memory: its programs waited for it in {waited:.0f} % of the last minute",
@@ -114,7 +115,7 @@ def manager_problems(manager: ManagerProcess | None) -> Iterator[HostProblem]:
 
 
 class HostProblems:
-    """What was found last, and since when."""
+    """The current problems, and when each began."""
 
     def __init__(self) -> None:
         self._found: dict[str, HostProblem] = {}
@@ -127,7 +128,7 @@ class HostProblems:
         return self._found.values()
 
     def replace(self, found: Iterable[HostProblem], now: float) -> bool:
-        """Returns whether other kinds of problems than before were found. Only then are there news for the managers."""
+        """Returns whether other kinds of problems than before were found. Only then do the managers need an update."""
         before, self._found = self._found, {}
         for problem in found:
             problem.since.CopyFrom(before[problem.kind].since if problem.kind in before else timestamp(now))

@@ -1,5 +1,4 @@
-"""Reads how much of its processors, memory and disks this host uses, with all its programs. This takes no more than a
-millisecond."""
+"""Reads the CPU, memory and disk usage of the whole host. This takes at most a millisecond."""
 
 from __future__ import annotations
 
@@ -18,8 +17,8 @@ _COLUMNS = 8  # the later ones are part of the first ones
 
 def host_usage(state: Path, proc: Path = Path("/proc")) -> HostUsage:
     """`state`: the directory of the agent. Of its disks, the fullest one counts."""
-    processors = re.findall(r"^cpu(\d*) (.*)$", (proc / "stat").read_text(), re.MULTILINE)
-    ticks = [int(word) for word in processors[0][1].split()[:_COLUMNS]]  # the first line is the sum
+    cpus = re.findall(r"^cpu(\d*) (.*)$", (proc / "stat").read_text(), re.MULTILINE)
+    ticks = [int(word) for word in cpus[0][1].split()[:_COLUMNS]]  # the first line is the sum
     memory = {
         name: int(size) * 1024
         for name, size in re.findall(r"^(\w+):\s+(\d+) kB", (proc / "meminfo").read_text(), re.MULTILINE)
@@ -28,7 +27,7 @@ def host_usage(state: Path, proc: Path = Path("/proc")) -> HostUsage:
     return HostUsage(
         at=time.monotonic(),
         cpu_seconds=(sum(ticks) - sum(ticks[column] for column in _IDLE)) / os.sysconf("SC_CLK_TCK"),
-        cpus=len(processors) - 1,
+        cpus=len(cpus) - 1,
         memory_bytes=memory["MemTotal"] - memory.get("MemAvailable", 0),
         memory_limit=memory["MemTotal"],
         disk_bytes=used,

@@ -46,11 +46,11 @@ class Joining:
         membership.refuse_members()
         address = advertised_address(request.advertise_address)
         description.check_listening(request.listen_address)
-        async with membership.change("making a swarm"):
+        async with membership.change("creating a swarm"):
             membership.refuse_members()
             await membership.wipe()
-            async with membership.founding():
-                record = await self._found(request, address)
+            async with membership.initializing():
+                record = await self._bootstrap(request, address)
                 member = membership.begin(record)
                 tokens = await _join_tokens(await membership.manager_ready(member))
                 await membership.until_ready(member)
@@ -62,8 +62,8 @@ class Joining:
             address=f"{address}:{ENROLMENT_PORT}",
         )
 
-    async def _found(self, request: node.InitRequest, address: str) -> NodeRecord:
-        """Runs the manager program, which creates the CA, the certificate and the first transaction."""
+    async def _bootstrap(self, request: node.InitRequest, address: str) -> NodeRecord:
+        """Runs `orchestrator.manager init`, which creates the CA, the certificate and the first transaction."""
         with tempfile.NamedTemporaryFile(prefix="swarm-spec-") as spec:
             spec.write(request.spec.SerializeToString())
             spec.flush()
@@ -125,7 +125,7 @@ class Joining:
                 words = membership.local_state().message
                 raise DeadlineExceeded(
                     f"this node has joined, but has no session with a manager after {READY_TIMEOUT:g} s ({words}); "
-                    "it goes on trying"
+                    "it keeps trying"
                 ) from error
         return membership.local_state()
 

@@ -1,4 +1,4 @@
-"""What a node does before it leaves the swarm: demote its manager, then end all tasks.
+"""What a node does before it leaves the swarm: demote its manager, then stop all tasks.
 
 Without a leaving manager, the others must still have a quorum. They also must be able to commit its demotion now.
 `refusal` checks both.
@@ -28,14 +28,14 @@ log = logging.getLogger(__name__)
 
 CALL_TIMEOUT = 10.0
 DEMOTION_TIMEOUT = 20.0  # seconds until this node is a worker
-ORDERS_TIMEOUT = 1.0  # seconds until the managers tell the leaving node to stop its tasks
+STOP_REQUEST_TIMEOUT = 1.0  # seconds until the managers ask the leaving node to stop its tasks
 DRAIN_TIMEOUT = 30.0  # seconds for tasks to drain and stop; the rest is stopped without draining
-LEAVE_TIMEOUT = 120.0  # seconds for all tasks to end
+LEAVE_TIMEOUT = 120.0  # seconds for all tasks to stop
 REPORT_TIMEOUT = 3.0  # seconds for the last task statuses to reach a manager
 
 
 def refusal(managers: int, reachable_others: int) -> str:
-    """Why one of `managers` managers may not leave if `reachable_others` of the others answer. Empty if it may
+    """Why one of `managers` managers may not leave if `reachable_others` of the others respond. Empty if it may
     leave."""
     if managers <= 1:
         return "this node is the last manager: when it leaves, the swarm and everything in it is lost; --force does it"
@@ -45,7 +45,7 @@ def refusal(managers: int, reachable_others: int) -> str:
         return ""
     return (
         f"this node is one of {managers} managers, of the other {remaining} only {reachable_others} can be reached, and "
-        f"{needed} of them are needed to go on: the swarm would lose its quorum; --force does it nevertheless"
+        f"{needed} of them are needed to continue: the swarm would lose its quorum; --force does it nevertheless"
     )
 
 
@@ -62,7 +62,7 @@ async def leave_managers(member: Member, *, force: bool) -> None:
     if member.role.manager is None:
         if not force:
             raise FailedPrecondition(
-                "this node is a manager, and its daemon has not taken its manager up yet; try again in a moment, or leave with "
+                "this node is a manager, and its daemon has not adopted its manager yet; try again in a moment, or leave with "
                 "--force"
             )
         return
@@ -81,7 +81,7 @@ async def leave_managers(member: Member, *, force: bool) -> None:
         except grpc.RpcError as error:
             if not force:
                 raise from_rpc(error, "this node's manager") from error
-            log.warning("leaving without telling the other managers: %s", from_rpc(error))
+            log.warning("leaving without notifying the other managers: %s", from_rpc(error))
         except SwarmError as error:
             if not force:
                 raise
@@ -101,7 +101,7 @@ async def _demote(stub: ControlAsyncStub, member: Member) -> None:
     )
     try:
         async with asyncio.timeout(DEMOTION_TIMEOUT):
-            while member.role.current is Role.MANAGER or member.role.manager is not None:  # noqa: ASYNC110 – rare, bounded, and nothing tells both
+            while member.role.current is Role.MANAGER or member.role.manager is not None:  # noqa: ASYNC110 – rare, bounded, and no event covers both
                 await asyncio.sleep(0.05)
     except TimeoutError as error:
         raise DeadlineExceeded(
@@ -109,9 +109,9 @@ async def _demote(stub: ControlAsyncStub, member: Member) -> None:
         ) from error
 
 
-async def end_tasks(member: Member, *, force: bool) -> None:
-    """Ends and removes all tasks, and reports this to the managers. Raises DeadlineExceeded if some tasks do not
-    end, unless `force` is set. After any failure the node stays in the swarm."""
+async def stop_tasks(member: Member, *, force: bool) -> None:
+    """Stops and removes all tasks, and reports this to the managers. Raises DeadlineExceeded if some tasks do not stop,
+    unless `force` is set. After any failure the node stays in the swarm."""
     member.role.hold_manager()
     member.session.leave()
     try:
@@ -122,7 +122,7 @@ async def end_tasks(member: Member, *, force: bool) -> None:
         except DeadlineExceeded:
             if not force:
                 raise
-            log.warning("leaving although not all tasks have ended")
+            log.warning("leaving although not all tasks have stopped")
         await _report(member)
     except BaseException:
         member.assigned.refusing = False
@@ -132,10 +132,10 @@ async def end_tasks(member: Member, *, force: bool) -> None:
 
 
 async def _drain(member: Member) -> None:
-    """Waits for the managers to replace this node's tasks and tell them to stop. The tasks drain as in any other
+    """Waits for the managers to replace this node's tasks and ask them to stop. The tasks drain as in any other
     stop, even if the session moves to another manager."""
     now = member.clock.monotonic
-    ordered_until = now() + ORDERS_TIMEOUT
+    ordered_until = now() + STOP_REQUEST_TIMEOUT
     drained_until = now() + DRAIN_TIMEOUT
     while member.session.started and len(member.tasks):
         if now() >= (drained_until if member.tasks.stopping else ordered_until):

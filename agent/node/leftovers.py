@@ -20,14 +20,14 @@ log = logging.getLogger(__name__)
 _FILES = ("node.json", "manager", "certificates", "tasks", "containers", "assignments", "network")
 
 
-async def end_containers(parts: NodeParts) -> None:
+async def kill_containers(parts: NodeParts) -> None:
     """Kills all containers without draining. If one fails, the others are still removed."""
     with contextlib.suppress(SwarmError):
         for task_id in await parts.engine.found(Owner.TASK):
             try:
                 await parts.engine.backends.runtime.delete(task_id)
             except SwarmError as error:
-                log.warning("a container of the swarm stays: %s", error)
+                log.warning("cannot remove a task's container: %s", error)
 
 
 async def wipe(parts: NodeParts) -> None:

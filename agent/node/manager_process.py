@@ -1,7 +1,7 @@
 """Starts, watches, restarts and stops the manager process of this node.
 
 The manager is a separate process, so that it and the agent cannot stall each other. It keeps running when the daemon
-ends, and a new daemon adopts it. While it runs, it holds a lock on RUN/manager.pid. Its output goes to
+exits, and a new daemon adopts it. While it runs, it holds a lock on RUN/manager.pid. Its output goes to
 STATE/logs/manager.log.
 """
 
@@ -30,7 +30,7 @@ PID_FILE = "manager.pid"
 READY_TIMEOUT = 240.0  # seconds until a started manager has opened its sockets, on a slow host
 STOP_TIMEOUT = 10.0
 LOG_LIMIT = 32 << 20  # bytes; at a start, a larger manager.log is renamed to manager.log.1
-STEADY_AFTER = 60.0  # seconds of running after which the restart delay begins anew
+BACKOFF_RESET_AFTER = 60.0  # seconds of running after which the restart delay is reset
 BACKOFF = Backoff(first=0.2, maximum=15.0)
 
 
@@ -82,24 +82,24 @@ class ManagerProcess:
                 async with self._files:
                     if self._stopping:
                         return
-                    process = await self._adopt_fitting() or await self._start()
+                    process = await self._adopt_if_current() or await self._start()
                 how = await self._watch(process)
-                self.problem = f"{how}, its last words: {self._last_words()}" if how else self._last_words()
+                self.problem = f"{how}, its last log line: {self._last_log_line()}" if how else self._last_log_line()
             except (SwarmError, OSError) as error:  # for example, the host is short of memory for a moment
                 self.problem = str(error)
             if self._stopping:
                 return
-            if self._files.locked():  # `stopped` ended it, so it did not fail
+            if self._files.locked():  # `stopped` stopped it, so it did not fail
                 continue
             self.restarts += 1
-            if time.monotonic() - began > STEADY_AFTER:
+            if time.monotonic() - began > BACKOFF_RESET_AFTER:
                 delays = BACKOFF.delays(self._rng)
             wait = next(delays)
-            log.error("the manager ended and is started again in %.1f s; %s", wait, self.problem)
+            log.error("the manager exited and is restarted in %.1f s; %s", wait, self.problem)
             await asyncio.sleep(wait)
 
     async def _watch(self, process: processes.Handle) -> str:
-        """Waits for the process to end. Returns how it ended."""
+        """Waits for the process to exit. Returns its exit status as text."""
         with process:
             self._process, self.problem = process, ""
             self.ready.set()
@@ -110,7 +110,7 @@ class ManagerProcess:
                 self.ready.clear()
 
     async def stop(self) -> None:
-        """Ends the process and `run`. Waits for a start in progress, because the process cannot be found before it
+        """Stops the process and `run`. Waits for a start in progress, because the process cannot be found before it
         holds its lock."""
         self._stopping = True
         with contextlib.suppress(TimeoutError):  # `stopped` still holds the files, and `run` starts nothing afterwards
@@ -132,7 +132,7 @@ class ManagerProcess:
             with process:
                 await process.terminate(STOP_TIMEOUT)
 
-    # --------------------------------------------------------------------------------------------------- beginnings
+    # ------------------------------------------------------------------------------------------------------ startup
 
     @property
     def _pid_file(self) -> Path:
@@ -155,18 +155,18 @@ class ManagerProcess:
             log.info("took over the running manager, process %d", process.pid)
         return process
 
-    async def _adopt_fitting(self) -> processes.Handle | None:
+    async def _adopt_if_current(self) -> processes.Handle | None:
         """The running manager. If it was started with another address of this node, it is stopped instead."""
         process = self._adopt()
         if process is None or _advertised(processes.command_line(process.pid)) == _advertised(self._arguments()):
             return process
-        log.warning("the running manager has another address than this node has now, and is started anew")
+        log.warning("the running manager has another address than this node has now, and is restarted")
         with process:
             await process.terminate(STOP_TIMEOUT)
         return None
 
     async def _start(self) -> processes.Handle:
-        """Starts the process. Raises OSError, or SwarmError if it ends or times out before it is ready."""
+        """Starts the process. Raises OSError, or SwarmError if it exits or times out before it is ready."""
         self._options.run.mkdir(parents=True, exist_ok=True)
         if self.log_path.exists() and self.log_path.stat().st_size > LOG_LIMIT:
             self.log_path.replace(self.log_path.with_suffix(".log.1"))
@@ -174,11 +174,11 @@ class ManagerProcess:
         try:
             process = await processes.start(program, self.log_path, timeout=READY_TIMEOUT)
         except SwarmError as error:
-            raise InternalError(f"the manager did not start: {error}: {self._last_words()}") from error
+            raise InternalError(f"the manager did not start: {error}: {self._last_log_line()}") from error
         log.info("the manager runs as process %d", process.pid)
         return process
 
-    def _last_words(self) -> str:
+    def _last_log_line(self) -> str:
         """The last line of the manager's log."""
         try:
             with self.log_path.open("rb") as stream:

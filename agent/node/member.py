@@ -1,6 +1,6 @@
 """A node while it is in a swarm. Connects session, tasks, networks, role and agent port.
 
-If `run` is cancelled because the daemon ends, containers, networks, resolver and manager process continue. After a
+If `run` is cancelled because the daemon stops, containers, networks, resolver and manager process continue. After a
 restart, the node first resumes what is on its disk. Only then does it open a session.
 """
 
@@ -27,7 +27,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.logs.reading import last_line
-from agent.node.callers import is_stranger
+from agent.node.callers import is_unknown_manager
 from agent.node.description import describe
 from agent.node.host_problems import (
     HostProblems,
@@ -40,7 +40,6 @@ from agent.node.host_problems import (
 from agent.node.parts import NodeParts
 from agent.node.record import NodeFile, NodeRecord
 from agent.node.role import NodeRole
-from agent.services.copies import NodeCopiesService
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
 from agent.tasks.host import TaskHost
@@ -48,21 +47,21 @@ from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes.leases import Leases
 from agent.volumes.replication.generations import protect_copy
-from agent.volumes.replication.primary import Homes, add_contents
-from agent.volumes.store import welcome
+from agent.volumes.replication.primary import PrimaryVolumes, add_contents
+from agent.volumes.replication.service import NodeCopiesService
+from agent.volumes.store import SwarmHooks
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-PORTS_PERIOD = 10.0  # seconds between two checks of published ports that programs of this host use
-COMPARE_AGAIN = 300.0  # seconds
-HOST_PERIOD = 2.0  # seconds between two looks at the host's disks and memory
+PORT_CHECK_INTERVAL = 10.0  # seconds between two checks of published ports that processes of this host use
+CLOCK_CHECK_INTERVAL = 300.0  # seconds
+HOST_CHECK_INTERVAL = 2.0  # seconds between two checks of the host's disks and memory
 CORES_PER_START = 2  # a start keeps one core busy (the OCI runtime), and the agent's own thread another
 
 
 class Member:
-    """One membership. It begins when the node joins or the daemon starts, and ends when the node leaves or the daemon
-    ends.
+    """One membership. It begins when the node joins or the daemon starts, and ends when the node leaves or the daemon stops.
 
     It handles the session's messages (`SessionHandler`) and the tasks' reports (`StatusSink`).
     """
@@ -114,7 +113,7 @@ class Member:
             ),
             parts.new_rng(),
         )
-        self.homes = Homes(
+        self.primaries = PrimaryVolumes(
             self.volumes,
             parts.freezer,
             clock=self.clock,
@@ -123,16 +122,17 @@ class Member:
             connect=lambda peer: open_channel(
                 with_default_port(peer.address, peer.agent_port or AGENT_PORT), self.tls.read(), peer.node_id
             ),
-            tell=self.session.describe,
+            report=self.session.describe,
+            is_leased=lambda volume_id: self._leases.holds(volume_id),  # noqa: PLW0108 – the leases are created next
         )
         self._leases = Leases(
             self._options.run,
             self._options.state / "logs" / "guard.log",
-            volumes=self.homes.mine,
+            volumes=self.primaries.mine,
             users=self.volumes.all_users,
             parent_of=self._cgroup_parent,
         )
-        self.homes.is_leased = self._leases.holds
+
         self.problem = ""
         self._port_conflicts: dict[PortKey, str] = {}
         self._host_problems = HostProblems()
@@ -142,37 +142,37 @@ class Member:
     async def run(self) -> None:
         """Raises NodeRemoved if the managers say that this node is no longer a member."""
         self._parts.use_registry(self.record.default_registry)  # first: on a full disk the next step waits
-        await self._insist(self._write_boot, ResourceExhausted)
+        await self._retry_step(self._write_boot, ResourceExhausted)
         self._parts.images.logins.expect()
         server = self._listen()
-        self.volumes.admit = self._leases.admit
-        self.volumes.changed = self.homes.changed
-        self.volumes.epoch = lambda: self.assigned.mirror.epoch
-        self.volumes.declared = self.assigned.objects.volume_named
-        self.volumes.expected.node = self.record.node_id  # only the managers know its name, which need not be unique
+        hooks = SwarmHooks(
+            node_id=self.record.node_id,
+            epoch=lambda: self.assigned.mirror.epoch,
+            declared=self.assigned.objects.volume_named,
+            changed=self.primaries.changed,
+            admit=self._leases.admit,
+        )
         try:
-            async with asyncio.TaskGroup() as group:
+            async with self.volumes.in_swarm(hooks), asyncio.TaskGroup() as group:
                 if server is not None:
                     group.create_task(self._serve(server))
                 group.create_task(self.role.run())
-                await self._insist(self._take_up, SwarmError, OSError)
+                await self._retry_step(self._recover, SwarmError, OSError)
                 group.create_task(self.assigned.networks.run())
                 group.create_task(self.assigned.interest.run(self.session.want))
                 group.create_task(self.session.run())
-                group.create_task(self.homes.run())
+                group.create_task(self.primaries.run())
                 group.create_task(self._leases.run())
                 group.create_task(self._watch_ports())
                 group.create_task(self._watch_host())
         finally:
-            self.volumes.admit, self.volumes.expected.node = welcome, ""
-            self.volumes.declared = lambda name: None
             await self.tasks.close()
             await self._leases.tidy()
             await self.assigned.written()
             if server is not None:
                 await server.stop()
 
-    async def _insist(self, step: Callable[[], Awaitable[None]], *errors: type[Exception]) -> None:
+    async def _retry_step(self, step: Callable[[], Awaitable[None]], *errors: type[Exception]) -> None:
         """Repeats a step of the start until it succeeds. Meanwhile the node's state shows the problem."""
         before = self.problem
 
@@ -188,7 +188,7 @@ class Member:
         if this is cancelled. Otherwise it could recreate the file after the node has left."""
         await carried_through(asyncio.to_thread(self._file.write, self.record))
 
-    async def _take_up(self) -> None:
+    async def _recover(self) -> None:
         """Resumes what an earlier agent process left."""
         await self._parts.freezer.thaw_all()
         await self.data_plane.start()
@@ -198,13 +198,13 @@ class Member:
 
     def _listen(self) -> RpcServer | None:
         """Opens the agent port. A node also works without it, but others cannot reach its logs and images."""
-        server = RpcServer(is_revoked=lambda peer: is_stranger(peer, self.record.manager_ids))
+        server = RpcServer(is_revoked=lambda peer: is_unknown_manager(peer, self.record.manager_ids))
         self._add_services(server)
         copies = NodeCopiesService(
             self.volumes.copies,
             self.record.node_id,
             lambda: self.assigned.mirror.every(types.Volume),
-            self.homes.changed,
+            self.primaries.changed,
             lambda volume, start: protect_copy(self.volumes, volume, start, self._parts.clock),
         )
         add_NodeCopiesServicer_to_server(copies, server.server)
@@ -221,15 +221,15 @@ class Member:
         await self._parts.until_serving()
         await carried_through(server.start())
 
-    # --------------------------------------------------------------------------------------- what the session brings
+    # --------------------------------------------------------------------------------------- ------ session handler
 
     def described(self) -> types.NodeDescription:
         description = self.description()
         self.role.describe(description)
         description.attachments.extend(self.data_plane.attachments.requests())
-        description.volumes.extend(self.homes.held())
-        description.used_volumes.extend(self.homes.used)
-        description.missing_volumes.extend(self.homes.missing)
+        description.volumes.extend(self.primaries.held())
+        description.used_volumes.extend(self.primaries.used)
+        description.missing_volumes.extend(self.primaries.missing)
         add_contents(description, self.volumes.contents())
         return description
 
@@ -254,11 +254,9 @@ class Member:
         return description
 
     async def _watch_ports(self) -> None:
-        """Opens a new session if other published ports than before are used by programs of this host.
-
-        The new session tells the managers."""
+        """Opens a new session to report it if the set of published ports that processes of this host use has changed."""
         while True:
-            await self._parts.sleep(PORTS_PERIOD)
+            await self._parts.sleep(PORT_CHECK_INTERVAL)
             try:
                 conflicts = await self.data_plane.port_conflicts()
             except SwarmError as error:
@@ -271,14 +269,14 @@ class Member:
                 self.session.reopen()
 
     async def _watch_host(self) -> None:
-        """Opens a new session if other things than before harm this host. The new session tells the managers."""
+        """Opens a new session to report it if the host's problems have changed."""
         while True:
-            found = [*await asyncio.to_thread(self.look_at_host), *self._compare_clocks()]
+            found = [*await asyncio.to_thread(self.check_host_health), *self._compare_clocks()]
             if self._host_problems.replace(found, self.clock.wall()):
                 for problem in found:
                     log.warning("this host %s", problem.problem)
                 self.session.reopen()
-            await self._parts.sleep(HOST_PERIOD)
+            await self._parts.sleep(HOST_CHECK_INTERVAL)
 
     def _compare_clocks(self) -> Iterable[types.HostProblem]:
         """Opens a new session now and then while the clocks differ, because only its start compares them."""
@@ -286,12 +284,12 @@ class Member:
         if clocks is None:
             return ()
         found = list(clock_problems(clocks.ahead_now(self.clock)))
-        if found and self.clock.monotonic() - clocks.monotonic > COMPARE_AGAIN:
+        if found and self.clock.monotonic() - clocks.monotonic > CLOCK_CHECK_INTERVAL:
             self.session.reopen()
         return found
 
-    def look_at_host(self) -> list[types.HostProblem]:
-        """What harms this host's tasks or its manager now. Reads files."""
+    def check_host_health(self) -> list[types.HostProblem]:
+        """The host's current problems. Reads files."""
         known = self._host_problems.kinds
         found = [*disk_problems(self._options.state, known), *memory_problems(known=known)]
         found += manager_problems(self.role.manager)
@@ -307,7 +305,7 @@ class Member:
             try:
                 self._file.write(self.record)
             except ResourceExhausted as error:  # the settings apply anyway, and the next session sends them again
-                log.error("%s; going on without", error)
+                log.error("%s; continuing without saving the settings", error)
             self._parts.use_registry(self.record.default_registry)
         self._parts.images.logins.use(settings.logins)
         self.role.settings(settings)
@@ -318,7 +316,7 @@ class Member:
 
     def _apply_tasks(self, mirror: Mirror) -> None:
         self.tasks.apply(mirror)
-        self.homes.assigned()
+        self.primaries.assigned()
 
     def watermark(self, index: int) -> None:
         self.assigned.watermark.advance(index)
@@ -326,8 +324,8 @@ class Member:
     def lease_request(self) -> int:
         return self._leases.request()
 
-    async def leases(self, answer: dispatcher.Leases) -> None:
-        await self._leases.answered(answer)
+    async def leases(self, response: dispatcher.Leases) -> None:
+        await self._leases.answered(response)
 
     def _cgroup_parent(self, container_id: str) -> str:
         owner = self._parts.engine.backends.directories.owner_of(container_id)
@@ -337,7 +335,7 @@ class Member:
         self.role.session_over()
         self.assigned.session_over()
 
-    # ------------------------------------------------------------------------------------------------ what tasks report
+    # ------------------------------------------------------------------------------------------------ ----- status sink
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         self.session.status(task_id, status, urgent=urgent)

@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 
 # Long, because a slow host needs minutes for keys, certificates and the manager's start. GetState shows the current
 # step.
-FOUNDING_TIMEOUT = 600.0  # seconds until a new or restored swarm serves its first node
+INIT_TIMEOUT = 600.0  # seconds until a new or restored swarm serves its first node
 READY_TIMEOUT = 300.0  # seconds until the first session
 
 
@@ -75,7 +75,7 @@ class Membership:
         self.begin(record)
 
     async def close(self) -> None:
-        """Ends all work because the daemon ends. The node stays a member."""
+        """Stops all work because the daemon stops. The node stays a member."""
         if self._running is not None:
             self._running.cancel()
             await asyncio.gather(self._running, return_exceptions=True)
@@ -93,7 +93,7 @@ class Membership:
         except* NodeRemoved as errors:
             log.warning("this node is no longer part of the swarm: %s", errors.exceptions[0])
             self.problem = str(first_error(errors))
-            self._removed = asyncio.create_task(self._drop_out())
+            self._removed = asyncio.create_task(self._clean_up_after_removal())
         except* SwarmError as errors:
             self.problem = str(first_error(errors))
             log.error("the node stopped working in the swarm: %s", self.problem)
@@ -101,8 +101,8 @@ class Membership:
             self.problem = f"the node daemon failed unexpectedly: {first_error(errors)!r}; its log says more"
             log.exception("the node stopped working in the swarm")
 
-    async def _drop_out(self) -> None:
-        """Ends all tasks and forgets the swarm, because the managers removed this node. Nobody else would stop its
+    async def _clean_up_after_removal(self) -> None:
+        """Stops all tasks and forgets the swarm, because the managers removed this node. Nothing else would stop its
         containers."""
         async with self._changing:
             if self.member is None:
@@ -144,7 +144,7 @@ class Membership:
             self.problem
             or member.problem
             or (f"the certificate was not renewed: {refused}" if isinstance(refused, Unauthenticated) else "")
-            or (manager.problem if manager is not None else "")  # tells more than "no manager answers"
+            or (manager.problem if manager is not None else "")  # more precise than "no manager answers"
             or member.session.problem
             or str(member.assigned.networks.error or "")
         )
@@ -160,7 +160,7 @@ class Membership:
     async def change(self, what: str) -> AsyncIterator[None]:
         """Allows one change at a time. Raises FailedPrecondition if another one is running."""
         if self._changing.locked():
-            raise FailedPrecondition("this node is just joining or leaving a swarm; wait for that to end")
+            raise FailedPrecondition("this node is just joining or leaving a swarm; wait until that has finished")
         async with self._changing:
             self._pending = what
             try:
@@ -184,24 +184,24 @@ class Membership:
             raise
 
     @contextlib.asynccontextmanager
-    async def founding(self) -> AsyncIterator[None]:
-        """Runs a block that begins a swarm with this node as its only manager. Undoes it if it fails or takes too
+    async def initializing(self) -> AsyncIterator[None]:
+        """Runs a block that creates a swarm with this node as its only manager. Undoes it if it fails or takes too
         long."""
         async with self.undone_on_failure():
             try:
-                async with asyncio.timeout(FOUNDING_TIMEOUT):
+                async with asyncio.timeout(INIT_TIMEOUT):
                     yield
             except TimeoutError as error:
                 words = self.local_state().message
                 raise DeadlineExceeded(f"the swarm's manager does not serve in time: {words}") from error
 
     async def manager_ready(self, member: Member) -> ManagerProcess:
-        """Waits until this node's manager process is ready. Raises FailedPrecondition if it ended."""
+        """Waits until this node's manager process is ready. Raises FailedPrecondition if it exited."""
         while (manager := member.role.manager) is None or not manager.ready.is_set():
             if self._running is not None and self._running.done():
                 raise InternalError(self.problem or "the node stopped")
             if manager is not None and manager.restarts:
-                raise FailedPrecondition(manager.problem or "the manager ended while it started")
+                raise FailedPrecondition(manager.problem or "the manager exited during its start")
             await asyncio.sleep(0.02)  # the caller sets a timeout
         return manager
 
@@ -225,7 +225,7 @@ class Membership:
     async def leave(self, force: bool) -> node.LocalState:
         """Ends this node's membership. Without `force`, raises FailedPrecondition if the swarm would lose its
         quorum."""
-        from agent.node.leaving import end_tasks, leave_managers
+        from agent.node.leaving import leave_managers, stop_tasks
 
         member = self.member
         if member is None:
@@ -234,16 +234,16 @@ class Membership:
             await leave_managers(member, force=force)
             # If the managers remove the node now, the membership ends and stops no more tasks. `_forget` removes
             # the rest.
-            await self._while_running(end_tasks(member, force=force))
+            await self._while_running(stop_tasks(member, force=force))
             await carried_through(self._forget())  # completes even if the caller is gone
         return self.local_state()
 
     async def _forget(self) -> None:
         """Kills everything that the membership runs, without draining, and removes its files."""
         if self.member is not None:
-            await self.member.role.end_manager()
+            await self.member.role.stop_manager()
             await self.close()
-            await leftovers.end_containers(self._parts)
+            await leftovers.kill_containers(self._parts)
             self.member, self._running = None, None
         await self.wipe()
 

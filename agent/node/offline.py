@@ -1,4 +1,4 @@
-"""Runs the manager program's commands that work on its files and then end: `init`, `recover` and `restore`."""
+"""Runs the manager's offline commands, which work on its files: `init`, `recover` and `restore`."""
 
 from __future__ import annotations
 
@@ -36,5 +36,5 @@ async def run_offline(
     try:
         made: dict[str, Any] = json.loads(done.stdout)
     except ValueError as error:
-        raise InternalError(f"the manager did not say what it made: {done.text!r}") from error
+        raise InternalError(f"the manager printed no valid result: {done.text!r}") from error
     return made

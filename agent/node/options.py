@@ -61,7 +61,9 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
     """Exits with a usage message if the arguments are invalid."""
     parser = argparse.ArgumentParser(prog="swarmd", description="The node daemon of a swarm.")
     parser.add_argument("--version", action="version", version=f"swarmd version {VERSION}")
-    parser.add_argument("--state-dir", type=Path, default=STATE_DIRECTORY, help="what survives a reboot (%(default)s)")
+    parser.add_argument(
+        "--state-dir", type=Path, default=STATE_DIRECTORY, help="directory for persistent state (%(default)s)"
+    )
     parser.add_argument("--run-dir", type=Path, default=RUN_DIRECTORY, help="sockets, namespaces (%(default)s)")
     parser.add_argument("--cgroup-parent", default="/swarm", help="cgroup of the containers (%(default)s)")
     parser.add_argument("--hostname", default="", help="this node's name (the host's)")
@@ -79,19 +81,17 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
     )
     parser.add_argument(
         "--metrics-token", type=Path, metavar="FILE",
-        help="serve metrics on all addresses, over TLS, to those who send the bearer token in this file",
+        help="serve metrics on all addresses, over TLS, to clients that send the bearer token in this file",
     )  # fmt: skip
     parser.add_argument("--log-level", choices=LOG_LEVELS, default="info")
     parser.add_argument("--log-file", type=Path, default=None, help="append the log to a file instead of stderr")
     parser.add_argument(
         "--labels", action="append", default=[], metavar="KEY=VALUE", help="engine label of this node; may be repeated"
     )
-    parser.add_argument(
-        "--advertise-addr", default="", metavar="IP", help="this node's address from now on, where it has changed"
-    )
+    parser.add_argument("--advertise-addr", default="", metavar="IP", help="this node's new address, if it has changed")
     parser.add_argument(
         "--generic-resources", "--node-generic-resource", action="append", default=[], metavar="KIND=COUNT|KIND=ID,ID…",
-        help="what else this node has and services can reserve: gpu=2, or gpu=UUID1,UUID2; may be repeated",
+        help="other resources of this node that services can reserve: gpu=2, or gpu=UUID1,UUID2; may be repeated",
     )  # fmt: skip
     parser.add_argument(
         "--image-gc-high-threshold", type=_percentage, default=85, metavar="PERCENT",
@@ -99,15 +99,15 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
     )  # fmt: skip
     parser.add_argument(
         "--image-gc-low-threshold", type=_percentage, default=80, metavar="PERCENT",
-        help="and until it is no fuller than this (%(default)s)",
+        help="removal stops when the disk is no fuller than this (%(default)s)",
     )  # fmt: skip
     parser.add_argument(
         "--docker-socket", default=DOCKER_SOCKET, metavar="PATH",
-        help="where Docker's clients find this host, or off (%(default)s)",
+        help="socket for Docker's API, or off (%(default)s)",
     )  # fmt: skip
     parser.add_argument(
         "--docker-address", type=_address, metavar="HOST:PORT",
-        help="where people with a certificate of the swarm find Docker's API too; needs --docker-socket",
+        help="also serve Docker's API at this address, to users with a certificate of the swarm; needs --docker-socket",
     )  # fmt: skip
     parser.add_argument(
         "--docker-tls", type=Path, metavar="DIR", help="key and certificate for --docker-address (the node's own)"

@@ -30,7 +30,7 @@ from agent.node.role import cluster_address
 log = logging.getLogger(__name__)
 
 READY_TIMEOUT = 60.0  # seconds until the manager serves again
-ASK_TIMEOUT = 3.0
+CALL_TIMEOUT = 3.0
 QUORUM_TIME = 2.0  # seconds until a leader without a quorum steps down and its followers notice
 
 
@@ -48,12 +48,12 @@ class Recovery:
             return _recovered(await self._offline("recover", member, "--dry-run", unlock_key=unlock_key))
         async with self._membership.change("recovering the swarm"):
             member, manager = self._manager(unlock_key)
-            await _refuse_where_led(manager)
+            await _refuse_if_leader_exists(manager)
             log.warning("the swarm is rebuilt from what this node's manager holds")
             async with manager.stopped():
-                made = await self._offline("recover", member, unlock_key=unlock_key)
+                result = await self._offline("recover", member, unlock_key=unlock_key)
             await self._serves(manager)
-        return _recovered(made)
+        return _recovered(result)
 
     async def restore(self, request: node.RestoreRequest) -> node.RestoreResponse:
         """Creates a swarm with one manager from a snapshot. The host must be in no swarm, or have a manager of the
@@ -63,22 +63,22 @@ class Recovery:
         if self._membership.member is not None:
             async with self._membership.change("restoring a snapshot"):
                 member, manager = self._manager(request.unlock_key)
-                await _refuse_where_led(manager)
+                await _refuse_if_leader_exists(manager)
                 async with manager.stopped():
-                    made = await self._offline("restore", member, request.path, unlock_key=request.unlock_key)
+                    result = await self._offline("restore", member, request.path, unlock_key=request.unlock_key)
                 await self._serves(manager)
-            return _restored(made)
+            return _restored(result)
         address = advertised_address(request.advertise_address)
         description.check_listening(request.listen_address)
         async with self._membership.change("restoring a snapshot"):
             self._membership.refuse_members()
             await self._membership.wipe()
-            async with self._membership.founding():
-                made = await run_offline("restore", self._options, address, request.path)
+            async with self._membership.initializing():
+                result = await run_offline("restore", self._options, address, request.path)
                 member = self._membership.begin(
                     NodeRecord(
-                        made["node_id"],
-                        made["cluster_id"],
+                        result["node_id"],
+                        result["cluster_id"],
                         address,
                         listen_address=request.listen_address or NodeRecord.listen_address,
                         managers=(cluster_address(address),),
@@ -86,7 +86,7 @@ class Recovery:
                 )
                 await self._membership.manager_ready(member)
                 await self._membership.until_ready(member)
-        return _restored(made)
+        return _restored(result)
 
     def _manager(self, unlock_key: str) -> tuple[Member, ManagerProcess]:
         """The member and its manager process. Raises ManagerLocked if their files need the unlock key."""
@@ -110,27 +110,27 @@ class Recovery:
             async with asyncio.timeout(READY_TIMEOUT):
                 await manager.ready.wait()
         except TimeoutError as error:
-            raise DeadlineExceeded(f"the manager does not serve yet: {manager.problem}; its log says more") from error
+            raise DeadlineExceeded(f"the manager does not serve yet: {manager.problem}; see its log") from error
 
 
-async def _refuse_where_led(manager: ManagerProcess) -> None:
+async def _refuse_if_leader_exists(manager: ManagerProcess) -> None:
     """Raises FailedPrecondition if the swarm has a leader. Waits for a moment, because a leader that lost its quorum
     needs time to notice. A manager that is the only one may be replaced."""
     if not manager.ready.is_set():
         return
     loop = asyncio.get_running_loop()
-    patience = loop.time() + QUORUM_TIME
+    deadline = loop.time() + QUORUM_TIME
     async with open_local(manager.control_socket) as channel:
         while True:
             try:
-                info = await ControlStub(channel).GetInfo(control.GetInfoRequest(), timeout=ASK_TIMEOUT)
+                info = await ControlStub(channel).GetInfo(control.GetInfoRequest(), timeout=CALL_TIMEOUT)
             except grpc.RpcError as error:
                 log.warning("this node's manager does not answer: %s", from_rpc(error))
                 return
             members = info.raft.members
             if not info.leader_id or len(members) <= 1:
                 return
-            if loop.time() > patience:
+            if loop.time() > deadline:
                 break
             await asyncio.sleep(0.1)
     raise FailedPrecondition(
@@ -140,16 +140,16 @@ async def _refuse_where_led(manager: ManagerProcess) -> None:
     )
 
 
-def _recovered(made: dict[str, Any]) -> node.RecoverResponse:
+def _recovered(result: dict[str, Any]) -> node.RecoverResponse:
     return node.RecoverResponse(
-        node_id=made["node_id"],
-        last_index=made["last_index"],
-        term=made["term"],
-        lost=[node.LostManager(**lost) for lost in made["lost"]],
+        node_id=result["node_id"],
+        last_index=result["last_index"],
+        term=result["term"],
+        lost=[node.LostManager(**lost) for lost in result["lost"]],
     )
 
 
-def _restored(made: dict[str, Any]) -> node.RestoreResponse:
+def _restored(result: dict[str, Any]) -> node.RestoreResponse:
     return node.RestoreResponse(
-        node_id=made["node_id"], cluster_id=made["cluster_id"], index=made["index"], services=made["services"]
+        node_id=result["node_id"], cluster_id=result["cluster_id"], index=result["index"], services=result["services"]
     )

@@ -46,10 +46,10 @@ class NodeRole:
         self.manager: ManagerProcess | None = None
         self._may_start_manager = True
         self._changed = asyncio.Event()
-        # What was already requested or told in this session:
+        # What was already requested or reported in this session:
         self._roles_asked: tuple[Role, Role] | None = None
         self._ca_asked = b""
-        self._told: tuple[str, Role] | None = None
+        self._reported: tuple[str, Role] | None = None
 
     @property
     def current(self) -> Role:
@@ -65,13 +65,13 @@ class NodeRole:
     # ------------------------------------------------------------------------------------------- what managers want
 
     def describe(self, description: types.NodeDescription) -> None:
-        """Adds the role and the CA of our certificate, for the managers. If they change, a new session tells them."""
-        self._told = authority, role = self._tls.read().peer.authority, self.current
+        """Adds the role and the CA of our certificate, for the managers. If they change, a new session reports them."""
+        self._reported = authority, role = self._tls.read().peer.authority, self.current
         description.certificate_authority = authority
         description.role = types.NODE_ROLE_MANAGER if role is Role.MANAGER else types.NODE_ROLE_WORKER
 
-    def _tell_managers(self) -> None:
-        if self._told != (self._tls.read().peer.authority, self.current):
+    def _report_role(self) -> None:
+        if self._reported != (self._tls.read().peer.authority, self.current):
             self._session.reopen()
 
     def settings(self, settings: dispatcher.SessionSettings) -> None:
@@ -92,7 +92,7 @@ class NodeRole:
         if roles == (Role.WORKER, Role.WORKER) and self._tls.locked_manager.exists():  # it was demoted while locked
             self._tls.locked_manager.unlink()
             self._changed.set()
-            self._tell_managers()
+            self._report_role()
         is_due = {self.current} != set(roles) and not leaves_log
         if self._may_start_manager and is_due and roles != self._roles_asked:
             log.info("the managers want this node to be a %s", roles[0].value)
@@ -111,7 +111,7 @@ class NodeRole:
 
     async def _renewed(self, _: Peer) -> None:
         self._changed.set()
-        self._tell_managers()
+        self._report_role()
 
     async def _keep_certificate(self) -> None:
         """Keeps renewing, even if a manager says that this node is no member: that manager may lag behind. The
@@ -157,17 +157,17 @@ class NodeRole:
     async def _is_manager(self) -> bool:
         """Retries while the certificate is unreadable. Everything else continues."""
 
-        async def look() -> bool:
+        async def check() -> bool:
             return self.current is Role.MANAGER
 
-        return await self._keep_trying(look, "cannot find out whether this node is a manager; trying again: %s")
+        return await self._keep_trying(check, "cannot find out whether this node is a manager; trying again: %s")
 
     async def _stop(self, manager: ManagerProcess) -> None:
         await self._keep_trying(manager.stop, "the manager cannot be stopped; trying again: %s")
 
-    async def _keep_trying(self, operation: Callable[[], Awaitable[T]], complaint: str) -> T:
+    async def _keep_trying(self, operation: Callable[[], Awaitable[T]], message: str) -> T:
         return await keep_trying(
-            operation, lambda error: log.error(complaint, error), rng=self._parts.rng, sleep=self._parts.sleep
+            operation, lambda error: log.error(message, error), rng=self._parts.rng, sleep=self._parts.sleep
         )
 
     def hold_manager(self, held: bool = True) -> None:
@@ -176,7 +176,7 @@ class NodeRole:
         self._may_start_manager = not held
         self._changed.set()
 
-    async def end_manager(self) -> None:
+    async def stop_manager(self) -> None:
         """Stops the manager permanently. This includes one from an earlier daemon that was not adopted yet."""
         self._may_start_manager = False
         await self._stop(self.manager or self._new_manager())

@@ -48,7 +48,7 @@ class SystemService(NodeSystemServicer):
         member = self._member()
         asked_at = timestamp(member.clock.wall())
         findings = await check_host(member.record.managers)
-        for problem in await asyncio.to_thread(member.look_at_host):
+        for problem in await asyncio.to_thread(member.check_host_health):
             findings.append(finding(problem.kind.partition("-")[0], problem.problem, problem.advice))
         if member.problem:
             findings.append(finding("swarmd", member.problem, "its log says more"))

@@ -22,7 +22,7 @@ from agent.host.disk import disk_error
 from agent.volumes import archive
 from agent.volumes.replication.earlier_copies import earlier_copy, moments
 from agent.volumes.replication.freezing import Freezer
-from agent.volumes.replication.generations import name_aside, take_up
+from agent.volumes.replication.generations import activate, superseded_name
 from agent.volumes.replication.snapshots import CONTENT, next_label, snapshot
 from agent.volumes.store import VolumeStore, is_empty, is_named
 
@@ -78,7 +78,7 @@ class NodeVolumesService(NodeVolumesServicer):
 
     async def RemoveCopy(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
         size = await self._volumes.copies.remove(_checked(request.name))
-        self._volumes.changed()
+        self._volumes.swarm.changed()
         return node.RemoveNodeVolumeResponse(reclaimed_bytes=size)
 
     async def Transfer(
@@ -152,7 +152,7 @@ class NodeVolumesService(NodeVolumesServicer):
             except TimeoutError as error:
                 raise DeadlineExceeded("the tasks did not stop; the volume was left as it was") from error
             if volume.spec.name == name:  # or else the first task of a new home would put the restored contents aside
-                await take_up(volumes, volume, volume.home.node_id, self._clock)
+                await activate(volumes, volume, volume.home.node_id, self._clock)
             async with volumes.at_rest(name):
                 aside = self._replace(name, content, restored)
         yield control.VolumeTransfer(end=size, aside=aside)
@@ -166,7 +166,7 @@ class NodeVolumesService(NodeVolumesServicer):
             volumes.replace(name, content)
             volumes.history.restored(name, volume_versions.of_latest(backups[:1]), volume_versions.of_latest(backups))
             if content.exists() and not is_empty(content):
-                aside = name_aside(volumes, name, self._clock.wall())
+                aside = superseded_name(volumes, name, self._clock.wall())
                 volumes.keep(aside, content)
         except OSError as error:
             raise disk_error(error, volumes.path(name)) from error

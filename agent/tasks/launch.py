@@ -27,7 +27,7 @@ from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
 from agent.tasks import files, sidecars
 from agent.tasks.host import TaskHost
-from agent.volumes.replication.generations import take_up
+from agent.volumes.replication.generations import activate
 
 NETWORK_TIMEOUT = 20.0  # seconds to wait for the node's networks
 OBJECT_TIMEOUT = 20.0  # seconds to wait for an object from the managers
@@ -125,13 +125,13 @@ class TaskLaunch(Launch):
             spec.CopyFrom((await objects.get(types.Volume, volume.declared, OBJECT_TIMEOUT)).spec)
             spec.name = volume.name
         if (known := objects.volume_named(volume.name)) is not None:  # it may have been declared after the service
-            await take_up(volumes, known, self._task.node_id, self.backends.clock)
+            await activate(volumes, known, self._task.node_id, self.backends.clock)
         if not binds(volume.options.spec):  # the mount may say that a declared volume is a cache
             volumes.expected.discard(volume.name)
         await super().provide_volume(volume, spec, content)
         if terms := [each.version.term for each in self._task.supersedes if each.name == volume.name]:
             await asyncio.to_thread(volumes.history.supersede, volume.name, terms)
-            volumes.changed()
+            volumes.swarm.changed()
 
     async def write_secrets(self) -> None:
         values = values_of(self._task, self._service, self._host.node())

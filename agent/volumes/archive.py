@@ -1,4 +1,4 @@
-"""The content of a volume as a tar archive, piece by piece: neither side holds more than a few pieces in memory."""
+"""Streams a volume as a tar archive. Neither side holds more than a few chunks in memory."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from typing import IO
 from swarm.errors import InternalError, InvalidArgument, ResourceExhausted
 from swarm.host.process import kill_group, missing_program
 
-PIECE_BYTES = 256 << 10
+CHUNK_BYTES = 256 << 10
 END = bytes(1024)  # every complete tar archive ends like this
-MAX_COMPLAINT = 4096  # bytes of what tar says
+MAX_STDERR_BYTES = 4096  # of tar's stderr
 DISK_FULL = ("No space left on device", "Disk quota exceeded")
 _KEEP = ("--numeric-owner", "--acls", "--xattrs", "--xattrs-include=*")
 
@@ -24,38 +24,38 @@ async def pack(directory: Path) -> AsyncGenerator[bytes, None]:
     """The archive of a directory's content. Raises InternalError if a file cannot be read."""
     async with _tar("--create", "--sparse", *_KEEP, "--directory", str(directory), ".") as tar:
         assert tar.process.stdout is not None
-        while piece := await tar.process.stdout.read(PIECE_BYTES):
-            yield piece
-        complaint = await tar.complaint()
-    if complaint:
-        raise InternalError(f"the volume cannot be read: {complaint}")
+        while chunk := await tar.process.stdout.read(CHUNK_BYTES):
+            yield chunk
+        failure = await tar.failure()
+    if failure:
+        raise InternalError(f"the volume cannot be read: {failure}")
 
 
-async def unpack(pieces: AsyncIterator[bytes], directory: Path) -> int:
-    """Unpacks an archive into an empty directory. Returns the archive's size. Raises InvalidArgument (no archive, or not the
-    whole of it), ResourceExhausted (disk full)."""
+async def unpack(chunks: AsyncIterator[bytes], directory: Path) -> int:
+    """Unpacks an archive into an empty directory. Returns the archive's size. Raises InvalidArgument (invalid or
+    truncated archive), ResourceExhausted (disk full)."""
     size, last = 0, b""
     async with _tar("--extract", "--same-permissions", "--same-owner", *_KEEP, "--directory", str(directory)) as tar:
         stdin = tar.process.stdin
         assert stdin is not None
-        with contextlib.suppress(ConnectionError):  # tar ended early, and says why
-            async for piece in pieces:
-                size += len(piece)
-                last = (last + piece)[-len(END) :]
-                stdin.write(piece)
+        with contextlib.suppress(ConnectionError):  # tar exited early; its stderr has the reason
+            async for chunk in chunks:
+                size += len(chunk)
+                last = (last + chunk)[-len(END) :]
+                stdin.write(chunk)
                 await stdin.drain()
         stdin.close()
-        complaint = await tar.complaint()
-    if any(words in complaint for words in DISK_FULL):
+        failure = await tar.failure()
+    if any(words in failure for words in DISK_FULL):
         raise ResourceExhausted("the disk of this node is full; the volume was left as it was")
-    if "Archive is compressed" in complaint:
+    if "Archive is compressed" in failure:
         raise InvalidArgument(
             "the archive is compressed; unpack it first, as in `zcat FILE | swarmctl volume restore NAME`; "
             "the volume was left as it was"
         )
-    if complaint or last != END:
+    if failure or last != END:
         raise InvalidArgument(
-            f"this is no complete tar archive ({complaint or f'it breaks off after {size} bytes'}); "
+            f"this is no complete tar archive ({failure or f'it breaks off after {size} bytes'}); "
             "the volume was left as it was"
         )
     return size
@@ -64,15 +64,15 @@ async def unpack(pieces: AsyncIterator[bytes], directory: Path) -> int:
 @dataclass(frozen=True)
 class _Tar:
     process: asyncio.subprocess.Process
-    errors: IO[bytes]  # a file, because tar would block on a pipe that nobody reads
+    errors: IO[bytes]  # a file, because tar would block on an unread pipe
 
-    async def complaint(self) -> str:
-        """Waits until tar ends. Returns its error message, which is empty if it succeeded."""
+    async def failure(self) -> str:
+        """Waits until tar exits. Returns its error message, which is empty if it succeeded."""
         if await self.process.wait() == 0:
             return ""
         self.errors.seek(0)
-        lines = self.errors.read(MAX_COMPLAINT).decode(errors="replace").strip().splitlines()
-        return lines[0] if lines else f"tar ended with exit code {self.process.returncode}"
+        lines = self.errors.read(MAX_STDERR_BYTES).decode(errors="replace").strip().splitlines()
+        return lines[0] if lines else f"tar exited with code {self.process.returncode}"
 
 
 @contextlib.asynccontextmanager

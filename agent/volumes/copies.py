@@ -1,11 +1,11 @@
-"""Keeps the copies that this node has of volumes that other nodes use.
+"""Stores this node's copies of volumes that other nodes use.
 
-STATE/volumes/.copies/NAME has these directories, each with the files in `content` and a message `about` them:
+STATE/volumes/.copies/NAME has these directories, each with the files in `content` and their metadata in `about`:
 
 * `complete` is the newest complete copy.
 * `incoming` is the next one. Files that did not change are hard links to those in `complete`. When it is complete, the two
   exchange their names in one step. An interruption leaves one complete copy, and the next pass uses what has arrived.
-* `earlier/*` are some copies that were replaced (`earlier` decides which). They share unchanged files in the same way.
+* `earlier/*` are some copies that were replaced (`retention` decides which). They share unchanged files in the same way.
 
 Beside them, `versions` is the list of files that came with the last pass.
 """
@@ -37,22 +37,22 @@ log = logging.getLogger(__name__)
 
 LOCK_TIMEOUT = 10.0  # for an earlier pass whose connection has just broken
 SYNC_TIMEOUT = 600.0
-SHORT_OF_ROOM = 5  # reserves; with less free space, earlier copies are removed
-IN_FLIGHT = 1 << 20  # bytes that rsync may still write after a check for room
+LOW_SPACE_RESERVES = 5  # reserves; with less free space, earlier copies are removed
+IN_FLIGHT = 1 << 20  # bytes that rsync may still write after a check of the free space
 MAX_RESERVED_INODES = 10_000
 _CONTENT, _ABOUT, _SIZE, _EARLIER = "content", "about", "size", "earlier"
-About = CopyTransfer.Start  # what contents are
+About = CopyTransfer.Start  # the metadata of a volume's contents or of a copy
 
 
 class CopyStore:
     def __init__(self, volumes: Path) -> None:
         self._directory = volumes / ".copies"
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        # Volume → `About.moment` of its last pass. The entry goes when anything else touches `incoming`.
+        # Volume → `About.moment` of its last pass. The entry is removed when anything else touches `incoming`.
         self._moments: dict[str, str] = {}
 
     def held(self) -> Sequence[About]:
-        """What this node's complete copies are, sorted by volume."""
+        """The metadata of this node's complete copies, sorted by volume."""
         found = (read_about(place / "complete" / _ABOUT) for place in sorted(self._directory.glob("*")))
         return [about for about in found if about is not None]
 
@@ -77,7 +77,7 @@ class CopyStore:
         return found
 
     def complete(self, volume: str) -> About | None:
-        """What the complete copy of a volume is. None if there is none."""
+        """The metadata of a volume's complete copy. None if there is none."""
         return read_about(self._directory / volume / "complete" / _ABOUT)
 
     def content(self, volume: str) -> Path:
@@ -102,7 +102,7 @@ class CopyStore:
             async with asyncio.timeout(LOCK_TIMEOUT):
                 await lock.acquire()
         except TimeoutError as error:
-            raise Unavailable(f"an earlier copy of the volume {volume} has not ended yet") from error
+            raise Unavailable(f"an earlier copy of the volume {volume} is still in progress") from error
         try:
             yield
         finally:
@@ -123,28 +123,28 @@ class CopyStore:
             await remove_tree(incoming.with_name(_EARLIER))
         try:
             incoming.parent.mkdir(parents=True, exist_ok=True)
-            await self.make_room(start.volume)
+            await self.free_space(start.volume)
             (incoming / _CONTENT).mkdir(parents=True, exist_ok=True, mode=0o700)
         except OSError as error:
             raise disk_error(error, incoming.parent) from error
         return incoming / _CONTENT
 
-    async def make_room(self, volume: str) -> float:
-        """Removes earlier copies if the disk is short of room. The caller holds the volume.
+    async def free_space(self, volume: str) -> float:
+        """Removes earlier copies if the disk is low on space. The caller holds the volume.
 
         Returns how many bytes a pass may write before it uses the reserve of the disk. Raises ResourceExhausted if none."""
         place = self._directory / volume
-        await self._thin_out(volume)
-        if room := _room(place, 1):
+        await self._prune_earlier(volume)
+        if room := _free_bytes(place, 1):
             return room
         raise ResourceExhausted(f"the disk of {place} is full")
 
     async def drop_incoming(self, volume: str) -> None:
-        """Frees the room of a copy that cannot be completed. The caller holds the volume."""
+        """Frees the space of a copy that cannot be completed. The caller holds the volume."""
         self._moments.pop(volume, None)
         await _remove_copy(self._directory / volume / "incoming")
 
-    async def compare(self, volume: str, pieces: AsyncIterator[bytes]) -> None:
+    async def compare(self, volume: str, chunks: AsyncIterator[bytes]) -> None:
         """Call this with the sender's list of versions, before rsync looks at files. The caller holds the volume. Raises
         SwarmError."""
         place = self._directory / volume
@@ -155,11 +155,11 @@ class CopyStore:
                     await run(["cp", "-alT", complete, incoming / _CONTENT], timeout=SYNC_TIMEOUT)
                 write_about(incoming / _ABOUT, About(volume=volume))
             with new.open("wb") as listing:
-                async for piece in pieces:
-                    listing.write(file_lists.unpacked(piece))
+                async for chunk in chunks:
+                    listing.write(file_lists.unpacked(chunk))
             await file_lists.take_list(new, place / "versions", [incoming / _CONTENT, complete])
         except (OSError, CommandFailed) as error:
-            await self.make_room(volume)  # programs say it in their own words
+            await self.free_space(volume)  # raises a clear error if the cause is a full disk
             raise disk_error(error, place) from error
 
     async def finish(self, start: About, *, partial: bool = False) -> None:
@@ -187,7 +187,7 @@ class CopyStore:
         except OSError as error:
             log.warning("no earlier copy of the volume %s was kept: %s", start.volume, error)
         await _remove_copy(incoming)
-        await self._thin_out(start.volume)
+        await self._prune_earlier(start.volume)
 
     async def _retire(self, new: About, replaced: Path, new_size: int) -> None:
         """Adds a copy to the earlier ones, and removes those that are no longer needed. Raises OSError."""
@@ -211,9 +211,9 @@ class CopyStore:
                 found[Earlier(number, seconds_of(about.contents_at), size, replaced_at)] = place
         return found
 
-    async def _thin_out(self, held: str) -> None:
-        """Removes earlier copies while the disk is short of room: first those of the volume that the caller holds."""
-        if _room(self._directory / held, SHORT_OF_ROOM):
+    async def _prune_earlier(self, held: str) -> None:
+        """Removes earlier copies while the disk is low on space: first those of the volume that the caller holds."""
+        if _free_bytes(self._directory / held, LOW_SPACE_RESERVES):
             return
         for volume in dict.fromkeys([held, *self.names()]):
             lock = asyncio.Lock() if volume == held else self._locks.setdefault(volume, asyncio.Lock())
@@ -221,7 +221,7 @@ class CopyStore:
                 continue
             async with lock:
                 for _, place in sorted(self._earlier(volume).items()):
-                    if not _room(place, SHORT_OF_ROOM):
+                    if not _free_bytes(place, LOW_SPACE_RESERVES):
                         log.warning(
                             "an earlier copy of the volume %s is removed, because the disk is nearly full", volume
                         )
@@ -240,7 +240,7 @@ class CopyStore:
         await remove_tree(self._directory / volume)
 
 
-def _room(place: Path, reserves: int) -> float:
+def _free_bytes(place: Path, reserves: int) -> float:
     """The free bytes of a disk beyond so many times its reserve. 0 also if it lacks inodes."""
     disk = os.statvfs(place)
     if disk.f_favail < reserves * min(disk.f_files * RESERVE, MAX_RESERVED_INODES):
@@ -271,7 +271,7 @@ def copied_to(volume: types.Volume) -> tuple[str, ...]:
 
 
 def read_about(path: Path) -> About | None:
-    """None if nobody noted what the contents are."""
+    """None if the contents have no metadata."""
     try:
         return About.FromString(path.read_bytes())
     except (OSError, DecodeError):
@@ -279,5 +279,5 @@ def read_about(path: Path) -> About | None:
 
 
 def write_about(path: Path, about: About) -> None:
-    """The new note is on the disk when this returns. Raises OSError."""
+    """The new metadata is on the disk when this returns. Raises OSError."""
     write_atomically(path, about.SerializeToString())

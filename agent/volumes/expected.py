@@ -1,7 +1,7 @@
-"""Remembers which volumes tasks have used on this node, so that a lost one does not begin empty.
+"""Remembers which volumes tasks have used on this node, so that a lost volume is not silently created again.
 
-STATE/volumes may be a disk of its own, which can be replaced or fail to mount. So the notes lie outside of it: one empty file
-for each volume. A volume is missing if it has a note but no directory. Removing a volume removes its note.
+STATE/volumes may be a separate disk, which can be replaced or fail to mount. So the markers are stored outside of it: one
+empty file for each volume. A volume is missing if it has a marker but no directory. Removing a volume removes its marker.
 """
 
 from __future__ import annotations
@@ -14,11 +14,10 @@ from swarm.errors import FailedPrecondition
 
 
 class ExpectedVolumes:
-    """The notes in one directory."""
+    """The markers in one directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self.node = ""  # how commands name this node; empty outside of a swarm
 
     def add(self, name: str) -> None:
         with suppress(OSError):  # a full disk must not keep a container from starting
@@ -26,7 +25,7 @@ class ExpectedVolumes:
             (self._directory / name).touch()
 
     def discard(self, name: str) -> bool:
-        """Lets the volume begin anew. Returns whether it was expected. Raises OSError."""
+        """Allows the volume to be created empty. Returns whether it was expected. Raises OSError."""
         found = (self._directory / name).exists()
         (self._directory / name).unlink(missing_ok=True)
         return found
@@ -35,10 +34,11 @@ class ExpectedVolumes:
         """The sorted names of the expected volumes that are not `present`."""
         return sorted({path.name for path in self._directory.glob("*")}.difference(present))
 
-    def check_new(self, name: str) -> None:
-        """Call this before making a volume. Raises FailedPrecondition if the node should have it already."""
+    def check_new(self, name: str, node_id: str) -> None:
+        """Call this before round_steps a volume. Raises FailedPrecondition if the node should have it already. `node_id`
+        is empty outside of a swarm."""
         if (self._directory / name).exists():
-            command = f"swarmctl volume rm --node {self.node}" if self.node else "docker volume rm"
+            command = f"swarmctl volume rm --node {node_id}" if node_id else "docker volume rm"
             raise FailedPrecondition(
-                f"the volume {name} is missing on this node; bring its files back, or begin anew: {command} {name}"
+                f"the volume {name} is missing on this node; bring its files back, or start empty: {command} {name}"
             )

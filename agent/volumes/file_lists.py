@@ -1,7 +1,7 @@
 """Works with the lists of a volume's files (`listing`), on both ends of a copy.
 
 rsync misses files that changed while their size and time stayed the same. That happens with mapped files, two writes within
-one tick of the clock, and programs that give all files one time (npm, Nix). So each pass begins with a list, and the receiver
+one tick of the clock, and tools that give all files one time (npm, Nix). So each pass begins with a list, and the receiver
 compares it with the last one. If a file has a new version but the same time, the receiver shifts the time of its own file by
 one nanosecond. Then rsync compares the contents.
 
@@ -30,7 +30,7 @@ from agent.volumes.listing import GONE, records
 TIMEOUT = 3600.0
 MAX_SHARES = 8
 SHARE_BYTES = 2 << 20  # of a list, about 30,000 files; less is not worth another process
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 _LISTING = python("-m", "agent.volumes.listing")
 _NEW_RECORDS = 'sort -z -S 64M -T . -o "$2" "$2" && touch "$1" && comm -z -13 "$1" "$2" > "$3"'
 _DIFFERENCES = r"""
@@ -79,21 +79,21 @@ async def _changed(processes: Sequence[asyncio.subprocess.Process]) -> list[byte
         try:
             paths += (await process.stdout.readexactly(int(await process.stdout.readuntil()))).split(b"\0")[:-1]
         except asyncio.IncompleteReadError as error:
-            complaint = (await process.stderr.read()).decode(errors="replace").strip()
-            raise OSError(complaint or "the process that compares its files was killed") from error
+            stderr = (await process.stderr.read()).decode(errors="replace").strip()
+            raise OSError(stderr or "the process that compares its files was killed") from error
     return [b"" if path == b"." else path for path in paths]
 
 
 def packed(listing: IO[bytes]) -> Iterator[bytes]:
-    """A list in compressed pieces."""
-    for offset in range(0, os.fstat(listing.fileno()).st_size, _PIECE_BYTES):
-        yield zlib.compress(os.pread(listing.fileno(), _PIECE_BYTES, offset), 1)
+    """A list in compressed chunks."""
+    for offset in range(0, os.fstat(listing.fileno()).st_size, _CHUNK_BYTES):
+        yield zlib.compress(os.pread(listing.fileno(), _CHUNK_BYTES, offset), 1)
 
 
-def unpacked(piece: bytes) -> bytes:
+def unpacked(chunk: bytes) -> bytes:
     """Raises InvalidArgument."""
     try:
-        return zlib.decompressobj().decompress(piece, _PIECE_BYTES)
+        return zlib.decompressobj().decompress(chunk, _CHUNK_BYTES)
     except zlib.error as error:
         raise InvalidArgument(f"the list of a volume's files is damaged: {error}") from error
 

@@ -1,11 +1,12 @@
-"""Ends containers whose lease of a volume has ended, also if `swarmd` is dead (`swarm.leases` has the rules).
+"""Kills containers whose volume lease has expired, even if `swarmd` is dead (`swarm.leases` has the rules).
 
 `python -m agent.volumes.guard RUN` is a small process that survives `swarmd`. It reads RUN/leases, where `swarmd` writes until
-when each container may run. From then on it kills every process of the container, again and again, until `swarmd` removes
-the entry. It ends when the file has no entries. The times are seconds of CLOCK_BOOTTIME, which goes on while the host sleeps.
+when each container may run. From then on it kills every process of the container, repeatedly, until `swarmd` removes
+the entry. It exits when the file has no entries. The times are seconds of CLOCK_BOOTTIME, which also counts while the
+host is suspended.
 
 A signal that is meant for `swarmd` often reaches the guard too, while the containers continue. So after any signal that it can
-catch, the guard stays until the leases have ended and the containers are gone.
+catch, the guard stays until the leases have expired and the containers are gone.
 
 This module imports little, because the process stays in memory.
 """
@@ -27,8 +28,8 @@ from typing import NamedTuple
 from agent.runtime import cgroups
 
 FILE, LOCK = "leases", "leases.lock"
-PERIOD = 0.5  # seconds between two looks at the file
-_ENDING_SIGNALS = (
+PERIOD = 0.5  # seconds between two reads of the file
+_STOP_SIGNALS = (
     signal.SIGTERM,
     signal.SIGINT,
     signal.SIGHUP,
@@ -84,7 +85,7 @@ async def guard(run: Path, is_asked_to_stop: Callable[[], bool] = lambda: False)
             elif cgroups.processes(host, entry.cgroup_parent, id_):
                 is_needed = True
                 cgroups.kill(host, entry.cgroup_parent, id_)
-                await cgroups.freeze(host, entry.cgroup_parent, id_, frozen=False)  # frozen processes do not end
+                await cgroups.freeze(host, entry.cgroup_parent, id_, frozen=False)  # frozen processes do not exit
         if is_asked_to_stop() and not is_needed:
             return
         await asyncio.sleep(PERIOD)
@@ -99,7 +100,7 @@ def main() -> None:
         except BlockingIOError:
             return
         caught: set[int] = set()
-        for number in _ENDING_SIGNALS:
+        for number in _STOP_SIGNALS:
             signal.signal(number, lambda number, _: caught.add(number))
         with suppress(OSError):  # the host may forbid it
             Path("/proc/self/oom_score_adj").write_text("-1000")

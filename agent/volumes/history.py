@@ -1,7 +1,7 @@
 """Records the version of each volume of this node (`swarm.volume_versions`), in `.NAME.about` beside the volume.
 
-A new version is on the disk before the writes that it stands for. Contents that never had a home are never copied, so their
-version does not advance. All methods read or write files; those that write raise OSError.
+A new version is on the disk before the writes that it stands for. Contents that never had a primary node are never
+copied, so their version does not advance. All methods read or write files; those that write raise OSError.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ class History:
         self._tips: dict[str, tuple[int, int]] = {}  # volume → the branch and position that this process wrote last
 
     def read(self, name: str) -> About | None:
-        """None if the volume has no note."""
+        """None if the volume has no metadata."""
         return read_about(self._file(name))
 
     def all(self) -> Sequence[About]:
-        """All notes, sorted by volume. Some volumes may be gone."""
+        """The metadata of all volumes, sorted by volume. Some volumes may be gone."""
         found = (read_about(path) for path in sorted(self._directory.glob(".*.about")))
         return [about for about in found if about is not None]
 
@@ -50,7 +50,7 @@ class History:
 
     @contextmanager
     def changing(self, name: str) -> Iterator[About]:
-        """The volume's note, or a blank one. It is written at the end of the context if it has changed."""
+        """Yields the volume's metadata, which may be blank. Writes it afterwards if it has changed."""
         with self._lock:
             about = self.read(name) or About()
             before = about.SerializeToString()
@@ -60,7 +60,7 @@ class History:
                 self._write(name, about)
 
     def ensure(self, name: str) -> None:
-        """Gives a version to contents that have no note."""
+        """Gives a version to contents that have no metadata."""
         with self.changing(name) as about:
             if not about.volume_id and not volume_versions.has_version(about):
                 self._advance(name, about)
@@ -72,7 +72,7 @@ class History:
                 self._advance(name, about)
 
     def before_copy(self, name: str, *, in_use: bool) -> About:
-        """Call this before the files are copied or backed up. Returns the note that the result gets.
+        """Call this before the files are copied or backed up. Returns the metadata for the result.
 
         If containers use the volume, the result is ahead of all earlier states, and the volume is ahead of the result."""
         with self.changing(name) as about:
@@ -95,7 +95,7 @@ class History:
             self._advance(name, about)
 
     def supersede(self, name: str, terms: Sequence[Term]) -> None:
-        """Notes that a volume without a home replaces the contents of `terms`."""
+        """Records that a volume without a primary node replaces the contents of `terms`."""
         with self.changing(name) as about:
             if not all(volume_versions.supersedes(about.version, term) for term in terms):
                 own = Term(series=self._new_id(), number=1)
@@ -132,6 +132,6 @@ class History:
         except OSError as error:
             if error.errno != errno.ENOSPC or not self._file(name).exists():
                 raise
-            with self._file(name).open("r+b") as file:  # its block has room, and a container may have to free the disk
+            with self._file(name).open("r+b") as file:  # its block has space, and a container may have to free the disk
                 file.write(about.SerializeToString())
                 file.truncate()

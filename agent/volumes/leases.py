@@ -1,7 +1,7 @@
 """This node's leases of volumes that can move to another node without it (`swarm.leases` has the rules).
 
-Each heartbeat asks for them. A process of its own, the guard (`guard`), gets a list of the containers that use such volumes. It
-ends them when the lease ends. No container may begin to use the volume without a lease.
+Each heartbeat requests them. A separate process (`guard`) gets a list of the containers that use these volumes, and kills
+them when the lease expires. No container may start with the volume without a lease.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from pathlib import Path
 from swarm.errors import SwarmError, Unavailable
 from swarm.host.python import python
 from swarm.leases import LEASE
+from swarm.pulse import Pulse
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
@@ -22,9 +23,9 @@ from agent.volumes import guard
 
 log = logging.getLogger(__name__)
 
-LEFT_TO_BEGIN = 10.0  # seconds that a lease must last for a container to begin
-WAIT = 15.0  # seconds that a new container waits for a lease
-TIDY_PERIOD = 5.0  # seconds
+MIN_REMAINING = 10.0  # seconds that a lease must last for a container to start
+ADMIT_TIMEOUT = 15.0  # seconds that a new container waits for a lease
+CLEANUP_INTERVAL = 5.0  # seconds
 GUARD_TIMEOUT = 20.0  # seconds in which the guard starts
 
 
@@ -33,8 +34,8 @@ def needs_lease(volume: types.Volume) -> bool:
 
 
 class Leases:
-    """`volumes` returns the volumes whose home is this node, `users` the containers that use each volume, by its name, and
-    `parent_of` the parent control group of a container."""
+    """`volumes` returns the volumes whose primary node is this one, `users` the containers that use each volume, by its
+    name, and `parent_of` the parent cgroup of a container."""
 
     def __init__(
         self,
@@ -45,6 +46,7 @@ class Leases:
         users: Callable[[], Mapping[str, Sequence[str]]],
         parent_of: Callable[[str], str],
         now: Callable[[], float] = guard.now,
+        admit_timeout: float = ADMIT_TIMEOUT,
     ) -> None:
         self._run = run
         self._log_path = log_path
@@ -55,7 +57,8 @@ class Leases:
         self._number = 0
         self._asked: dict[int, float] = {}  # when each request was sent
         self._until: dict[str, float] = {}  # by volume id
-        self._granted = asyncio.Event()
+        self._granted = Pulse()
+        self._admit_timeout = admit_timeout
         self._writing = asyncio.Lock()
 
     def request(self) -> int:
@@ -66,49 +69,48 @@ class Leases:
         self._asked[self._number] = self._now()
         return self._number
 
-    async def answered(self, answer: dispatcher.Leases) -> None:
-        """A lease counts from the moment when this node asked for it, however late the answer comes."""
-        sent = self._asked.get(answer.request)
+    async def answered(self, response: dispatcher.Leases) -> None:
+        """A lease counts from the moment when this node asked for it, however late the response arrives."""
+        sent = self._asked.get(response.request)
         if sent is None:
             return
-        self._asked = {number: at for number, at in self._asked.items() if number > answer.request}
-        for id_ in answer.volume_ids:
+        self._asked = {number: at for number, at in self._asked.items() if number > response.request}
+        for id_ in response.volume_ids:
             self._until[id_] = max(sent + LEASE, self._until.get(id_, 0.0))
-        await self._tell_guard()
-        granted, self._granted = self._granted, asyncio.Event()
-        granted.set()
+        await self._update_guard()
+        self._granted.beat()
 
     def holds(self, volume_id: str) -> bool:
-        """Whether containers that use the volume end with this node's lease."""
+        """Whether containers that use the volume are killed when this node's lease expires."""
         return volume_id in self._until
 
     async def admit(self, name: str) -> None:
-        """Call this after a container was noted as a user of the volume, and before it starts. Raises Unavailable if this
+        """Call this after a container was recorded as a user of the volume, and before it starts. Raises Unavailable if this
         node has no lease."""
         volume = next((each for each in self._volumes() if each.spec.name == name), None)
         if volume is None or not needs_lease(volume):
             return
         try:
-            async with asyncio.timeout(WAIT):
-                while self._until.get(volume.id, 0.0) < self._now() + LEFT_TO_BEGIN:
+            async with asyncio.timeout(self._admit_timeout):
+                while self._until.get(volume.id, 0.0) < self._now() + MIN_REMAINING:
                     await self._granted.wait()
         except TimeoutError as error:
             raise Unavailable(
                 f"the managers do not confirm that this node may use the volume {name}, which could be in use elsewhere"
             ) from error
-        await self._tell_guard()
+        await self._update_guard()
 
     async def run(self) -> None:
         """Removes containers that are gone from the guard's list, and starts a guard that has died."""
         while True:
             await self.tidy()
-            await asyncio.sleep(TIDY_PERIOD)
+            await asyncio.sleep(CLEANUP_INTERVAL)
 
     async def tidy(self) -> None:
         if guard.read(self._run):
-            await self._tell_guard()
+            await self._update_guard()
 
-    async def _tell_guard(self) -> None:
+    async def _update_guard(self) -> None:
         async with self._writing:
             users = await asyncio.to_thread(self._users)
             before = guard.read(self._run)
@@ -120,7 +122,10 @@ class Leases:
                 try:
                     (await processes.start(words, self._log_path, timeout=GUARD_TIMEOUT)).close()
                 except SwarmError as error:
-                    log.error("nobody ends containers without a lease if swarmd dies: %s", error)
+                    log.error(
+                        "the lease guard did not start, so containers would outlive their lease if swarmd dies: %s",
+                        error,
+                    )
 
 
 def entries_of(
@@ -130,7 +135,7 @@ def entries_of(
     before: Mapping[str, guard.Entry],
     parent_of: Callable[[str], str],
 ) -> dict[str, guard.Entry]:
-    """What the guard has to know. `before` is what it knows.
+    """The guard's new entries. `before` are its current ones.
 
     A container stays listed until it is gone, also if its volume has left this node. It is no longer listed if its volume
     needs no lease any more."""

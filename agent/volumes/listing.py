@@ -1,12 +1,12 @@
 """Lists the versions of a volume's files, and finds those that have changed since.
 
 A list has one record `VERSION TIME PATH` for each name, ended by a zero byte. Parents come first, and the root has an empty
-path. VERSION is the inode and its ctime, which no program can set. TIME is the mtime of a regular file, or else the letter of
+path. VERSION is the inode and its ctime, which no process can set. TIME is the mtime of a regular file, or else the letter of
 the file's type, as `find` prints them.
 
 A file that is not settled (`capture.settle`) can change even without a new ctime. It has a new random VERSION in each list.
 
-The work on each file runs in processes of their own (`main`), so that several cores can share it. This module therefore imports
+The work on each file runs in separate processes (`main`), so that several cores can share it. This module therefore imports
 little.
 """
 
@@ -18,7 +18,7 @@ import stat
 import sys
 from collections.abc import Iterator
 
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 GONE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
@@ -92,9 +92,9 @@ def record(path: bytes, status: os.stat_result, settled_at: float) -> bytes:
 def records(descriptor: int) -> Iterator[bytes]:
     """The records of a file, without their zero bytes."""
     rest, offset = b"", 0
-    while piece := os.pread(descriptor, _PIECE_BYTES, offset):
-        offset += len(piece)
-        *found, rest = (rest + piece).split(b"\0")
+    while chunk := os.pread(descriptor, _CHUNK_BYTES, offset):
+        offset += len(chunk)
+        *found, rest = (rest + chunk).split(b"\0")
         yield from found
 
 

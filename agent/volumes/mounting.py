@@ -36,7 +36,7 @@ async def mount(options: Mapping[str, str], target: Path) -> None:
             pass_fds=[table],
         )
     except DeadlineExceeded as error:
-        raise FailedPrecondition(f"this took longer than {MOUNT_TIMEOUT:g} s; is its file server there?") from error
+        raise FailedPrecondition(f"this took longer than {MOUNT_TIMEOUT:g} s; is its file server reachable?") from error
     finally:
         os.close(table)
     if done.exit_code != 0:

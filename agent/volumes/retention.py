@@ -2,9 +2,9 @@
 
 * One copy is always at least an hour old, or is the first. So whenever files are deleted, a copy from before stays for an hour.
 * Another one waits to take its place. So the old one is rarely more than two hours old.
-* If a volume shrinks much, the copy from just before stays for an hour too. It has the latest writes before an `rm -rf`.
+* If a volume shrinks a lot, the copy from just before stays for an hour too. It has the latest writes before an `rm -rf`.
 
-Each copy costs the room of the files that changed since, so there are only a few.
+Each copy takes the space of the files that changed since, so there are only a few.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 KEPT_FOR = 3600.0  # seconds
-SHRUNK = 0.9  # a volume has shrunk much if less than this share is left
+SHRUNK = 0.9  # a volume has shrunk a lot if less than this share is left
 MAX_BEFORE_SHRINKING = 3  # the largest ones stay
 
 

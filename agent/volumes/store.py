@@ -1,10 +1,10 @@
-"""Keeps the volumes of this node.
+"""Stores the volumes of this node.
 
 If a container uses a volume that does not exist yet, `VolumeStore` creates it, fills it from the image and mounts it if it
 has options. A volume is the directory STATE/volumes/NAME, and `.NAME.spec` beside it holds its options. Each container's
 directory lists the volumes that the container uses. So a restarted agent still knows which volumes are in use.
 
-Each volume has a lock. Whoever makes, removes, copies or replaces a volume holds it, and containers that need it wait.
+Each volume has a lock. Creating, removing, copying or replacing a volume takes it, and containers that need it wait.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import re
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -24,6 +25,7 @@ from swarm.clock import timestamp
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InUse, NotFound, ResourceExhausted
 from swarm.host.process import run
 from swarm.names import SINGLE_WRITER_LABEL
+from swarm.pulse import Pulse
 from swarm.specs.volumes import binds, is_single_writer
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
@@ -40,32 +42,50 @@ from agent.volumes.mounting import mount
 from agent.volumes.subpaths import release_subpaths
 
 COPY_TIMEOUT = 600.0
-RELEASE_TIMEOUT = 10.0  # for tasks that are just ending
+RELEASE_TIMEOUT = 10.0  # for tasks that are stopping
 SCRATCH = ".scratch"  # volumes that are being created or removed; emptied when swarmd starts
 MAX_REPORTED = 200  # volumes; a node's description has a limited size
 MAX_EXAMINED = 10_000  # files that are examined to find the last write
-_REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that people chose
+_REPORTED = re.compile(r"(?!anonymous\.|[0-9a-f]{64}$).{1,128}")  # names that users chose
 _USED = "volumes"  # the file in a container's directory
 _WRITES = "volumes-written"  # the same while a standalone container runs: those that are not read-only
-_NOT_A_VOLUME = "lost+found"  # if the volumes have a disk of their own
+_NOT_A_VOLUME = "lost+found"  # if the volumes have a separate disk
+
+
+@dataclass(frozen=True)
+class SwarmHooks:
+    """What the store needs from the swarm. The defaults apply while this node is in none."""
+
+    node_id: str = ""
+    epoch: Callable[[], int] = lambda: 0
+    declared: Callable[[str], types.Volume | None] = lambda name: None  # the managers' declaration of a volume
+    changed: Callable[[], None] = lambda: None  # called when the node's report of its volumes may have changed
+    admit: Callable[[str], Awaitable[None]] = lambda name: asyncio.sleep(0)  # waits for the volume's lease
 
 
 class VolumeStore:
-    """The volumes of tasks and of containers that people run by hand."""
+    """The volumes of tasks and of standalone containers."""
 
-    def __init__(self, directories: Directories) -> None:
+    def __init__(self, directories: Directories, release_timeout: float = RELEASE_TIMEOUT) -> None:
+        self._release_timeout = release_timeout
         self._directory = directories.volumes
         self._directories = directories
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._released = asyncio.Event()
+        self._released = Pulse()
         self._provided: set[str] = set()  # the containers that got volumes from this process
         self.copies = CopyStore(self._directory)
         self.history = History(self._directory)
-        self.epoch: Callable[[], int] = lambda: 0  # of the swarm
-        self.declared: Callable[[str], types.Volume | None] = lambda name: None  # what the managers say of a volume
         self.expected = ExpectedVolumes(directories.state / "volumes-expected")
-        self.changed: Callable[[], None] = lambda: None  # called when `used` may have another answer
-        self.admit: Callable[[str], Awaitable[None]] = welcome  # waits until containers may use the volume of this name
+        self.swarm = SwarmHooks()
+
+    @asynccontextmanager
+    async def in_swarm(self, hooks: SwarmHooks) -> AsyncIterator[None]:
+        """Connects the store to the node's membership for the duration of the block."""
+        self.swarm = hooks
+        try:
+            yield
+        finally:
+            self.swarm = SwarmHooks()
 
     # ------------------------------------------------------------------------------------------------------ for containers
 
@@ -78,11 +98,13 @@ class VolumeStore:
             try:
                 if writes:
                     await asyncio.to_thread(self._check_writer, container_id, spec)
-                await asyncio.to_thread(self._note_use, container_id, spec.name, writes=writes)
-                await self.admit(spec.name)
+                await asyncio.to_thread(self._record_use, container_id, spec.name, writes=writes)
+                await self.swarm.admit(spec.name)
                 # `Path.exists` would hang if the volume is mounted and its file server is gone.
                 if spec.name not in await asyncio.to_thread(self._names):
-                    await self._make(spec, None if spec.options else image, by_hand=self.is_standalone(container_id))
+                    await self._create(
+                        spec, None if spec.options else image, standalone=self.is_standalone(container_id)
+                    )
                 elif is_single_writer(spec) and not is_single_writer(stored := self._spec(spec.name)):
                     stored.labels[SINGLE_WRITER_LABEL] = "true"  # standalone containers must find it here
                     self._write_spec(stored)
@@ -91,33 +113,33 @@ class VolumeStore:
                     await asyncio.to_thread(self.history.before_writes, spec.name)
                 self._provided.add(container_id)
                 if self.is_standalone(container_id):
-                    self.changed()
+                    self.swarm.changed()
                 else:
                     self._touch(spec.name)
                     self._expect(spec.name)
             except OSError as error:
-                raise ResourceExhausted(f"the volume {spec.name} cannot be made: {error}") from error
+                raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
 
     def path(self, name: str) -> Path:
         return self._directory / name
 
     def own(self) -> Sequence[About]:
-        """What the contents in the places of volumes are, if a volume has its home here or had it."""
+        """The metadata of the volumes whose primary node is or was this one."""
         names = self._names()
         return [about for about in self.history.all() if about.volume_id and about.volume in names]
 
     def contents(self) -> list[types.Contents]:
-        """The versions of this node's volumes and copies. Those of volumes without a home come last. Reads files."""
+        """The versions of this node's volumes and copies. Those of volumes without a primary node come last. Reads files."""
         names = set(self._names())
-        notes = [about for about in self.history.all() if about.volume in names]
-        users = self.all_users() if notes else {}
+        known = [about for about in self.history.all() if about.volume in names]
+        users = self.all_users() if known else {}
         found = [summary(about.volume, about) for about in self.copies.held()]
-        found += [self.history.reported(about.volume, about, in_use=about.volume in users) for about in notes]
+        found += [self.history.reported(about.volume, about, in_use=about.volume in users) for about in known]
         return sorted(found, key=lambda each: not each.volume_id)
 
     def is_single_writer(self, name: str, *specs: types.VolumeSpec) -> bool:
         """`specs`: those of a mount. A declaration overrides the labels that the volume was made with."""
-        declared = self.declared(name)
+        declared = self.swarm.declared(name)
         return is_single_writer(*specs, self._spec(name) if declared is None else declared.spec)
 
     def is_standalone(self, container_id: str) -> bool:
@@ -143,7 +165,7 @@ class VolumeStore:
             with suppress(OSError):  # it was removed meanwhile
                 if binds(self._spec(name)):
                     used = types.UsedVolume(name=name, used_at=timestamp(self._used_at(name)))
-                    used.by_hand = self._by_hand_file(name).exists()
+                    used.by_hand = self._standalone_marker(name).exists()
                     used.empty = all(map(self.is_standalone, users.get(name, ()))) and is_empty(self.path(name))
                     found.append(used)
         return sorted(found, key=lambda used: (used.used_at.ToNanoseconds(), used.name), reverse=True)[:MAX_REPORTED]
@@ -152,16 +174,16 @@ class VolumeStore:
         """The volumes that tasks have used here, and whose files are gone. Reads files."""
         return self.expected.missing(self._names())[: MAX_REPORTED // 2]
 
-    def taking_up(self, name: str) -> asyncio.Lock:
+    def activation_lock(self, name: str) -> asyncio.Lock:
         """The lock for deciding which contents become the volume."""
         return self._lock(f".{name}")
 
     def subpaths(self, container_id: str) -> Path:
-        """Where directories inside volumes are mounted while the container is made."""
+        """Where directories inside volumes are mounted while the container is created."""
         return self._directory / ".subpaths" / container_id
 
     async def release(self, container_id: str) -> None:
-        """Call this when the container is gone. Removes its anonymous volumes and unmounts those that nobody uses."""
+        """Call this when the container is gone. Removes its anonymous volumes and unmounts the unused ones."""
         release_subpaths(self.subpaths(container_id))  # an earlier agent process may have been killed meanwhile
         used = await asyncio.to_thread(self._used_by, container_id)
         self._list(container_id).unlink(missing_ok=True)
@@ -169,7 +191,7 @@ class VolumeStore:
         for name in used:
             async with self._lock(name):
                 if not self.is_standalone(container_id):
-                    # The task of an earlier process may have ended long ago, as in a power cut.
+                    # The task of an earlier process may have exited long ago, as in a power cut.
                     is_recent = container_id in self._provided or self._spec(name).options
                     self._touch(name, None if is_recent else await asyncio.to_thread(self._written_at, name))
                 if not self.users(name):
@@ -181,10 +203,9 @@ class VolumeStore:
             await self._unmount(volume.name)  # before anything below it is removed
             self._spec_file(volume.name).unlink(missing_ok=True)
             await remove_tree(volume)
-        released, self._released = self._released, asyncio.Event()
-        released.set()
+        self._released.beat()
 
-    # ----------------------------------------------------------------------------------------------------- for people
+    # ----------------------------------------------------------------------------------------------------- for users
 
     async def listed(self, *, sizes: bool) -> Sequence[control.VolumeOnNode]:
         """Every volume of the node. `tasks` holds ids."""
@@ -206,13 +227,13 @@ class VolumeStore:
         return found
 
     async def create(self, spec: types.VolumeSpec) -> containers.LocalVolume:
-        """Makes an empty volume that nobody uses yet. Returns the one of that name if there is one. Raises SwarmError."""
+        """Creates an empty volume, or returns the existing one of that name. Raises SwarmError."""
         async with self._lock(spec.name):
             try:
                 if spec.name not in await asyncio.to_thread(self._names):
-                    await self._make(spec, None, by_hand=True)
+                    await self._create(spec, None, standalone=True)
             except OSError as error:
-                raise ResourceExhausted(f"the volume {spec.name} cannot be made: {error}") from error
+                raise ResourceExhausted(f"the volume {spec.name} cannot be created: {error}") from error
             made = containers.LocalVolume(spec=self._spec(spec.name), mountpoint=str(self.path(spec.name)))
             made.created_at.CopyFrom(timestamp(self._spec_file(spec.name).stat().st_mtime))
             made.users.extend(self.users(spec.name))
@@ -227,7 +248,7 @@ class VolumeStore:
             if not path.exists():
                 self.history.forget(name)
             size = 0 if keep_copy else await self.copies.remove(name)
-            self.changed()
+            self.swarm.changed()
             if not path.exists():
                 if had_copy or was_expected:
                     return size
@@ -239,19 +260,19 @@ class VolumeStore:
                 self._spec_file(name).unlink(missing_ok=True)
                 self.history.forget(name)
                 self._used_file(name).unlink(missing_ok=True)
-                self._by_hand_file(name).unlink(missing_ok=True)
-            self.changed()
+                self._standalone_marker(name).unlink(missing_ok=True)
+            self.swarm.changed()
             return size
 
     @asynccontextmanager
     async def unused(self, name: str) -> AsyncIterator[Path]:
         """The volume's directory while no task uses it. Tasks that start meanwhile wait. Raises InUse."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(RELEASE_TIMEOUT):
-                released = self._released
+            async with asyncio.timeout(self._release_timeout):
+                released = self._released.upcoming
                 while await asyncio.to_thread(self.users, name):
                     await released.wait()
-                    released = self._released
+                    released = self._released.upcoming
         async with self._lock(name):
             users = await asyncio.to_thread(self.users, name)
             if users:
@@ -275,7 +296,9 @@ class VolumeStore:
     def _check_here(self, name: str) -> None:
         device = self._spec(name).options.get("device")
         if device:
-            raise FailedPrecondition(f"the volume {name} only mounts {device}, which lies elsewhere; copy that itself")
+            raise FailedPrecondition(
+                f"the volume {name} only mounts {device}, which is stored elsewhere; copy that itself"
+            )
 
     def replace(self, name: str, content: Path) -> None:
         """Replaces a volume with the directory `content`, in one step. The caller holds the volume with `at_rest`.
@@ -298,7 +321,7 @@ class VolumeStore:
         self.history.forget(name)
 
     def keep(self, name: str, content: Path) -> None:
-        """Makes a new volume of the directory `content`. Raises OSError, also if a volume of this name has files."""
+        """Creates a volume from the directory `content`. Raises OSError, also if a volume of this name has files."""
         content.rename(self.path(name))
         self._write_spec(types.VolumeSpec(name=name))
 
@@ -317,7 +340,7 @@ class VolumeStore:
     def _used_file(self, name: str) -> Path:
         return self._directory / f".{name}.used"
 
-    def _by_hand_file(self, name: str) -> Path:
+    def _standalone_marker(self, name: str) -> Path:
         return self._directory / f".{name}.by-hand"
 
     def _written_at(self, name: str) -> float:
@@ -330,21 +353,21 @@ class VolumeStore:
         return newest
 
     def _touch(self, name: str, at: float | None = None) -> None:
-        """Notes that a task or a restore used the volume, by default now. This decides where a new service goes."""
+        """Records that a task or a restore used the volume, by default now. This decides where a new service goes."""
         if _REPORTED.fullmatch(name):
-            with suppress(OSError):  # a full disk must not keep a container from ending
-                self._by_hand_file(name).unlink(missing_ok=True)
+            with suppress(OSError):  # a full disk must not keep a container from stopping
+                self._standalone_marker(name).unlink(missing_ok=True)
                 self._used_file(name).touch()
                 if at is not None:
                     os.utime(self._used_file(name), (at, at))
-            self.changed()
+            self.swarm.changed()
 
     def _expect(self, name: str) -> None:
         if _REPORTED.fullmatch(name) and binds(self._spec(name)):
             self.expected.add(name)
 
     def _used_at(self, name: str) -> float:
-        """Older versions noted less, or nothing. Raises FileNotFoundError."""
+        """Earlier releases recorded less, or nothing. Raises FileNotFoundError."""
         noted = (path for path in (self._used_file(name), self._spec_file(name)) if path.exists())
         return next(noted, self.path(name)).stat().st_mtime
 
@@ -367,8 +390,8 @@ class VolumeStore:
     def _check_writer(self, container_id: str, spec: types.VolumeSpec) -> None:
         """Raises FailedPrecondition or InUse if the container must not write. The managers check tasks against each other."""
         name, is_standalone = spec.name, self.is_standalone(container_id)
-        if is_standalone and self.expected.node:
-            about, declared = self.history.read(name), self.declared(name) or types.Volume()
+        if is_standalone and self.swarm.node_id:
+            about, declared = self.history.read(name), self.swarm.declared(name) or types.Volume()
             if declared.home.conflict or (about is not None and is_left_behind(about) and self.path(name).exists()):
                 raise FailedPrecondition(
                     f"the volume {name} has newer contents than those on this node; mount it read-only, or see "
@@ -386,7 +409,7 @@ class VolumeStore:
         try:
             return types.VolumeSpec.FromString(self._spec_file(name).read_bytes())
         except (FileNotFoundError, DecodeError):
-            return types.VolumeSpec(name=name)  # an older version made it
+            return types.VolumeSpec(name=name)  # an earlier release created it
 
     def _write_spec(self, spec: types.VolumeSpec) -> None:
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -396,9 +419,9 @@ class VolumeStore:
             self._spec_file(spec.name).unlink(missing_ok=True)  # a full disk leaves an empty file
             raise
 
-    async def _make(self, spec: types.VolumeSpec, image: Path | None, *, by_hand: bool) -> None:
+    async def _create(self, spec: types.VolumeSpec, image: Path | None, *, standalone: bool) -> None:
         if binds(spec):
-            self.expected.check_new(spec.name)
+            self.expected.check_new(spec.name, self.swarm.node_id)
         async with self.scratch() as directory:
             content = directory / "new"
             content.mkdir(mode=0o755)
@@ -407,8 +430,8 @@ class VolumeStore:
             self._write_spec(spec)
             if (lost := self.history.read(spec.name)) is not None and lost.version.branches:
                 self.history.forget(spec.name)  # its files were deleted, and the new ones must not pass for them
-            if by_hand and _REPORTED.fullmatch(spec.name):
-                self._by_hand_file(spec.name).touch()
+            if standalone and _REPORTED.fullmatch(spec.name):
+                self._standalone_marker(spec.name).touch()
             content.rename(self.path(spec.name))
 
     async def _mount(self, name: str, image: Path | None) -> None:
@@ -437,7 +460,7 @@ class VolumeStore:
         """The file that lists the volumes of a container."""
         return self._directories.container(container_id, self._directories.owner_of(container_id)) / file
 
-    def _note_use(self, container_id: str, name: str, *, writes: bool) -> None:
+    def _record_use(self, container_id: str, name: str, *, writes: bool) -> None:
         for file in (_USED, _WRITES) if writes and self.is_standalone(container_id) else (_USED,):
             if name not in self._used_by(container_id, file):
                 path = self._list(container_id, file)
@@ -452,14 +475,14 @@ class VolumeStore:
             return set()
 
     def users(self, name: str) -> list[str]:
-        """The ids of the containers that use the volume. Some may have ended."""
+        """The ids of the containers that use the volume. Some may have exited."""
         return self.all_users().get(name, [])
 
     def all_users(self) -> dict[str, list[str]]:
         """The ids of the tasks and containers that use each volume."""
         found: dict[str, list[str]] = {}
-        homes = map(self._directories.containers, Owner)
-        for path in sorted(path for home in homes for path in home.glob(f"*/{_USED}")):
+        parents = map(self._directories.containers, Owner)
+        for path in sorted(path for parent in parents for path in parent.glob(f"*/{_USED}")):
             for name in self._used_by(path.parent.name):
                 found.setdefault(name, []).append(path.parent.name)
         return found
@@ -474,10 +497,6 @@ def is_empty(directory: Path) -> bool:
     """Reads at most one entry. Raises OSError."""
     with os.scandir(directory) as entries:
         return next(entries, None) is None
-
-
-async def welcome(_: str) -> None:
-    pass
 
 
 async def _copy(source: Path, target: Path) -> None:

@@ -1,8 +1,8 @@
 """Directories inside volumes, as mounts of containers.
 
 A container that has the whole volume could put a symbolic link in place of such a directory, and another container would then
-get a directory of the host. So this module opens each directory without following links, and mounts it at a place
-that no container can change. The runtime mounts it from there.
+get a directory of the host. So this module opens each directory without following links, and mounts it at a path that no
+container can change. The runtime mounts it from there.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def pinned_subpaths(mounts: Mounts, volumes: Path, places: Path) -> Iterator[tup
 
 
 def release_subpaths(places: Path) -> None:
-    """Unmounts everything at `places`. Removes only directories that are empty then: these are mounts of people's data."""
+    """Unmounts everything at `places`. Removes only directories that are empty then: these are mounts of users' data."""
     for place in places.glob("*"):
         unmount(place)
         place.rmdir()

@@ -19,6 +19,11 @@ class Pulse:
         self._beat.set()
         self._beat = asyncio.Event()
 
+    @property
+    def upcoming(self) -> asyncio.Event:
+        """An event that the next beat sets. Take it before a check that awaits, so that no beat is missed."""
+        return self._beat
+
     async def wait(self) -> None:
         """Returns at the next beat. It misses a beat that comes before it is awaited; `wait_until` does not."""
         await self._beat.wait()

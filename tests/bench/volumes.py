@@ -27,9 +27,9 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
-from agent.services.copies import NodeCopiesService
 from agent.volumes.replication.capture import CLOCK_TICK
 from agent.volumes.replication.rounds import copy_round
+from agent.volumes.replication.service import NodeCopiesService
 from tests.unit.agent.volumes.replication.test_copies import AUTHORITY, Copying
 from tests.unit.orchestrator.identity.certificates import WORKER
 

@@ -2,7 +2,7 @@
 
 It starts from a list of the files' versions (`listing`). A partial capture has only the files that have changed since the list.
 
-1. While containers run, each settled file is copied into a pool. The pool notes its version: the inode and its ctime.
+1. While containers run, each settled file is copied into a pool. The pool records its version: the inode and its ctime.
 2. While containers are frozen, the tree is compared with the list. Only versions that the pool lacks are copied. An unchanged
    file costs one `stat`, and an unchanged directory is not read.
 3. After the thaw, the new tree is built from the pool. The source is not read again.
@@ -41,17 +41,17 @@ from agent.host.disk import check_room, disk_error, remove_tree
 from agent.volumes.file_lists import comparing, write_list
 from agent.volumes.listing import Tree, join, record, records, split, version
 
-MAX_FROZEN = 10.0  # seconds; a copy that needs longer fails, and the containers go on
+MAX_FROZEN = 10.0  # seconds; a copy that needs longer fails, and the containers resume
 SHORT = 1.0  # seconds; after a pass that took no longer, little is left
 MAX_PASSES = 4
 SYNC_TIMEOUT = 600.0
 CLOCK_TICK = 1.0  # seconds; times of files come from a coarser clock, and some file systems keep whole seconds
 LARGE = 4 << 20  # bytes of a file
-_PIECE_BYTES = 16 << 20
-_COMPARED_BYTES = 256 << 10  # two such pieces stay in the processor's cache
+_CHUNK_BYTES = 16 << 20
+_COMPARED_BYTES = 256 << 10  # two such chunks stay in the CPU cache
 _FICLONE = 0x40049409  # from linux/fs.h
 
-Still = Callable[[], AbstractAsyncContextManager[None]]  # in this context no container changes the files
+Quiesce = Callable[[], AbstractAsyncContextManager[None]]  # in this context no container changes the files
 _Found = tuple[bytes, int, os.stat_result]  # a relative path, an O_PATH descriptor and its status
 
 
@@ -71,15 +71,15 @@ def has_reflinks(source: Path, directory: Path) -> bool:
         return False
 
 
-async def capture(source: Path, target: Path, still: Still, clock: Clock) -> None:
-    """Creates `target` with the contents that `source` has in the context `still()`.
+async def capture(source: Path, target: Path, quiesce: Quiesce, clock: Clock) -> None:
+    """Creates `target` with the contents that `source` has in the context `quiesce()`.
 
     The parent of `target` is a scratch directory that the caller removes. Raises what `Capture` raises."""
     with tempfile.TemporaryFile() as listing:
         await write_list(source, await settle(source, clock), listing)
         async with Capture(source, target.parent, clock, listing, whole=True) as made:
             await made.prepare()
-            async with still():
+            async with quiesce():
                 await made.take(MAX_FROZEN)
             await made.build(target)
 
@@ -87,7 +87,7 @@ async def capture(source: Path, target: Path, still: Still, clock: Clock) -> Non
 class Capture:
     """The three steps, in a scratch directory. Unless it is `whole`, it has only the files that differ from `listing`.
 
-    The steps raise ResourceExhausted if there is no room, or another SwarmError."""
+    The steps raise ResourceExhausted if the disk is full, or another SwarmError."""
 
     def __init__(self, source: Path, scratch: Path, clock: Clock, listing: IO[bytes], *, whole: bool) -> None:
         self._source, self._clock, self._listing = source, clock, listing
@@ -101,7 +101,7 @@ class Capture:
     async def __aexit__(self, *_: object) -> None:
         self._pool.abandoned = True
         async with self._processes:
-            await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while somebody removes the files
+            await asyncio.to_thread(self._thread.shutdown)  # the thread must not write while the files are removed
 
     async def prepare(self) -> None:
         async with self._step(SYNC_TIMEOUT):
@@ -120,7 +120,7 @@ class Capture:
                 break
 
     async def take(self, timeout: float) -> None:
-        """Call this while the files are still. Raises DeadlineExceeded after `timeout` seconds."""
+        """Call this while no container writes. Raises DeadlineExceeded after `timeout` seconds."""
         async with self._step(timeout):
             await self._run(self._pool.add_rest, await self._changed())
 
@@ -177,19 +177,17 @@ class _Attributes:
 
 
 class _Pool:
-    """The three steps. They block, and end early once `abandoned` is set."""
+    """The three steps. They block, and return early once `abandoned` is set."""
 
     def __init__(self, source: Path, directory: Path, listing: IO[bytes], *, whole: bool) -> None:
         self.directory = directory
         self.abandoned = False
         self._source, self._listing, self._whole = source, listing, whole
         self._settled_at = 0.0
-        self._listed_names: dict[
-            bytes, bytearray
-        ] = {}  # directory → its entries in the list, each with a slash after it
+        self._listed_names: dict[bytes, bytearray] = {}  # directory → its listed entries, each followed by a slash
         self._missed: set[bytes] = set()  # listed paths that `add_listed` did not find as they were listed
         self._versions: dict[str, int] = {}  # inode → ctime
-        self._mendable: dict[str, set[str]] = {}  # inode → the names of the extended attributes of its copy
+        self._updatable: dict[str, set[str]] = {}  # inode → the names of the extended attributes of its copy
         self._files: dict[bytes, str] = {}  # path → inode
         self._directories: dict[bytes, _Attributes] = {}
         self._changed: dict[bytes, os.stat_result | None] = {}  # at the captured moment; None if the path is gone
@@ -290,7 +288,7 @@ class _Pool:
         """Fails before the pool fills the disk that the containers use."""
         if not has_reflinks(self._source, self.directory):
             sizes = {_inode(status): 512 * status.st_blocks for _, _, status in visit() if stat.S_ISREG(status.st_mode)}
-            new = sizes.keys() - self._versions.keys() - self._mendable.keys()
+            new = sizes.keys() - self._versions.keys() - self._updatable.keys()
             check_room(self.directory, sum(sizes[inode] for inode in new))
 
     def _note(self, path: bytes, handle: int, status: os.stat_result) -> None:
@@ -306,29 +304,29 @@ class _Pool:
             return inode
         copy, attributes = self.directory / inode, _Attributes.read(_path_of(handle), status)
         self._versions.pop(inode, None)
-        mendable = self._mendable.pop(inode, None) == set(attributes.extended) and _is_mendable(status)
-        if not mendable:
+        updatable = self._updatable.pop(inode, None) == set(attributes.extended) and _is_updatable(status)
+        if not updatable:
             copy.unlink(missing_ok=True)
         if stat.S_ISREG(status.st_mode):
-            with _opened(_path_of(handle), os.O_RDONLY) as old, copy.open("r+b" if mendable else "xb") as new:
-                if mendable:
-                    self._mend(old, new.fileno(), status.st_size)
+            with _opened(_path_of(handle), os.O_RDONLY) as old, copy.open("r+b" if updatable else "xb") as new:
+                if updatable:
+                    self._update_in_place(old, new.fileno(), status.st_size)
                 elif not _reflink(old, new.fileno()):
                     self._copy_bytes(old, new.fileno(), status.st_size)
-                    mendable = _is_mendable(status)
+                    updatable = _is_updatable(status)
         elif stat.S_ISLNK(status.st_mode):
             copy.symlink_to(os.readlink("", dir_fd=handle))
         else:
             os.mknod(copy, status.st_mode, status.st_rdev)
         attributes.write(copy)
-        if mendable:
-            self._mendable[inode] = set(attributes.extended)
+        if updatable:
+            self._updatable[inode] = set(attributes.extended)
         if settled:
             self._versions[inode] = status.st_ctime_ns
         return inode
 
-    def _mend(self, old: int, new: int, size: int) -> None:
-        """Writes the pieces that differ."""
+    def _update_in_place(self, old: int, new: int, size: int) -> None:
+        """Writes the chunks that differ."""
         check_room(self.directory, size - os.fstat(new).st_size)
         os.ftruncate(new, size)
         wanted, found = bytearray(_COMPARED_BYTES), bytearray(_COMPARED_BYTES)
@@ -346,9 +344,9 @@ class _Pool:
             while (offset := os.lseek(old, offset, os.SEEK_DATA)) < size:
                 hole = os.lseek(old, offset, os.SEEK_HOLE)
                 os.lseek(new, offset, os.SEEK_SET)
-                for start in range(offset, hole, _PIECE_BYTES):
+                for start in range(offset, hole, _CHUNK_BYTES):
                     self._check_wanted()
-                    end = min(start + _PIECE_BYTES, hole)
+                    end = min(start + _CHUNK_BYTES, hole)
                     check_room(self.directory, end - start)
                     while offset < end and (sent := os.sendfile(new, old, offset, end - offset)):
                         offset += sent
@@ -360,7 +358,7 @@ class _Pool:
             raise InterruptedError
 
 
-def _is_mendable(status: os.stat_result) -> bool:
+def _is_updatable(status: os.stat_result) -> bool:
     """Whether comparing the file is quicker than copying it. A copy skips holes."""
     return stat.S_ISREG(status.st_mode) and LARGE <= status.st_size <= 2 * 512 * status.st_blocks
 

@@ -20,7 +20,7 @@ def moments(store: VolumeStore, name: str) -> list[Timestamp]:
 
 @asynccontextmanager
 async def earlier_copy(store: VolumeStore, name: str, at: Timestamp) -> AsyncIterator[Path]:
-    """The files of the newest copy up to this time, for reading only. Rounds go on meanwhile. Raises SwarmError."""
+    """The files of the newest copy up to this time, for reading only. Rounds continue meanwhile. Raises SwarmError."""
     async with store.scratch() as directory:
         async with store.copies.hold(name):
             newest = store.copies.complete(name)

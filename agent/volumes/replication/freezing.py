@@ -1,4 +1,4 @@
-"""Keeps the files of a volume still while a copy takes the last differences: freezes the containers that use it."""
+"""Freezes the containers of a volume while a copy takes the last changes, so that the copy is consistent."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from agent.runtime.interface import ContainerPhase, Runtime
 
 log = logging.getLogger(__name__)
 
-STARTING = 1.5  # seconds in which a command gets into its container
+EXEC_GRACE = 1.5  # seconds that an `exec` may need to enter its container
 
 
 class Freezer:
@@ -24,20 +24,20 @@ class Freezer:
     def __init__(self, runtime: Runtime, place: Path) -> None:
         self._runtime = runtime
         self._place = place
-        self._alone = asyncio.Lock()  # a container may use several volumes, and one copy must not thaw it for another
+        self._lock = asyncio.Lock()  # a container may use several volumes, and one copy must not thaw it for another
         self._admitted_until = 0.0
 
     async def admit(self) -> None:
-        """Call this before a command starts in a container. Waits for the thaw, and holds the next freeze off for a moment."""
-        async with self._alone:
-            self._admitted_until = asyncio.get_running_loop().time() + STARTING
+        """Call this before a command starts in a container. Waits for the thaw, and briefly delays the next freeze."""
+        async with self._lock:
+            self._admitted_until = asyncio.get_running_loop().time() + EXEC_GRACE
 
     @asynccontextmanager
     async def frozen(self, users: Callable[[], Iterable[str]]) -> AsyncIterator[None]:
-        """In this context, no container runs whose id is in `users()`. Those that somebody else paused stay paused.
+        """In this context, no container runs whose id is in `users()`. Those that a user paused stay paused.
 
-        Raises SwarmError, also at the end if a container began meanwhile."""
-        async with self._alone, AsyncExitStack() as stack:
+        Raises SwarmError, also at the end if a container started meanwhile."""
+        async with self._lock, AsyncExitStack() as stack:
             await asyncio.sleep(self._admitted_until - asyncio.get_running_loop().time())
             for container_id in await asyncio.to_thread(users):
                 if await self._runs(container_id):
@@ -48,7 +48,7 @@ class Freezer:
             yield
             for container_id in await asyncio.to_thread(users):
                 if await self._runs(container_id):
-                    raise Unavailable(f"container {container_id} began while the files were copied")
+                    raise Unavailable(f"container {container_id} started while the files were copied")
 
     async def _runs(self, container_id: str) -> bool:
         state = await self._runtime.state(container_id)
@@ -57,8 +57,8 @@ class Freezer:
     async def thaw_all(self) -> None:
         """Call this when the agent starts."""
         for path in list(self._place.glob("*")):
-            log.warning("container %s was left frozen by an earlier process and goes on now", path.name)
-            with suppress(SwarmError):  # it has ended
+            log.warning("container %s was left frozen by an earlier process and is resumed now", path.name)
+            with suppress(SwarmError):  # it has exited
                 await self._thaw(path.name)
 
     async def _thaw(self, container_id: str) -> None:

@@ -1,7 +1,8 @@
 """Makes sure that containers mount the current contents of a volume, and that no copy overwrites better ones.
 
-The managers raise the generation of a volume when other contents become the volume. The new home then takes up its copy, its
-own contents, or an empty volume. What lay there before is never merged or deleted: it becomes the volume `NAME.before-TIME`.
+The managers raise the generation of a volume when other contents become the volume. The new primary node then activates
+its copy, its own contents, or an empty volume. The previous contents are never merged or deleted: they become the volume
+`NAME.before-TIME`.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ from agent.volumes.store import VolumeStore, is_empty
 SAME_AGE = 180.0  # seconds; the managers know the time of a copy without a version only roughly
 
 
-def name_aside(store: VolumeStore, name: str, now: float) -> str:
+def superseded_name(store: VolumeStore, name: str, now: float) -> str:
     """A free name for older contents of a volume. `now`: seconds since the epoch."""
     while store.path(aside := f"{name}.before-{datetime.fromtimestamp(now, UTC):%Y-%m-%dT%H%M%S}").exists():
         now += 1
     return aside
 
 
-async def take_up(store: VolumeStore, volume: types.Volume, node_id: str, clock: Clock) -> None:
+async def activate(store: VolumeStore, volume: types.Volume, node_id: str, clock: Clock) -> None:
     """Puts the current contents in the volume's place. Node `node_id` calls this before a container uses the volume.
 
     It can be interrupted at any point and repeated. Raises SwarmError."""
@@ -37,14 +38,14 @@ async def take_up(store: VolumeStore, volume: types.Volume, node_id: str, clock:
         return
     if volume.home.node_id != node_id or volume.home.HasField("leaving_since"):
         raise FailedPrecondition(f"the volume {volume.spec.name} belongs to another node now, or moves there")
-    async with store.taking_up(volume.spec.name):
+    async with store.activation_lock(volume.spec.name):
         try:
-            await _take_up(store, volume, clock)
+            await _activate(store, volume, clock)
         except OSError as error:
             raise disk_error(error, store.path(volume.spec.name)) from error
 
 
-async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> None:
+async def _activate(store: VolumeStore, volume: types.Volume, clock: Clock) -> None:
     name, place = volume.spec.name, store.path(volume.spec.name)
     own, copy = store.history.read(name), store.copies.complete(name)
     place.parent.mkdir(parents=True, exist_ok=True)
@@ -52,25 +53,25 @@ async def _take_up(store: VolumeStore, volume: types.Volume, clock: Clock) -> No
         _check_still_here(store, volume, own)
     source = Source.OWN if volume.home.filled else volume_versions.choose(volume, own, copy)
     if source is Source.OWN:
-        await asyncio.to_thread(_note, store, volume, None if place.exists() else About())
+        await asyncio.to_thread(_record, store, volume, None if place.exists() else About())
         return
     if source is Source.EMPTY:
-        await protect_copy(store, volume, on_primary(About(), volume, store.epoch()), clock)
+        await protect_copy(store, volume, on_primary(About(), volume, store.swarm.epoch()), clock)
     async with store.unused(name), store.copies.hold(name):
         store.expected.discard(name)
         copy = store.copies.complete(name) if source is Source.COPY else None
         if copy is None or store.copies.content(name).exists():  # else an earlier attempt has moved it
             if place.exists():
-                store.rename(name, name_aside(store, name, clock.wall()))
+                store.rename(name, superseded_name(store, name, clock.wall()))
             if copy is not None:
                 store.replace(name, store.copies.content(name))
         store.history.fork(name)
-        await asyncio.to_thread(_note, store, volume, copy or About(), is_copy=copy is not None)
+        await asyncio.to_thread(_record, store, volume, copy or About(), is_copy=copy is not None)
         await store.copies.forget(name)
 
 
 def on_primary(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool = False) -> About:
-    """The note of contents that the volume's home takes up. A copy supersedes the contents that it was made of."""
+    """The metadata of contents that the primary node activates. A copy supersedes the contents that it was made of."""
     version = volume_versions.on_primary(taken.version, volume, epoch)
     about = About(volume=volume.spec.name, volume_id=volume.id, generation=volume.home.generation)
     about.version.CopyFrom(volume_versions.superseding(version, [taken.version.term] if is_copy else []))
@@ -82,21 +83,21 @@ def on_primary(taken: About, volume: types.Volume, epoch: int, *, is_copy: bool 
     return about
 
 
-def _note(store: VolumeStore, volume: types.Volume, taken: About | None, *, is_copy: bool = False) -> None:
-    """Notes that the home has taken up `taken`, or if that is None, the contents that the note describes."""
+def _record(store: VolumeStore, volume: types.Volume, taken: About | None, *, is_copy: bool = False) -> None:
+    """Records that this node has activated `taken`, or if that is None, the contents that are in place."""
     name = volume.spec.name
     with store.history.changing(name) as about:
-        about.CopyFrom(on_primary(about if taken is None else taken, volume, store.epoch(), is_copy=is_copy))
+        about.CopyFrom(on_primary(about if taken is None else taken, volume, store.swarm.epoch(), is_copy=is_copy))
         lacks_branch = not about.version.branches
     if lacks_branch and store.path(name).exists():
         store.history.before_writes(name)
 
 
 def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> None:
-    """Notes beside this node's contents that the volume went on elsewhere. A snapshot restore cannot undo that.
+    """Records beside this node's contents that the volume continued on another node. A snapshot restore cannot undo that.
 
     Raises OSError."""
-    current = on_primary(About(), volume, store.epoch())
+    current = on_primary(About(), volume, store.swarm.epoch())
     with store.history.changing(volume.spec.name) as about:
         if is_succeeded(about, current):
             about.successor.CopyFrom(
@@ -105,7 +106,7 @@ def note_successor(store: VolumeStore, volume: types.Volume, node_name: str) -> 
 
 
 def is_succeeded(own: About, current: About) -> bool:
-    """Whether the decision for the `current` contents has given up those of this node."""
+    """Whether the decision for the `current` contents has discarded those of this node."""
     is_earlier = own.volume_id == current.volume_id and own.generation < current.generation
     return is_earlier or (
         volume_versions.has_version(own) and volume_versions.supersedes(current.version, own.version.term)
@@ -113,21 +114,21 @@ def is_succeeded(own: About, current: About) -> bool:
 
 
 def _check_still_here(store: VolumeStore, volume: types.Volume, own: About | None) -> None:
-    """Raises FailedPrecondition if the home has lost the contents."""
+    """Raises FailedPrecondition if the primary node has lost the contents."""
     place = store.path(volume.spec.name)
     is_current = own is not None and own.volume_id == volume.id and own.generation >= volume.home.generation
     is_unknown = own is None or not own.volume_id
     was_put_back = is_unknown and place.is_dir() and not is_empty(place)
     if not (place.is_dir() and (is_current or was_put_back)):
         raise FailedPrecondition(
-            f"the volume {volume.spec.name} is missing on this node; `swarmctl status` says how to go on"
+            f"the volume {volume.spec.name} is missing on this node; `swarmctl status` says what to do"
         )
 
 
 async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About, clock: Clock) -> None:
     """Call this before `incoming` replaces this node's copy. Sets the copy aside if it has writes that would be lost.
 
-    Raises Conflict if no decision has given those up, and other SwarmErrors."""
+    Raises Conflict if no decision has discarded those, and other SwarmErrors."""
     name = volume.spec.name
     async with store.copies.hold(name):
         copy = store.copies.complete(name)
@@ -135,7 +136,7 @@ async def protect_copy(store: VolumeStore, volume: types.Volume, incoming: About
             return
         try:
             if store.copies.content(name).exists():  # else an earlier attempt has moved it
-                store.keep(name_aside(store, name, clock.wall()), store.copies.content(name))
+                store.keep(superseded_name(store, name, clock.wall()), store.copies.content(name))
         except OSError as error:
             raise disk_error(error, store.path(name)) from error
         await store.copies.forget(name)

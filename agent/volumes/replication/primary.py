@@ -1,7 +1,7 @@
-"""Keeps the copies up to date of all volumes whose home is this node, and tells the managers what this node has.
+"""Replicates the volumes whose primary node is this one, and reports this node's volumes and copies to the managers.
 
-Each such volume has a task of its own. It makes a round (`rounds`) every minute, or as the volume's settings say. If the
-volume leaves this node, the last round waits until no container uses it. Then the copies have everything, and say so.
+Each of these volumes has an asyncio task. It runs a round (`rounds`) every minute, or as the volume's settings say. If the
+volume leaves this node, the last round waits until no container uses it. Then the copies are complete, and are marked as final.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import grpc
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.clock import Clock, duration, seconds_of
 from swarm.errors import Conflict, FailedPrecondition, PermissionDenied, SwarmError
+from swarm.pulse import Pulse
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.volume_versions import term_of
@@ -25,37 +26,37 @@ from agent.runtime.interface import ContainerPhase
 from agent.session.mirror import Mirror
 from agent.volumes.copies import About, copied_to
 from agent.volumes.replication.freezing import Freezer
-from agent.volumes.replication.generations import note_successor, take_up
+from agent.volumes.replication.generations import activate, note_successor
 from agent.volumes.replication.snapshots import next_label
 from agent.volumes.store import VolumeStore
 
 log = logging.getLogger(__name__)
 
-EVERY = 60.0  # seconds between two rounds, unless the volume says otherwise
-RETRY = 10.0  # seconds after a failed round
-REST = 30  # after a failed round, the next one waits this many times as long as the containers were frozen
-CHECK_PERIOD = 10.0  # seconds between two looks at what this node has
-MOVE_PERIOD = 2.0  # the same while a volume moves away
-TELL_PERIOD = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
-OVERDUE = 5.0  # seconds by which a copy may be late before its home seems lost
+DEFAULT_INTERVAL = 60.0  # seconds between two rounds, unless the volume says otherwise
+RETRY_DELAY = 10.0  # seconds after a failed round
+FREEZE_BACKOFF_FACTOR = (
+    30  # after a failed round, the next one waits this many times as long as the containers were frozen
+)
+CHECK_INTERVAL = 10.0  # seconds between two scans of this node's volumes and copies
+MOVE_CHECK_INTERVAL = 2.0  # the same while a volume moves away
+REPORT_INTERVAL = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
+OVERDUE = 5.0  # seconds by which a copy may be late before its primary node seems lost
 COMMAND_TIMEOUT = 60.0  # for the commands before and after a copy
-SOON = 1.0  # seconds after a round that another node refused because it had not heard of the volume yet
+SHORT_RETRY_DELAY = 1.0  # seconds after a round that another node refused because it did not know the volume yet
 MAX_DESCRIPTION = 60 << 10  # bytes; the managers accept 64 KiB
 NEVER = float("inf")
 
 
 @dataclass
-class Progress:
-    """How far the copies of one volume are. Times are monotonic."""
+class ReplicationState:
+    """The replication state of one volume. Times are monotonic."""
 
     began: float = -NEVER  # when the last round began
     reached: frozenset[str] = frozenset()  # the nodes that it reached
     problem: str = ""
-    too_early: bool = (
-        False  # the last round was the first that a node refused, because it had not heard of its copy yet
-    )
+    too_early: bool = False  # a node refused a round for the first time, because it did not know its copy yet
     froze: float = 0.0  # seconds
-    moved: int = 0  # bytes that this round has sent to the next home
+    moved: int = 0  # bytes that this round has sent to the next primary node
     sent_ahead_to: str = ""  # see `HeldVolume`
     size: int = 0  # bytes of a volume that moves
     settled: Timestamp = field(
@@ -69,16 +70,18 @@ class Progress:
         if not targets or is_settled or volume.home.conflict:
             return NEVER
         if self.too_early:
-            return self.began + SOON
+            return self.began + SHORT_RETRY_DELAY
         if self.problem:
-            return self.began + max(RETRY, 0.0 if volume.home.next_node_id else REST * self.froze)
+            return self.began + max(
+                RETRY_DELAY, 0.0 if volume.home.next_node_id else FREEZE_BACKOFF_FACTOR * self.froze
+            )
         if volume.home.HasField("leaving_since") or not targets <= self.reached:
             return -NEVER
-        return self.began + (seconds_of(volume.spec.copies.every) or EVERY)
+        return self.began + (seconds_of(volume.spec.copies.every) or DEFAULT_INTERVAL)
 
 
-class Homes:
-    """`tell` sends the node's description, which contains `held()`, to the managers."""
+class PrimaryVolumes:
+    """`report` sends the node's description, which contains `held()`, to the managers."""
 
     def __init__(
         self,
@@ -89,7 +92,8 @@ class Homes:
         node_id: str,
         mirror: Callable[[], Mirror],
         connect: Callable[[dispatcher.NodePeer], grpc.aio.Channel],
-        tell: Callable[[], None],
+        report: Callable[[], None],
+        is_leased: Callable[[str], bool] = lambda volume_id: False,
     ) -> None:
         self._store = store
         self._freezer = freezer
@@ -97,15 +101,15 @@ class Homes:
         self._node_id = node_id
         self._mirror = mirror
         self._connect = connect
-        self._tell = tell
-        self.is_leased: Callable[[str], bool] = lambda volume_id: False
-        self._progress: dict[str, Progress] = {}  # by volume id
-        self._changed = asyncio.Event()
-        self._told: Sequence[types.HeldVolume] = ()
-        self._told_at = -NEVER
-        self._told_contents: Sequence[types.Contents] = ()
-        self.used, self.missing = store.used(), store.missing()  # as the managers were told
-        for used in self.used:  # older versions made no notes
+        self._report = report
+        self._is_leased = is_leased
+        self._progress: dict[str, ReplicationState] = {}  # by volume id
+        self._changed = Pulse()
+        self._reported: Sequence[types.HeldVolume] = ()
+        self._reported_at = -NEVER
+        self._reported_contents: Sequence[types.Contents] = ()
+        self.used, self.missing = store.used(), store.missing()  # as last reported
+        for used in self.used:  # earlier releases wrote no metadata
             if not used.by_hand:
                 store.expected.add(used.name)
             with suppress(OSError):  # the next container tries again
@@ -113,20 +117,19 @@ class Homes:
 
     def assigned(self) -> None:
         """Call this after new assignments. It costs nothing on a node without volumes."""
-        if self.used or self._told or self._progress or self._mirror().every(types.Volume):
+        if self.used or self._reported or self._progress or self._mirror().every(types.Volume):
             self.changed()
 
     def changed(self) -> None:
         """Call this when a volume has changed, or a copy has arrived."""
-        changed, self._changed = self._changed, asyncio.Event()
-        changed.set()
+        self._changed.beat()
 
     async def run(self) -> None:
         """Runs until cancelled."""
         running: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
-                changed = self._changed  # also notices changes during this pass
+                changed = self._changed.upcoming  # also notices changes during this pass
                 await self._adopt()
                 mine = self.mine()
                 for volume in mine:
@@ -134,25 +137,32 @@ class Homes:
                         running[volume.id] = group.create_task(self._keep(volume.id))
                 held, used = await asyncio.to_thread(lambda: (self.held(), self._store.used()))
                 missing, versions = await asyncio.to_thread(lambda: (self._store.missing(), self._store.contents()))
-                age = self._clock.monotonic() - self._told_at
+                age = self._clock.monotonic() - self._reported_at
                 versions = list(map(_without_progress, versions))
-                is_news = (used, missing, versions) != (self.used, self.missing, self._told_contents)
-                if is_news or differs(self._told, held, age) or self._has_untold_last_copy(held):
-                    self._told, self._told_at, self.used, self.missing = held, self._clock.monotonic(), used, missing
-                    self._told_contents = versions
-                    self._tell()
+                has_changed = (used, missing, versions) != (self.used, self.missing, self._reported_contents)
+                if has_changed or differs(self._reported, held, age) or self._has_unreported_last_copy(held):
+                    self._reported, self._reported_at, self.used, self.missing = (
+                        held,
+                        self._clock.monotonic(),
+                        used,
+                        missing,
+                    )
+                    self._reported_contents = versions
+                    self._report()
                 if not changed.is_set():
-                    await self._wait(MOVE_PERIOD if any(each.home.next_node_id for each in mine) else CHECK_PERIOD)
+                    await self._wait(
+                        MOVE_CHECK_INTERVAL if any(each.home.next_node_id for each in mine) else CHECK_INTERVAL
+                    )
 
-    def _has_untold_last_copy(self, held: Sequence[types.HeldVolume]) -> bool:
+    def _has_unreported_last_copy(self, held: Sequence[types.HeldVolume]) -> bool:
         return any(
             is_last_copy(each, volume, self._clock.wall())
             for each in held
-            if each not in self._told and (volume := self._mirror().find(types.Volume, each.volume_id))
+            if each not in self._reported and (volume := self._mirror().find(types.Volume, each.volume_id))
         )
 
     async def _adopt(self) -> None:
-        """Takes up volumes without waiting for a new task: containers may use them already, or their service is stopped."""
+        """Activates volumes without waiting for a new task: containers may use them already, or their service is stopped."""
         store, mirror = self._store, self._mirror()
         for volume in list(mirror.every(types.Volume)):
             home, name = volume.home, volume.spec.name
@@ -160,20 +170,20 @@ class Homes:
                 if home.node_id == self._node_id:
                     is_in_place = home.generation == 1 or home.filled or home.keeps_own or volume in self.mine()
                     is_here = store.path(name).exists() if is_in_place else store.copies.complete(name)
-                    if is_here and not home.HasField("leaving_since") and not self._is_taken_up(volume):
-                        await take_up(store, volume, self._node_id, self._clock)
+                    if is_here and not home.HasField("leaving_since") and not self._is_active(volume):
+                        await activate(store, volume, self._node_id, self._clock)
                 elif home.node_id and store.history.read(name) is not None:
                     peer = mirror.peers.get(home.node_id)
                     await asyncio.to_thread(note_successor, store, volume, home.node_id if peer is None else peer.name)
             except (SwarmError, OSError) as error:
                 log.warning("the volume %s cannot be copied yet: %s", name, error)
 
-    def _is_taken_up(self, volume: types.Volume) -> bool:
+    def _is_active(self, volume: types.Volume) -> bool:
         about = self._store.history.read(volume.spec.name)
-        return about is not None and about.version.term == term_of(volume, self._store.epoch())
+        return about is not None and about.version.term == term_of(volume, self._store.swarm.epoch())
 
     def held(self) -> Sequence[types.HeldVolume]:
-        """What this node has of volumes that have a home. Reads files."""
+        """This node's contents and copies of volumes that have a primary node. Reads files."""
         found = {
             about.volume: types.HeldVolume(
                 name=about.volume,
@@ -194,12 +204,12 @@ class Homes:
         return [found[name] for name in sorted(found)]
 
     def _own(self, about: About) -> types.HeldVolume:
-        progress = self._progress.get(about.volume_id, Progress())
+        progress = self._progress.get(about.volume_id, ReplicationState())
         held = types.HeldVolume(name=about.volume, generation=about.generation, problem=progress.problem)
         held.volume_id = about.volume_id
         held.moved_bytes, held.size_bytes = progress.moved, progress.size
         held.sent_ahead_to = progress.sent_ahead_to
-        held.leased = self.is_leased(about.volume_id)
+        held.leased = self._is_leased(about.volume_id)
         if progress.froze:
             held.froze.CopyFrom(duration(round(progress.froze + 0.05, 1)))
         if progress.settled.ToNanoseconds():
@@ -209,7 +219,7 @@ class Homes:
     # ---------------------------------------------------------------------------------------------------------- rounds
 
     def mine(self) -> list[types.Volume]:
-        """The volumes whose home is this node, and that a container has used here."""
+        """The volumes whose primary node is this one, and that a container has used here."""
         here = [volume for volume in self._mirror().every(types.Volume) if volume.home.node_id == self._node_id]
         own = {about.volume_id: about.generation for about in self._store.own()} if here else {}
         return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
@@ -223,14 +233,14 @@ class Homes:
             return
 
     async def _keep(self, volume_id: str) -> None:
-        """Makes rounds for one volume while its home is here."""
-        progress = self._progress.setdefault(volume_id, Progress())
+        """Runs rounds for one volume while this node is its primary."""
+        progress = self._progress.setdefault(volume_id, ReplicationState())
         while volume := next((volume for volume in self.mine() if volume.id == volume_id), None):
             if progress.sent_ahead_to != volume.home.next_node_id:
                 progress.sent_ahead_to = ""
             delay = progress.due(volume) - self._clock.monotonic()
             if delay <= 0 and volume.home.HasField("leaving_since") and self._has_stopping_tasks(volume):
-                delay = SOON
+                delay = SHORT_RETRY_DELAY
             if delay > 0:
                 if not copied_to(volume) or volume.home.conflict:
                     progress.problem, progress.reached = "", frozenset()
@@ -251,7 +261,7 @@ class Homes:
         users = self._store.users(volume.spec.name)
         return bool(users) and not any(map(self._store.is_standalone, users))
 
-    async def _round(self, volume: types.Volume, progress: Progress) -> None:
+    async def _round(self, volume: types.Volume, progress: ReplicationState) -> None:
         from agent.volumes.replication.rounds import copy_round
         from agent.volumes.replication.transfer import Target
 
@@ -293,8 +303,8 @@ class Homes:
         problem = "; ".join(str(problem) for problem in made.problems.values())
         if problem != progress.problem and any(isinstance(each, Conflict) for each in made.problems.values()):
             self._store.history.fork(name)  # or further rounds would carry the position past that of the better copy
-        is_unheard = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
-        progress.too_early = is_unheard and not (progress.too_early or progress.problem)
+        is_unknown_there = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
+        progress.too_early = is_unknown_there and not (progress.too_early or progress.problem)
         progress.problem = "" if progress.too_early else problem
         if unknown := [id_ for id_ in copied_to(volume) if id_ not in peers]:
             progress.problem = f"the address of node {unknown[0]} is not known yet"
@@ -307,13 +317,13 @@ class Homes:
             progress.settled.CopyFrom(home.leaving_since)
 
     async def _label(self, volume: types.Volume) -> About:
-        """What the copies of the next round are. Raises OSError."""
+        """The metadata for the copies of the next round. Raises OSError."""
         label = await next_label(self._store, volume.spec.name, self._freezer)
         label.generation = volume.home.generation
         return label
 
-    async def _pace(self, volume: types.Volume, progress: Progress, size: int) -> None:
-        """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was given up."""
+    async def _pace(self, volume: types.Volume, progress: ReplicationState, size: int) -> None:
+        """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was cancelled."""
         current = self._mirror().find(types.Volume, volume.id)
         if current is None or volume.home.next_node_id not in copied_to(current):
             raise FailedPrecondition("the move was given up")
@@ -342,9 +352,9 @@ class Homes:
         words = ("/bin/sh", "-c", command)
         result = await self._freezer.runtime_of(container_id).exec(container_id, words, timeout=COMMAND_TIMEOUT)
         if result.exit_code != 0:
-            said = result.output.decode(errors="replace").strip()[-200:]
-            ended = f"the command `{command}` ended with exit code {result.exit_code}"
-            raise FailedPrecondition(f"{ended}: {said}" if said else ended)
+            output = result.output.decode(errors="replace").strip()[-200:]
+            failure = f"the command `{command}` exited with code {result.exit_code}"
+            raise FailedPrecondition(f"{failure}: {output}" if output else failure)
 
 
 def add_contents(description: types.NodeDescription, versions: Sequence[types.Contents]) -> None:
@@ -365,16 +375,16 @@ def _without_progress(report: types.Contents) -> types.Contents:
     return report
 
 
-def differs(told: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:
+def differs(reported: Sequence[types.HeldVolume], held: Sequence[types.HeldVolume], age: float) -> bool:
     """Whether the managers need a new report. The last one is `age` seconds old."""
-    if age >= TELL_PERIOD:
-        return list(told) != list(held)
-    return list(map(_without_times, told)) != list(map(_without_times, held))
+    if age >= REPORT_INTERVAL:
+        return list(reported) != list(held)
+    return list(map(_without_times, reported)) != list(map(_without_times, held))
 
 
 def is_last_copy(held: types.HeldVolume, volume: types.Volume, now: float) -> bool:
-    """Whether the home seems lost. Then this copy may become the volume, and the managers need its exact time."""
-    next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or EVERY)
+    """Whether the primary node seems lost. Then this copy may become the volume, and the managers need its exact time."""
+    next_at = seconds_of(held.contents_at) + (seconds_of(volume.spec.copies.every) or DEFAULT_INTERVAL)
     return held.HasField("contents_at") and (volume.home.HasField("leaving_since") or now > next_at + OVERDUE)
 
 
@@ -382,6 +392,6 @@ def _without_times(held: types.HeldVolume) -> types.HeldVolume:
     rest = types.HeldVolume()
     rest.CopyFrom(held)
     rest.ClearField("contents_at")
-    if held.HasField("froze"):  # the first one is news
+    if held.HasField("froze"):  # report only that there was a freeze
         rest.froze.FromSeconds(0)
     return rest

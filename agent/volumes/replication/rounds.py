@@ -3,8 +3,8 @@
 A round first sends the differences while containers run. Then this node captures the files that have changed since (`capture`),
 and freezes the containers for the end of that. After the thaw, a partial pass sends the captured files.
 
-* Without room for a capture, passes are repeated until little is left. Then containers are frozen while rsync reads the rest.
-  The same happens if a partial pass does not result in the right files.
+* Without disk space for a capture, passes are repeated until little is left. Then containers are frozen while rsync reads
+  the rest. The same happens if a partial pass does not result in the right files.
 * Older agents take no partial pass. If their passes are slow, the whole volume is captured.
 """
 
@@ -26,7 +26,7 @@ from swarm.rpc.cancellation import cancelled
 from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.volumes.file_lists import write_list
-from agent.volumes.replication.capture import MAX_FROZEN, MAX_PASSES, SHORT, SYNC_TIMEOUT, Capture, Still, settle
+from agent.volumes.replication.capture import MAX_FROZEN, MAX_PASSES, SHORT, SYNC_TIMEOUT, Capture, Quiesce, settle
 from agent.volumes.replication.transfer import Steps, Target, send
 
 log = logging.getLogger(__name__)
@@ -47,54 +47,54 @@ async def copy_round(
     start: CopyTransfer.Start,
     source: Path,
     targets: Mapping[str, Target],
-    still: Still,
+    quiesce: Quiesce,
     clock: Clock,
     *,
     changing: bool = False,
     scratch: Callable[[], AbstractAsyncContextManager[Path]] | None = None,
 ) -> Round:
-    """Copies `source` to all targets, which are keyed by node id. In the context `still()` no container changes the files.
+    """Copies `source` to all targets, which are keyed by node id. In the context `quiesce()` no container changes the files.
 
     `start` names the volume. `changing`: files change even then, because a command prepared the containers instead.
-    `scratch` makes a directory for a capture. Raises SwarmError if the files cannot be kept still or captured."""
+    `scratch` makes a directory for a capture. Raises SwarmError if the files cannot be quiesced or captured."""
     passes = _Passes(targets)
-    making = _Making(start, source, passes, still, clock, changing)
+    round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing)
     try:
         if start.HasField("left_at"):
-            await making.send_unused()
+            await round_steps.send_unused()
             ahead = frozenset(passes.waiting())
         else:
-            await making.send_ahead(until_exact=scratch is not None and not changing)
+            await round_steps.send_ahead(until_exact=scratch is not None and not changing)
             ahead = frozenset(passes.waiting())
             if scratch is not None and not changing:
-                await making.send_captured(scratch)
+                await round_steps.send_captured(scratch)
             if passes.waiting():
-                await making.send_frozen()
+                await round_steps.send_frozen()
     finally:
         with passes.listing:
             await passes.cancel()
-    return Round(making.at, 0.0 if changing else making.froze, passes.sent, passes.problems, ahead)
+    return Round(round_steps.at, 0.0 if changing else round_steps.froze, passes.sent, passes.problems, ahead)
 
 
 @dataclass
-class _Making:
+class _RoundSteps:
     """The steps of one round."""
 
     start: CopyTransfer.Start
     source: Path
     passes: _Passes
-    still: Still
+    quiesce: Quiesce
     clock: Clock
     changing: bool
     moment: str = field(default_factory=lambda: secrets.token_hex(8))  # joins a partial pass to the one before
     settled_at: float = 0.0
     took: float = math.inf  # seconds of the last pass ahead
-    at: float = 0.0  # when the files were still
+    at: float = 0.0  # when the files were quiesced
     froze: float = 0.0  # seconds
 
     async def send_unused(self) -> None:
         """Nothing will write any more, so one pass is enough, however long it takes."""
-        async with self.still():
+        async with self.quiesce():
             await self._list()
             self.at = self.clock.wall()
             await self.passes.send(self._last(), self.source)
@@ -108,14 +108,14 @@ class _Making:
             await self._list()
             await self.passes.send(start, self.source, changing=True)
             self.took, before = self.clock.monotonic() - began, self.took
-            is_exact = self.passes.are_modern and not self.passes.missed_files
+            is_exact = self.passes.take_partial and not self.passes.missed_files
             if (until_exact and is_exact) or self.took <= SHORT or self.took > before / 2:
                 break
 
     async def send_captured(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
         """Completes the copies if it can. Afterwards, little is left for the targets that still wait."""
         passes = self.passes
-        partial, targets = passes.are_modern, passes.waiting()
+        partial, targets = passes.take_partial, passes.waiting()
         if not targets or passes.missed_files or (not partial and self.took <= SHORT):
             return
         try:
@@ -137,7 +137,7 @@ class _Making:
             await self.send_ahead()
 
     async def send_frozen(self) -> None:
-        """rsync reads the files while they are still."""
+        """rsync reads the files while they are quiesced."""
         passes, limit = self.passes, SYNC_TIMEOUT if self.changing else MAX_FROZEN
         self.at = self.clock.wall()
         passes.begin(self._last(), self.source, changing=self.changing)
@@ -158,7 +158,7 @@ class _Making:
 
     @asynccontextmanager
     async def _frozen(self) -> AsyncIterator[None]:
-        async with self.still():
+        async with self.quiesce():
             began = self.clock.monotonic()
             yield
         self.froze += self.clock.monotonic() - began
@@ -189,7 +189,7 @@ class _Passes:
         self.sent = 0
         self.problems: dict[str, SwarmError] = {}
         self.done: set[str] = set()
-        self.are_modern = self.missed_files = False  # of the last passes; see `Steps`
+        self.take_partial = self.missed_files = False  # of the last passes; see `Steps`
         self._targets = targets
         self._running: dict[str, tuple[asyncio.Task[int], Steps]] = {}
 
@@ -227,7 +227,7 @@ class _Passes:
             steps.valid.set()
 
     async def read(self, timeout: float, spent: float) -> None:
-        """Waits until nobody reads the files any more. Ends passes that need longer than `timeout` seconds."""
+        """Waits until all passes have read the files. Cancels passes that need longer than `timeout` seconds."""
         try:
             async with asyncio.timeout(timeout - spent):
                 for _, steps in self._running.values():
@@ -249,7 +249,7 @@ class _Passes:
             except SwarmError as error:
                 self.problems[id_] = error
         succeeded = [steps for id_, (_, steps) in self._running.items() if id_ not in self.problems]
-        self.are_modern = all(steps.is_modern for steps in succeeded)
+        self.take_partial = all(steps.takes_partial for steps in succeeded)
         self.missed_files = any(steps.missed_files for steps in succeeded)
         self._running = {}
 

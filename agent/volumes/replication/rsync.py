@@ -24,18 +24,18 @@ from swarm.rpc.cancellation import cancelled
 
 from agent.volumes.archive import DISK_FULL
 
-PIECE_BYTES = 256 << 10
+CHUNK_BYTES = 256 << 10
 FILES_FAILED = 23  # exit code if some files were not copied, for any reason
 FILES_VANISHED = 24
 # Databases change single pages. rsync's own blocks grow with the file, so it would send several times as much.
 _PAGE_BYTES = 8192
 _HUGE = "+32G"  # the checksums of all pages of such a file would take too much memory
-_MAX_COMPLAINT = 65536  # bytes
-# With incremental recursion, both ends can wait for ever if a file with hard links vanishes during a pass.
+_MAX_STDERR_BYTES = 65536  # bytes
+# With incremental recursion, both ends can wait forever if a file with hard links vanishes during a pass.
 _SENDER = ("-aHAXS", "--no-inc-recursive", "--blocking-io", "--numeric-ids", "--modify-window=-1")
 _RECEIVER = ("--server", "-lHogDtpAXrSe.LsfxCIvu", "-@-1", "--numeric-ids")  # what rsync makes of _SENDER
-# rsync starts a program that connects it to the other host, usually ssh. Here the connection is descriptor 3.
-# Like ssh, the program ends when the other end has no more to say.
+# rsync starts a command that connects it to the other host, usually ssh. Here the connection is descriptor 3.
+# Like ssh, the command exits when the other end closes the connection.
 _CONNECT = '--rsh=/bin/sh -c "exec 4<&0; cat <&4 >&3 & exec cat <&3"'
 _WITH_CONNECTION = ("/bin/sh", "-c", 'exec rsync "$@" 3<&0 </dev/null', "sh", _CONNECT)
 
@@ -47,34 +47,34 @@ class End:
     _reader: asyncio.StreamReader
     _writer: asyncio.StreamWriter
     _process: asyncio.subprocess.Process
-    _errors: IO[bytes]  # a file, because rsync would block on a pipe that nobody reads
+    _errors: IO[bytes]  # a file, because rsync would block on an unread pipe
 
-    async def ended(self, accepted: Collection[int] = ()) -> int:
-        """Waits until rsync ends, and returns its exit code. Raises ResourceExhausted if a disk is full, or InternalError
+    async def wait(self, accepted: Collection[int] = ()) -> int:
+        """Waits until rsync exits, and returns its exit code. Raises ResourceExhausted if a disk is full, or InternalError
         for a code other than 0 that is not accepted."""
         code = await self._process.wait()
         if code == 0:
             return code
         size = os.fstat(self._errors.fileno()).st_size
-        printed = os.pread(self._errors.fileno(), _MAX_COMPLAINT, 0)
-        if size > _MAX_COMPLAINT:  # a fatal error comes last
-            printed += b"\n" + os.pread(self._errors.fileno(), _MAX_COMPLAINT, size - _MAX_COMPLAINT)
+        printed = os.pread(self._errors.fileno(), _MAX_STDERR_BYTES, 0)
+        if size > _MAX_STDERR_BYTES:  # a fatal error comes last
+            printed += b"\n" + os.pread(self._errors.fileno(), _MAX_STDERR_BYTES, size - _MAX_STDERR_BYTES)
         lines = [line for line in printed.decode(errors="replace").splitlines() if line and "has vanished" not in line]
         if full := [line for line in lines if any(words in line for words in DISK_FULL)]:
             raise ResourceExhausted(f"the disk is full: {full[0]}")
         if code not in accepted:
-            raise InternalError(lines[0] if lines else f"rsync ended with exit code {code}")
+            raise InternalError(lines[0] if lines else f"rsync exited with code {code}")
         return code
 
     async def read(self) -> bytes:
-        """What rsync says to the other end. Empty when it has ended; `ended` says why."""
+        """rsync's output for the other end. Empty after it has exited; `wait` has the reason."""
         try:
-            return await self._reader.read(PIECE_BYTES)
-        except ConnectionError:  # it ended before it read everything
+            return await self._reader.read(CHUNK_BYTES)
+        except ConnectionError:  # it exited before it read everything
             return b""
 
     async def write(self, data: bytes) -> None:
-        """Passes bytes on to rsync, unless it has ended."""
+        """Writes to rsync, unless it has exited."""
         with contextlib.suppress(ConnectionError):
             self._writer.write(data)
             await self._writer.drain()
@@ -85,8 +85,8 @@ class End:
                 os.killpg(self._process.pid, signal.SIGKILL)
 
     def close(self) -> None:
-        """Tells rsync that the other end has no more to say."""
-        with contextlib.suppress(OSError):  # it has ended
+        """Sends EOF to rsync."""
+        with contextlib.suppress(OSError):  # it has exited
             self._writer.write_eof()
 
 
@@ -106,11 +106,11 @@ async def has_huge_file(directory: Path) -> bool:
 def receiver(target: Path, *, huge: bool = False, partial: bool = False) -> contextlib.AbstractAsyncContextManager[End]:
     """Makes the directory `target` equal to the sender's. It replaces files and never writes into them."""
     blocks = () if huge else (f"--block-size={_PAGE_BYTES}",)
-    return _started("rsync", *_RECEIVER, _deleting(partial), *blocks, ".", ".", directory=target, answers=True)
+    return _started("rsync", *_RECEIVER, _deleting(partial), *blocks, ".", ".", directory=target, writes_to_socket=True)
 
 
 @contextlib.asynccontextmanager
-async def _started(*words: str, directory: Path | None = None, answers: bool = False) -> AsyncIterator[End]:
+async def _started(*words: str, directory: Path | None = None, writes_to_socket: bool = False) -> AsyncIterator[End]:
     ours, theirs = socket.socketpair()
     with contextlib.ExitStack() as files:
         errors = files.enter_context(tempfile.TemporaryFile())
@@ -120,16 +120,16 @@ async def _started(*words: str, directory: Path | None = None, answers: bool = F
                 process = await asyncio.create_subprocess_exec(
                     *words,
                     stdin=theirs.fileno(),
-                    stdout=theirs.fileno() if answers else asyncio.subprocess.DEVNULL,
+                    stdout=theirs.fileno() if writes_to_socket else asyncio.subprocess.DEVNULL,
                     stderr=errors,
                     cwd=directory,
                     start_new_session=True,
                 )
             except FileNotFoundError as error:
                 raise missing_program("rsync") from error
-        watching = asyncio.create_task(_end_with(process))
+        watching = asyncio.create_task(_kill_children_on_failure(process))
         try:
-            reader, writer = await asyncio.open_connection(sock=ours, limit=PIECE_BYTES)
+            reader, writer = await asyncio.open_connection(sock=ours, limit=CHUNK_BYTES)
             try:
                 yield End(reader, writer, process, errors)
             finally:
@@ -139,7 +139,7 @@ async def _started(*words: str, directory: Path | None = None, answers: bool = F
             await cancelled(watching)
 
 
-async def _end_with(process: asyncio.subprocess.Process) -> None:
+async def _kill_children_on_failure(process: asyncio.subprocess.Process) -> None:
     """If rsync fails, kills its children. They would keep the connection open."""
     if await process.wait() not in (0, FILES_FAILED, FILES_VANISHED):
         with contextlib.suppress(ProcessLookupError):

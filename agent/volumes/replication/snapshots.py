@@ -1,4 +1,4 @@
-"""The content of a volume at one moment, while containers go on to write it."""
+"""Takes a point-in-time snapshot of a volume while its containers keep writing."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def snapshot(store: VolumeStore, name: str, freezer: Freezer, clock: Clock
 
 
 async def next_label(store: VolumeStore, name: str, freezer: Freezer) -> About:
-    """The note for a copy or backup that begins now. Containers that died with the host do not count as writers.
+    """The metadata for a copy or backup that begins now. Containers that died with the host do not count as writers.
 
     Raises OSError, SwarmError."""
     in_use = False
@@ -38,5 +38,5 @@ async def next_label(store: VolumeStore, name: str, freezer: Freezer) -> About:
         state = await freezer.runtime_of(user).state(user)
         in_use |= store.has_provided(user) or (state is not None and state.phase is not ContainerPhase.EXITED)
     label = await asyncio.to_thread(store.history.before_copy, name, in_use=in_use)
-    store.changed()
+    store.swarm.changed()
     return label

@@ -29,11 +29,11 @@ from agent.volumes.copies import CopyStore
 from agent.volumes.replication import rsync
 
 START_TIMEOUT = 60.0  # the peer may have to remove an older copy first
-STALLED = 900.0  # seconds without a byte in either direction, after which a pass fails
-FASTEST_DISK = 4e9  # bytes per second; with the free space, this gives the time until the next look at it
-ROOM_PERIODS = 0.002, 0.25  # the shortest and longest such time, in seconds
+STALL_TIMEOUT = 900.0  # seconds without a byte in either direction, after which a pass fails
+FASTEST_DISK = 4e9  # bytes per second; with the free space, this gives the time until the next check
+SPACE_CHECK_INTERVALS = 0.002, 0.25  # the shortest and longest such time, in seconds
 STOP_TIMEOUT = 10.0  # seconds in which the sender stops writing after the receiver has failed
-_CALL_ENDED = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError)
+_CALL_CLOSED = (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError)
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,7 @@ class Target:
 
     name: str  # for messages
     connect: Callable[[], grpc.aio.Channel]
-    pace: Callable[[int], Awaitable[None]] | None = None  # awaited with the size of each piece, unless containers wait
+    pace: Callable[[int], Awaitable[None]] | None = None  # awaited with the size of each chunk, unless containers wait
 
 
 @dataclass
@@ -51,11 +51,11 @@ class Steps:
 
     listing: IO[bytes]  # the versions of the files; the caller writes them before `go`
     partial: bool = False  # the source has only what changed since the pass with the same `moment`
-    is_modern: bool = False  # a result: the other node takes partial passes and packed data
+    takes_partial: bool = False  # a result: the other node takes partial passes and packed data
     missed_files: bool = False  # a result, only of a pass that does not complete the copy
     ready: asyncio.Event = field(default_factory=asyncio.Event)  # the other node is ready
     go: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: now read the files
-    read: asyncio.Event = field(default_factory=asyncio.Event)  # nobody reads the files any more
+    read: asyncio.Event = field(default_factory=asyncio.Event)  # this pass has read the files
     valid: asyncio.Event = field(default_factory=asyncio.Event)  # set by the caller: the files were as they should be
 
 
@@ -67,18 +67,18 @@ async def send(target: Target, start: CopyTransfer.Start, source: Path, steps: S
         async with target.connect() as channel:
             call: Any = NodeCopiesStub(channel).Receive()
             try:
-                steps.is_modern = await _begin(call, start, target.name)
+                steps.takes_partial = await _begin(call, start, target.name)
                 steps.ready.set()
                 await steps.go.wait()
-                async with asyncio.timeout(STALLED) as deadline:
+                async with asyncio.timeout(STALL_TIMEOUT) as deadline:
                     return await _send(_Watched(call, deadline), start, source, target, steps, changing=changing)
             except TimeoutError as error:
                 raise DeadlineExceeded(
-                    f"the copy to {target.name} made no progress for {STALLED:g} s; check the disks of both nodes"
+                    f"the copy to {target.name} made no progress for {STALL_TIMEOUT:g} s; check the disks of both nodes"
                 ) from error
             except ResourceExhausted as error:
                 raise ResourceExhausted(
-                    f"{target.name} has no room for the copy: {error}; free some space there"
+                    f"{target.name} has no space for the copy: {error}; free some space there"
                 ) from error
             finally:
                 call.cancel()
@@ -88,24 +88,24 @@ async def send(target: Target, start: CopyTransfer.Start, source: Path, steps: S
 
 
 class _Watched:
-    """A call whose messages put off a deadline."""
+    """A call whose messages extend a deadline."""
 
     def __init__(self, call: Any, deadline: asyncio.Timeout) -> None:
         self.done_writing = call.done_writing
         self._call, self._deadline = call, deadline
 
     async def read(self) -> Any:
-        answer = await self._call.read()
-        self._put_off()
-        return answer
+        response = await self._call.read()
+        self._extend()
+        return response
 
     async def write(self, message: CopyTransfer) -> None:
         await self._call.write(message)
-        self._put_off()
+        self._extend()
 
-    def _put_off(self) -> None:
+    def _extend(self) -> None:
         if not self._deadline.expired():
-            self._deadline.reschedule(asyncio.get_running_loop().time() + STALLED)
+            self._deadline.reschedule(asyncio.get_running_loop().time() + STALL_TIMEOUT)
 
 
 async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> bool:
@@ -113,8 +113,8 @@ async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> bool:
     try:
         async with asyncio.timeout(START_TIMEOUT):
             await call.write(CopyTransfer(start=start))
-            answer = await call.read()
-            return answer is not grpc.aio.EOF and answer.partial
+            response = await call.read()
+            return response is not grpc.aio.EOF and response.partial
     except TimeoutError as error:
         raise Unavailable(f"{peer} did not begin to take a copy within {START_TIMEOUT:g} s") from error
     except grpc.aio.AioRpcError as error:
@@ -125,37 +125,37 @@ async def _send(
     call: _Watched, start: CopyTransfer.Start, source: Path, target: Target, steps: Steps, *, changing: bool
 ) -> int:
     async with rsync.sender(source, partial=steps.partial) as end:
-        answers = asyncio.create_task(_answers(call, end, target.name))
-        sending = asyncio.create_task(_pass_on(end, call, steps, target.pace if changing else None))
+        responses = asyncio.create_task(_forward_responses(call, end, target.name))
+        sending = asyncio.create_task(_forward(end, call, steps, target.pace if changing else None))
         try:
-            await asyncio.wait([answers, sending], return_when=asyncio.FIRST_COMPLETED)
-            if answers.done() or (size := await sending) is None:
-                await answers
+            await asyncio.wait([responses, sending], return_when=asyncio.FIRST_COMPLETED)
+            if responses.done() or (size := await sending) is None:
+                await responses
                 raise Unavailable(f"{target.name} ended the copy early")
             try:
-                steps.missed_files = await end.ended(_accepted(start) if changing else ()) == rsync.FILES_FAILED
+                steps.missed_files = await end.wait(_accepted(start) if changing else ()) == rsync.FILES_FAILED
             except SwarmError:
                 steps.read.set()
-                await _raise_peers_error(call, answers)
+                await _raise_peers_error(call, responses)
                 raise
             steps.read.set()
             await steps.valid.wait()
-            with contextlib.suppress(*_CALL_ENDED):
+            with contextlib.suppress(*_CALL_CLOSED):
                 await call.write(CopyTransfer(end=True))
                 await call.done_writing()
-            await answers
+            await responses
             return size
         finally:
-            await cancelled(answers, sending)
+            await cancelled(responses, sending)
 
 
-async def _raise_peers_error(call: _Watched, answers: asyncio.Task[None]) -> None:
+async def _raise_peers_error(call: _Watched, responses: asyncio.Task[None]) -> None:
     """Call this after our rsync has failed. Returns if the peer has only noticed that."""
     with contextlib.suppress(Unavailable, TimeoutError):
         async with asyncio.timeout(START_TIMEOUT):
-            with contextlib.suppress(*_CALL_ENDED):
+            with contextlib.suppress(*_CALL_CLOSED):
                 await call.done_writing()
-            await answers
+            await responses
 
 
 def _accepted(start: CopyTransfer.Start) -> tuple[int, ...]:
@@ -163,18 +163,18 @@ def _accepted(start: CopyTransfer.Start) -> tuple[int, ...]:
     return (rsync.FILES_VANISHED,) if start.HasField("contents_at") else (rsync.FILES_VANISHED, rsync.FILES_FAILED)
 
 
-async def _pass_on(
+async def _forward(
     end: rsync.End, call: _Watched, steps: Steps, pace: Callable[[int], Awaitable[None]] | None
 ) -> int | None:
-    """Sends the list and then rsync's bytes. Returns their number, or None if the call has ended."""
+    """Sends the list and then rsync's bytes. Returns their number, or None if the call is closed."""
     size = 0
-    with contextlib.suppress(*_CALL_ENDED):
-        for piece in file_lists.packed(steps.listing):
-            await call.write(CopyTransfer(versions=piece))
-            size += len(piece)
+    with contextlib.suppress(*_CALL_CLOSED):
+        for chunk in file_lists.packed(steps.listing):
+            await call.write(CopyTransfer(versions=chunk))
+            size += len(chunk)
         await call.write(CopyTransfer(versions=b"", partial=steps.partial))
         while data := await end.read():
-            message = _packed(data) if steps.is_modern else CopyTransfer(data=data)
+            message = _packed(data) if steps.takes_partial else CopyTransfer(data=data)
             await call.write(message)
             size += (length := message.ByteSize())
             if pace is not None:
@@ -195,19 +195,19 @@ def _packed(data: bytes) -> CopyTransfer:
 def _unpacked(message: CopyTransfer) -> bytes:
     """Raises InvalidArgument."""
     try:
-        return message.data or zlib.decompressobj().decompress(message.packed, 2 * rsync.PIECE_BYTES)
+        return message.data or zlib.decompressobj().decompress(message.packed, 2 * rsync.CHUNK_BYTES)
     except zlib.error as error:
-        raise InvalidArgument(f"a piece of the copy is damaged: {error}") from error
+        raise InvalidArgument(f"a chunk of the copy is damaged: {error}") from error
 
 
-async def _answers(call: _Watched, end: rsync.End, peer: str) -> None:
-    """Passes the peer's bytes on to rsync until the call ends. Raises the peer's error."""
+async def _forward_responses(call: _Watched, end: rsync.End, peer: str) -> None:
+    """Passes the peer's bytes on to rsync until the call is closed. Raises the peer's error."""
     try:
-        while (answer := await call.read()) is not grpc.aio.EOF:
-            if answer.end:
+        while (response := await call.read()) is not grpc.aio.EOF:
+            if response.end:
                 end.close()
             else:
-                await end.write(answer.data)
+                await end.write(response.data)
     except grpc.aio.AioRpcError as error:
         raise from_rpc(error, peer) from error
     finally:
@@ -217,26 +217,26 @@ async def _answers(call: _Watched, end: rsync.End, peer: str) -> None:
 async def receive(
     copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer]
 ) -> AsyncGenerator[CopyTransfer, None]:
-    """The other side of `send`. Yields the answers. If the last pass succeeds, this node's copy is replaced. Raises
+    """The other side of `send`. Yields the responses. If the last pass succeeds, this node's copy is replaced. Raises
     SwarmError."""
     async with copies.hold(start.volume):
         try:
             target = await copies.begin(start)
-            huge = await rsync.has_huge_file(target)  # before the answer, upon which the sender may freeze containers
+            huge = await rsync.has_huge_file(target)  # before the response, upon which the sender may freeze containers
             yield CopyTransfer(start=start, partial=True)
             listing = _Listing(requests)
             try:
-                await copies.compare(start.volume, listing.pieces())
+                await copies.compare(start.volume, listing.chunks())
             except SwarmError:
                 yield CopyTransfer(end=True)
-                await _let_stop(_skip(requests))
+                await _wait_for_sender(_skip(requests))
                 raise
             async with (
                 rsync.receiver(target, huge=huge, partial=listing.partial) as end,
-                contextlib.aclosing(_take(copies, start, requests, end)) as answers,
+                contextlib.aclosing(_take(copies, start, requests, end)) as responses,
             ):
-                async for answer in answers:
-                    yield answer
+                async for response in responses:
+                    yield response
             await copies.finish(start, partial=listing.partial)
         except ResourceExhausted:
             await carried_through(copies.drop_incoming(start.volume))
@@ -247,7 +247,7 @@ async def _take(
     copies: CopyStore, start: CopyTransfer.Start, requests: AsyncIterator[CopyTransfer], end: rsync.End
 ) -> AsyncGenerator[CopyTransfer, None]:
     """Connects the receiving rsync with the sender, until both ends have succeeded."""
-    feed = _Feed(end, partial(copies.make_room, start.volume))
+    feed = _Feed(end, partial(copies.free_space, start.volume))
     feeding, watching = asyncio.create_task(feed.run(requests)), asyncio.create_task(feed.watch())
     try:
         while data := await end.read():
@@ -259,9 +259,9 @@ async def _take(
         try:
             if feed.problem is not None:
                 raise feed.problem
-            code = await end.ended((rsync.FILES_VANISHED, rsync.FILES_FAILED))  # the sender knows which files failed
+            code = await end.wait((rsync.FILES_VANISHED, rsync.FILES_FAILED))  # the sender knows which files failed
         except SwarmError:
-            await _let_stop(feeding)
+            await _wait_for_sender(feeding)
             raise
         if not await feeding or code not in (0, *_accepted(start)):
             raise stopped
@@ -269,7 +269,7 @@ async def _take(
         await cancelled(feeding, watching)
 
 
-async def _let_stop(reading: Awaitable[object]) -> None:
+async def _wait_for_sender(reading: Awaitable[object]) -> None:
     """Call this before a call fails. gRPC loses the error if the sender still writes."""
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(reading, STOP_TIMEOUT)
@@ -284,10 +284,10 @@ class _Listing:
     """The sender's list of files."""
 
     def __init__(self, requests: AsyncIterator[CopyTransfer]) -> None:
-        self.partial = False  # known after the last piece
+        self.partial = False  # known after the last chunk
         self._requests = requests
 
-    async def pieces(self) -> AsyncIterator[bytes]:
+    async def chunks(self) -> AsyncIterator[bytes]:
         async for request in self._requests:
             if not request.versions:
                 self.partial = request.partial
@@ -299,9 +299,9 @@ class _Listing:
 class _Feed:
     """Passes the sender's bytes on to rsync, and kills it before it uses the reserve of the disk."""
 
-    def __init__(self, end: rsync.End, make_room: Callable[[], Awaitable[float]]) -> None:
+    def __init__(self, end: rsync.End, free_space: Callable[[], Awaitable[float]]) -> None:
         self.problem: SwarmError | None = None  # why rsync was killed
-        self._end, self._make_room = end, make_room
+        self._end, self._free_space = end, free_space
         self._checking = asyncio.Lock()
 
     async def run(self, requests: AsyncIterator[CopyTransfer]) -> bool:
@@ -318,7 +318,7 @@ class _Feed:
 
     async def watch(self) -> None:
         """rsync also writes without new bytes, when it builds a file from the old one."""
-        shortest, longest = ROOM_PERIODS
+        shortest, longest = SPACE_CHECK_INTERVALS
         while self.problem is None:
             room = await self._check()
             await asyncio.sleep(min(max(room / FASTEST_DISK, shortest), longest))
@@ -327,7 +327,7 @@ class _Feed:
         """Returns how many bytes rsync may write."""
         async with self._checking:
             try:
-                return await self._make_room()
+                return await self._free_space()
             except ResourceExhausted as error:
                 self.problem = error
                 self._end.kill()

@@ -215,7 +215,7 @@ class Operator:
         world.run(45)
         volume = world.snapshot.table(kinds.VOLUME).by_name(name)
         if volume.home.node_id == node_id and not volume.home.HasField("leaving_since"):
-            host.take_up(volume, world.epoch, world.now)
+            host.activate(volume, world.epoch, world.now)
             about, host.disk.volumes[name] = world.latest[name]
             host.disk.used_at[name] = world.now
             if not host.is_old:

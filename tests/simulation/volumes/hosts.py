@@ -79,7 +79,7 @@ class Host:
         is_current = note.volume_id == volume.id and note.generation >= volume.home.generation
         return is_current and volume.spec.name in self.disk.volumes
 
-    def take_up(self, volume: Volume, epoch: int, now: float) -> None:
+    def activate(self, volume: Volume, epoch: int, now: float) -> None:
         """Raises FailedPrecondition."""
         name, disk = volume.spec.name, self.disk
         own, kept = disk.notes.get(name), disk.copies.get(name)

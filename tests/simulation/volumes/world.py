@@ -251,7 +251,7 @@ class VolumeWorld(World):
             elif primary.node_id and not primary.HasField("leaving_since") and (is_in_place or not agent.running):
                 with suppress(FailedPrecondition):
                     if name in (host.disk.volumes if is_in_place else host.disk.copies):
-                        host.take_up(volume, self.epoch, self.now)
+                        host.activate(volume, self.epoch, self.now)
         description = copy_of(self.snapshot.nodes[node_id]).description
         description.hostname = host.name
         host.describe(description, node_id, self.declared(), set(self.names if agent.running else ()))
@@ -283,7 +283,7 @@ class VolumeWorld(World):
             if volume.HasField("home") and (volume.home.node_id or host.is_old):
                 if volume.home.node_id != agent.node_id or volume.home.HasField("leaving_since"):
                     raise FailedPrecondition("the volume belongs to another node")
-                host.take_up(volume, self.epoch, self.now)
+                host.activate(volume, self.epoch, self.now)
         for name in self.names:
             host.provide(name, self.now)
         assert not agent.running, f"two containers write on {agent.node_id}"

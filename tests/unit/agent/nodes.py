@@ -109,7 +109,7 @@ class Node:
     async def close(self) -> None:
         """The daemon ends, and this node's manager with it."""
         if self.membership.member is not None:
-            await self.membership.member.role.end_manager()
+            await self.membership.member.role.stop_manager()
         await self.membership.close()
 
 

@@ -51,8 +51,8 @@ def test_the_list_says_where_a_volume_is_missing(swarm: Swarm) -> None:
 @pytest.mark.parametrize(("node", "command"), [("n7", "swarmctl volume rm --node n7"), ("", "docker volume rm")])
 def test_the_agent_names_a_command_that_can_be_pasted(swarm: Swarm, node: str, command: str) -> None:
     lose_the_disk(swarm)
-    swarm.nodes["w1"].expected.node = node
-    with pytest.raises(FailedPrecondition, match=f"begin anew: {command} data$"):
+    swarm.nodes["w1"].swarm = SwarmHooks(node)
+    with pytest.raises(FailedPrecondition, match=f"start empty: {command} data$"):
         swarm.make("w1", "data")
 
 

@@ -11,7 +11,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from agent.volumes.copies import About, write_about
-from agent.volumes.replication.generations import name_aside
+from agent.volumes.replication.generations import superseded_name
 from orchestrator.store import Create
 from tests.unit.volumes.test_volumes import Swarm, swarm
 
@@ -79,7 +79,7 @@ def test_rm_removes_a_part_of_a_copy_whose_volume_is_gone(swarm: Swarm) -> None:
 
 
 def test_only_rm_removes_contents_that_were_kept_aside(swarm: Swarm) -> None:
-    name = name_aside(swarm.nodes["w1"], "data", 86400.0)
+    name = superseded_name(swarm.nodes["w1"], "data", 86400.0)
     swarm.make("w1", name)
     assert f"swarmctl volume rm {name}" in swarm.run("volume", "prune", "--all", "--force").errors
     assert swarm.names() == [name]

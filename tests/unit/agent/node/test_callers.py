@@ -8,7 +8,7 @@ import pytest
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from agent.node.callers import is_stranger
+from agent.node.callers import is_unknown_manager
 from agent.node.record import NodeFile, NodeRecord
 
 
@@ -22,7 +22,7 @@ from agent.node.record import NodeFile, NodeRecord
     ],
 )
 def test_an_agent_listens_to_the_current_managers_only(role: Role, managers: set[str], turned_away: bool) -> None:
-    assert is_stranger(Peer("m1", role, "c"), managers) is turned_away
+    assert is_unknown_manager(Peer("m1", role, "c"), managers) is turned_away
 
 
 def test_a_restarted_agent_turns_away_a_manager_that_was_removed(tmp_path: Path) -> None:
@@ -34,5 +34,5 @@ def test_a_restarted_agent_turns_away_a_manager_that_was_removed(tmp_path: Path)
     NodeFile(tmp_path).write(record)
     restarted = NodeFile(tmp_path).load()
     assert restarted is not None
-    assert is_stranger(Peer("m1", Role.MANAGER, "c"), restarted.manager_ids)
-    assert not is_stranger(Peer("m2", Role.MANAGER, "c"), restarted.manager_ids)
+    assert is_unknown_manager(Peer("m1", Role.MANAGER, "c"), restarted.manager_ids)
+    assert not is_unknown_manager(Peer("m2", Role.MANAGER, "c"), restarted.manager_ids)

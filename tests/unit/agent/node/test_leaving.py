@@ -109,7 +109,7 @@ async def test_a_leaving_node_takes_no_tasks_once_all_were_told_to_end(node: Nod
 async def test_tasks_drain_also_while_the_session_goes_to_another_manager(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("agent.node.leaving.ORDERS_TIMEOUT", DRAIN_TIMEOUT)  # a busy host gets its orders late
+    monkeypatch.setattr("agent.node.leaving.STOP_REQUEST_TIMEOUT", DRAIN_TIMEOUT)  # a busy host gets its orders late
     member, session = await node.running("t1")
     session.started = 1
     leaving = asyncio.create_task(node.membership.leave(False))

@@ -264,8 +264,8 @@ def test_only_zombies_that_nobody_waits_for_are_reaped() -> None:
         while not children._is_zombie(child.pid):
             pass
         assert child.pid not in reaper.sweep(0.0)
-        assert child.pid not in reaper.sweep(children.REAP_AFTER - 1)
-        assert child.pid in reaper.sweep(children.REAP_AFTER + 1)
+        assert child.pid not in reaper.sweep(children.REAP_DELAY - 1)
+        assert child.pid in reaper.sweep(children.REAP_DELAY + 1)
         assert not children._is_zombie(child.pid)
         child.returncode = 0
 

@@ -31,7 +31,7 @@ async def test_a_node_does_not_leave_while_its_manager_is_looked_at(
     async def look(_: object) -> None:
         await node.membership.leave(False)
 
-    monkeypatch.setattr(recovery, "_refuse_where_led", look)
+    monkeypatch.setattr(recovery, "_refuse_if_leader_exists", look)
     recovering = Recovery(node.membership)
     with pytest.raises(FailedPrecondition, match="just joining or leaving"):
         if what == "recover":

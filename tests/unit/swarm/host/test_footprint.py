@@ -42,7 +42,7 @@ HEAVY = "prometheus_client yaml typer pyroute2 httpcore"
     [
         ("import agent.network.resolver", "grpc google"),
         (
-            "import agent.main, agent.node.daemon, agent.images.store, agent.network.plane, agent.runtime.oci",
+            "import agent.main, agent.daemon, agent.images.store, agent.network.plane, agent.runtime.oci",
             "dnslib agent.images.registry.client agent.node.recovery agent.volumes.replication.capture "
             "agent.volumes.replication.transfer swarm.http.connection swarm.monitoring.table",
         ),

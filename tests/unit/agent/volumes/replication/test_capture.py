@@ -108,7 +108,7 @@ class Writer:
             self.change(20)
 
 
-async def copy(copying: Copying, still: capture.Still) -> None:
+async def copy(copying: Copying, still: capture.Quiesce) -> None:
     start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": copying.target()}
     made = await rounds.copy_round(start, copying.source, targets, still, SystemClock(), scratch=copying.scratch)
     assert not made.problems, [*map(str, made.problems.values())]

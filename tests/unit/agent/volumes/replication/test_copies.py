@@ -22,12 +22,12 @@ from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.host.disk import scratch
 from agent.runtime.interface import ContainerPhase, ContainerState
-from agent.services.copies import NodeCopiesService
 from agent.volumes.copies import CopyStore
 from agent.volumes.file_lists import write_list
 from agent.volumes.replication import transfer
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.rounds import copy_round
+from agent.volumes.replication.service import NodeCopiesService
 from agent.volumes.replication.transfer import Steps, Target, send
 from tests.unit.orchestrator.identity.certificates import WORKER, TestAuthority
 
@@ -154,7 +154,7 @@ async def test_a_link_that_became_a_directory_is_not_followed(copying: Copying, 
 
 
 async def test_a_copy_to_a_hanging_disk_fails(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transfer, "STALLED", 0.2)
+    monkeypatch.setattr(transfer, "STALL_TIMEOUT", 0.2)
     monkeypatch.setattr(copying.copies, "compare", lambda *_: asyncio.Event().wait())
     with pytest.raises(DeadlineExceeded, match="node n2 made no progress"):
         await copying.send()

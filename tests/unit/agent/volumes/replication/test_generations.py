@@ -13,9 +13,9 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Directories, Owner
 from agent.volumes.copies import About, write_about
-from agent.volumes.replication.generations import note_successor, protect_copy, take_up
-from agent.volumes.replication.primary import NEVER, Progress, differs, is_last_copy
-from agent.volumes.store import VolumeStore
+from agent.volumes.replication.generations import activate, note_successor, protect_copy
+from agent.volumes.replication.primary import NEVER, ReplicationState, differs, is_last_copy
+from agent.volumes.store import SwarmHooks, VolumeStore
 
 CLOCK = ManualClock()
 COPIED_AT = timestamp(500_000.0)
@@ -49,9 +49,9 @@ class Node:
         about = About(volume="data", volume_id=volume_id, generation=1, contents_at=COPIED_AT)
         write_about(files.parent / "about", about)
 
-    async def take_up(self, wanted: types.Volume) -> str:
+    async def activate(self, wanted: types.Volume) -> str:
         """Returns what a container would find."""
-        await take_up(self.store, wanted, "n2", CLOCK)
+        await activate(self.store, wanted, "n2", CLOCK)
         return (self.place / "note").read_text() if self.place.exists() else ""
 
 
@@ -62,15 +62,15 @@ def node(tmp_path: Path) -> Node:
 
 async def test_the_first_home_keeps_what_it_has(node: Node) -> None:
     node.write("mine")
-    assert await node.take_up(volume(1)) == "mine"
+    assert await node.activate(volume(1)) == "mine"
     assert [about.generation for about in node.store.own()] == [1]
-    assert await node.take_up(volume(1)) == "mine"
+    assert await node.activate(volume(1)) == "mine"
 
 
 async def test_a_copy_becomes_the_volume_and_older_contents_are_kept_aside(node: Node) -> None:
     node.write("older")
     node.receive("copy")
-    assert await node.take_up(volume(2, contents_at=COPIED_AT)) == "copy"
+    assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
     (aside,) = node.store.path("data").parent.glob("data.before-*")
     assert (aside / "note").read_text() == "older"
     assert not node.store.copies.held()
@@ -80,41 +80,41 @@ async def test_a_copy_becomes_the_volume_and_older_contents_are_kept_aside(node:
 async def test_an_interrupted_change_is_completed(node: Node) -> None:
     node.receive("copy")
     node.store.replace("data", node.store.copies.content("data"))  # then the agent was killed
-    assert await node.take_up(volume(2, contents_at=COPIED_AT)) == "copy"
+    assert await node.activate(volume(2, contents_at=COPIED_AT)) == "copy"
     assert [about.generation for about in node.store.own()] == [2]
 
 
 async def test_who_begins_anew_gets_an_empty_volume(node: Node) -> None:
     node.write("older")
-    assert await node.take_up(volume(2, contents_at=timestamp(0.0))) == ""
+    assert await node.activate(volume(2, contents_at=timestamp(0.0))) == ""
 
 
 async def test_a_home_that_lost_its_disk_may_begin_anew(node: Node) -> None:
     node.store.expected.add("data")
-    await node.take_up(volume(2, contents_at=timestamp(0.0)))
+    await node.activate(volume(2, contents_at=timestamp(0.0)))
     await node.store.provide("t1", types.VolumeSpec(name="data"), None)
 
 
 async def test_a_container_never_begins_with_other_contents_than_expected(node: Node) -> None:
     with pytest.raises(FailedPrecondition, match="no longer has its copy"):
-        await node.take_up(volume(2, contents_at=COPIED_AT))
+        await node.activate(volume(2, contents_at=COPIED_AT))
     node.receive("of a removed volume with the same name", "v0")
     with pytest.raises(FailedPrecondition, match="no longer has its copy"):
-        await node.take_up(volume(2, contents_at=COPIED_AT))
+        await node.activate(volume(2, contents_at=COPIED_AT))
     with pytest.raises(FailedPrecondition, match="belongs to another node"):
-        await take_up(node.store, volume(1), "n1", CLOCK)
+        await activate(node.store, volume(1), "n1", CLOCK)
 
 
 def test_when_the_next_copy_is_due() -> None:
     wanted = volume(1)
-    assert Progress().due(wanted) == -NEVER
-    assert Progress(began=100.0, reached=frozenset({"n1"})).due(wanted) == 160.0
-    assert Progress(began=100.0, reached=frozenset({"n1"}), problem="disk full").due(wanted) == 110.0
+    assert ReplicationState().due(wanted) == -NEVER
+    assert ReplicationState(began=100.0, reached=frozenset({"n1"})).due(wanted) == 160.0
+    assert ReplicationState(began=100.0, reached=frozenset({"n1"}), problem="disk full").due(wanted) == 110.0
     wanted.home.next_node_id = "n3"
-    assert Progress(began=100.0, reached=frozenset({"n1"})).due(wanted) == -NEVER
+    assert ReplicationState(began=100.0, reached=frozenset({"n1"})).due(wanted) == -NEVER
     wanted.home.leaving_since.CopyFrom(COPIED_AT)
-    assert Progress(began=100.0, reached=frozenset({"n1", "n3"})).due(wanted) == -NEVER
-    assert Progress(reached=frozenset({"n1", "n3"}), settled=COPIED_AT).due(wanted) == NEVER
+    assert ReplicationState(began=100.0, reached=frozenset({"n1", "n3"})).due(wanted) == -NEVER
+    assert ReplicationState(reached=frozenset({"n1", "n3"}), settled=COPIED_AT).due(wanted) == NEVER
 
 
 def test_a_newer_copy_alone_is_told_rarely() -> None:
@@ -164,11 +164,11 @@ async def test_a_home_that_has_lost_the_contents_makes_no_empty_volume(node: Nod
         node.place.mkdir(parents=True)
     elif left != "nothing":
         node.write("mine")
-        await node.take_up(volume(2 if left == "the note" else 1))
+        await node.activate(volume(2 if left == "the note" else 1))
     if left == "the note":
         shutil.rmtree(node.place)
     with pytest.raises(FailedPrecondition, match="is missing on this node"):
-        await node.take_up(volume(2, filled=True))
+        await node.activate(volume(2, filled=True))
     assert 2 not in [about.generation for about in node.store.own()]
 
 
@@ -177,7 +177,7 @@ async def test_files_without_a_note_are_the_volume_again(node: Node, has_empty_n
     node.write("rescued")
     if has_empty_note:
         node.place.with_name(".data.about").touch()
-    assert await node.take_up(volume(2, contents_at=timestamp(0.0), filled=True)) == "rescued"
+    assert await node.activate(volume(2, contents_at=timestamp(0.0), filled=True)) == "rescued"
     assert [about.generation for about in node.store.own()] == [2]
 
 
@@ -189,7 +189,7 @@ STANDALONE, OTHER = "a" * 64, "b" * 64
 
 async def in_use(node: Node) -> About:
     """A task writes to the volume on its first home. Returns the note of a copy that is made now."""
-    await node.take_up(volume(1))
+    await node.activate(volume(1))
     await node.store.provide("t1", DATA, None)
     (node.place / "note").write_text("written")
     return node.store.history.before_copy("data", in_use=True)
@@ -220,7 +220,7 @@ async def test_a_newer_copy_that_the_operator_passed_over_is_kept_aside(tmp_path
     shutil.copytree(tmp_path / "home", tmp_path / "image")
     give_copy(keeper, home.store.history.before_copy("data", in_use=True))
     returned, chosen = Node(tmp_path / "image"), volume(2, keeps_own=True)
-    await returned.take_up(chosen)
+    await returned.activate(chosen)
     await protect_copy(keeper.store, chosen, returned.store.history.before_copy("data", in_use=False), CLOCK)
     assert [note.read_text() for note in keeper.place.parent.glob("data.before-*/note")] == ["copy"]
 
@@ -236,17 +236,17 @@ async def test_contents_of_a_release_get_a_version_and_stay_as_they_are(node: No
 
 async def test_contents_that_the_volume_has_left_take_no_writes_until_they_are_chosen(node: Node) -> None:
     await in_use(node)
-    node.store.expected.node, moved = "n2", volume(2)
+    node.store.swarm, moved = SwarmHooks("n2"), volume(2)
     moved.home.node_id = "n1"
     note_successor(node.store, moved, "w1")
-    node.store.epoch = lambda: 7  # a snapshot from before the move is restored
-    await node.take_up(volume(1, filled=True))
+    node.store.swarm = SwarmHooks("n2", epoch=lambda: 7)  # a snapshot from before the move is restored
+    await node.activate(volume(1, filled=True))
     (left,) = node.store.contents()
     assert volume_versions.is_left_behind(left) and left.successor.node_name == "w1"
     with pytest.raises(FailedPrecondition, match="has newer contents than those on this node"):
         await node.store.provide(STANDALONE, DATA, None)
     await node.store.provide(STANDALONE, DATA, None, writes=False)
-    await node.take_up(volume(3, keeps_own=True, supersedes=[left.successor.term]))
+    await node.activate(volume(3, keeps_own=True, supersedes=[left.successor.term]))
     await node.store.provide(STANDALONE, DATA, None)
 
 

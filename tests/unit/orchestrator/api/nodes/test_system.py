@@ -61,7 +61,9 @@ class Node:
             clock=self.host.clock,
             record=SimpleNamespace(managers=(), address="", node_id="w1"),
             problem="",
-            look_at_host=lambda: [types.HostProblem(kind="disk-full", problem="has a full disk", advice="free some")],
+            check_host_health=lambda: [
+                types.HostProblem(kind="disk-full", problem="has a full disk", advice="free some")
+            ],
         )
         serving = services.SystemService(self.engine, lambda: member)
         self._server = RpcServer()

@@ -13,9 +13,10 @@ from swarm.clock import SystemClock
 from swarm.errors import ResourceExhausted
 from swarm.rpc.servers import RpcServer
 
+from agent import daemon
+from agent.daemon import Daemon
 from agent.host import mounting
-from agent.node import children, daemon
-from agent.node.daemon import Daemon
+from agent.node import children
 from agent.node.options import Options
 from agent.standalone.containers import StandaloneContainers
 from tests.unit.agent.fakes import FakeHost
@@ -78,7 +79,7 @@ async def test_orphans_are_reaped_after_a_moment_without_descriptors(
 ) -> None:
     """swarmd had once no descriptor left for a moment: from then on each container that ended left a zombie, until the host
     had no process numbers left."""
-    monkeypatch.setattr(daemon, "SWEEP_PERIOD", 0.01)
+    monkeypatch.setattr(daemon, "SWEEP_INTERVAL", 0.01)
     looked = asyncio.Event()
     failures = [OSError(errno.EMFILE, os.strerror(errno.EMFILE))]
 

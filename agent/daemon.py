@@ -3,7 +3,7 @@
 The local socket opens at the start. `Membership` starts everything else, either at once if the node is already a
 member, or when it becomes one.
 
-Neither the socket nor the agent port answers before the engine has taken up the containers of an earlier process. Callers
+Neither the socket nor the agent port responds before the engine has adopted the containers of an earlier process. Callers
 wait in the kernel's queue meanwhile, so no service has to wait itself.
 """
 
@@ -61,9 +61,9 @@ from agent.volumes.store import SCRATCH, VolumeStore
 
 log = logging.getLogger(__name__)
 
-SWEEP_PERIOD = 5.0  # seconds between two runs of the orphan reaper
+SWEEP_INTERVAL = 5.0  # seconds between two runs of the orphan reaper
 # Temporary files below the state directory. They are useless after the process that wrote them.
-_UNDER_WAY = ("uploads", "images-temporary", f"volumes/{SCRATCH}")
+_TEMPORARY = ("uploads", "images-temporary", f"volumes/{SCRATCH}")
 
 
 class Daemon:
@@ -129,7 +129,7 @@ class Daemon:
 
     async def run(self) -> None:
         """Raises SwarmError if the local socket cannot be opened, or if the node's record cannot be read."""
-        abandoned = [path for name in _UNDER_WAY for path in (self._options.state / name).glob("*")]
+        abandoned = [path for name in _TEMPORARY for path in (self._options.state / name).glob("*")]
         server = RpcServer()
         self._add_services(server)
         node_pb2_grpc.add_LocalNodeServicer_to_server(self._local, server.server)
@@ -138,20 +138,20 @@ class Daemon:
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self.stop)
         self.membership.resume()
-        taking_up = asyncio.create_task(self._take_up_containers())
+        adopting = asyncio.create_task(self._adopt_containers())
         await self._may_serve.wait()
         await server.start()
         endpoint = await self._metrics.serve(self.membership, self._runtime)
         reaping = asyncio.create_task(self._reap(abandoned))
         docker = asyncio.create_task(DockerSocket(self._options).run())
-        log.info("swarmd answers on %s; state in %s", self._options.node_socket, self._options.state)
+        log.info("swarmd listens on %s; state in %s", self._options.node_socket, self._options.state)
         try:
             await self._stopped.wait()
         finally:
-            log.info("swarmd ends; containers and their networks go on")
+            log.info("swarmd stops; containers and their networks keep running")
             reaping.cancel()
             docker.cancel()
-            await cancelled(taking_up)
+            await cancelled(adopting)
             await self._standalone.close()
             if endpoint is not None:
                 await endpoint.stop()
@@ -169,7 +169,7 @@ class Daemon:
         add_NodeSystemServicer_to_server(self._system, server.server)
 
     def _containers_of(self, image: StoredImage) -> int:
-        """Tasks, and containers that people run by hand."""
+        """The number of tasks and standalone containers that use the image."""
         member = self.membership.member
         tasks = member.tasks.using_image(image.digest) if member is not None and image.digest else 0
         return tasks + sum(one.view.image_id == image.id for one in self._engine.all(Owner.STANDALONE))
@@ -184,11 +184,11 @@ class Daemon:
             raise FailedPrecondition("this host is in no swarm")
         return self.membership.member
 
-    async def _take_up_containers(self) -> None:
-        """After a failure the daemon serves without them, because people need it to repair the host."""
+    async def _adopt_containers(self) -> None:
+        """After a failure the daemon serves without them, because the operator needs it to repair the host."""
 
         def failed(error: Exception) -> None:
-            log.error("containers that people run by hand cannot be taken up yet: %s", error)
+            log.error("cannot adopt the standalone containers yet: %s", error)
             self._may_serve.set()
 
         try:
@@ -202,14 +202,14 @@ class Daemon:
         try:
             await asyncio.to_thread(_remove, abandoned)
         except OSError as error:
-            log.warning("what an earlier process had under way stays: %s", error)
+            log.warning("cannot remove the temporary files of an earlier process: %s", error)
         reaper = children.OrphanReaper()
         while True:
-            await asyncio.sleep(SWEEP_PERIOD)
+            await asyncio.sleep(SWEEP_INTERVAL)
             try:
                 reaper.sweep(time.monotonic())
             except OSError as error:  # short of file descriptors for a moment
-                log.warning("orphans are looked for again in %g s: %s", SWEEP_PERIOD, error)
+                log.warning("cannot reap orphans; retrying in %g s: %s", SWEEP_INTERVAL, error)
             footprint.give_back()
 
 
