@@ -196,7 +196,7 @@ class Daemon:
         finally:
             self._may_serve.set()
 
-    async def _reap(self, abandoned: Iterable[Path]) -> None:
+    async def _reap(self, abandoned: Iterable[Path], interval: float = SWEEP_INTERVAL) -> None:
         """Background work: removes abandoned files at the start, then regularly reaps orphans and returns free
         memory."""
         try:
@@ -205,11 +205,11 @@ class Daemon:
             log.warning("cannot remove the temporary files of an earlier process: %s", error)
         reaper = children.OrphanReaper()
         while True:
-            await asyncio.sleep(SWEEP_INTERVAL)
+            await asyncio.sleep(interval)
             try:
                 reaper.sweep(time.monotonic())
             except OSError as error:  # short of file descriptors for a moment
-                log.warning("cannot reap orphans; retrying in %g s: %s", SWEEP_INTERVAL, error)
+                log.warning("cannot reap orphans; retrying in %g s: %s", interval, error)
             footprint.give_back()
 
 

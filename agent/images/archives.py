@@ -60,7 +60,9 @@ def join(parts: Sequence[Path], target: Path) -> None:
             joined.addfile(entry, io.BytesIO(data))
 
 
-def names(archive: BinaryIO) -> list[list[str]] | None:
+def names(
+    archive: BinaryIO, max_members: int = MAX_MEMBERS, max_list_bytes: int = MAX_LIST_BYTES
+) -> list[list[str]] | None:
     """Returns the names of each image in a Docker archive; an image may have none. Returns None for an OCI archive, which
     buildah reads itself.
 
@@ -71,7 +73,7 @@ def names(archive: BinaryIO) -> list[list[str]] | None:
     archive.seek(0)
     try:
         with tarfile.open(fileobj=archive) as opened:
-            content = _list_of(opened)
+            content = _list_of(opened, max_members, max_list_bytes)
         if content is None:
             return None
         return [list(image.get("RepoTags") or ()) for image in json.loads(content)]
@@ -114,18 +116,18 @@ def _no_images(reason: str) -> InvalidArgument:
     )
 
 
-def _list_of(opened: tarfile.TarFile) -> bytes | None:
+def _list_of(opened: tarfile.TarFile, max_members: int, max_list_bytes: int) -> bytes | None:
     """Returns Docker's list of images, or None if the archive has an OCI index instead.
 
     The archive is untrusted, so the number of its files and the size of the list are limited.
     """
     indexed = False
     for number, member in enumerate(opened):
-        if number >= MAX_MEMBERS:
-            raise _no_images(f"it has more than {MAX_MEMBERS} files")
+        if number >= max_members:
+            raise _no_images(f"it has more than {max_members} files")
         if member.name == _LIST and member.isfile():
-            if member.size > MAX_LIST_BYTES:
-                raise _no_images(f"its {_LIST} is larger than {MAX_LIST_BYTES >> 20} MiB")
+            if member.size > max_list_bytes:
+                raise _no_images(f"its {_LIST} is larger than {max_list_bytes >> 20} MiB")
             content = opened.extractfile(member)
             return content.read() if content is not None else None
         indexed = indexed or posixpath.normpath(member.name) == _INDEX

@@ -11,49 +11,56 @@ import os
 import resource
 import signal
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarm.errors import DeadlineExceeded, InvalidArgument
 from swarm.host.operations import Operations, Values, call, main
 from swarm.host.process import CommandFailed
 
-MEMORY_BYTES = 512 << 20
 TIMEOUT = 1800.0  # seconds
-# Limits of CPU time. An archive of empty files takes 0.4 s per MiB on an ordinary host; slow hosts take up to 15
-# times longer.
-CPU_SECONDS = 15
-CPU_SECONDS_PER_MIB = 8
+
 _CPU_GRACE_SECONDS = 5  # between the kernel's SIGXCPU and SIGKILL
 _NOBODY = 65534
 _CONTEXT = "context"
 
 
-async def unpack_context(archive: Path, directory: Path) -> Path:
+class Limits(NamedTuple):
+    """An archive of empty files takes 0.4 s of CPU time per MiB on an ordinary host; slow hosts take up to 15 times longer."""
+
+    cpu_seconds: int = 15
+    cpu_seconds_per_mib: int = 8
+    memory_bytes: int = 512 << 20
+
+
+LIMITS = Limits()
+
+
+async def unpack_context(archive: Path, directory: Path, limits: Limits = LIMITS) -> Path:
     """Unpacks a build context into a new directory below the empty `directory`. Raises the errors of `unpack`."""
-    await _read("unpack-context", "the build context", archive, directory)
+    await _read("unpack-context", "the build context", archive, directory, limits)
     return directory / _CONTEXT
 
 
-async def image_names(archive: Path) -> list[list[str]] | None:
+async def image_names(archive: Path, limits: Limits = LIMITS) -> list[list[str]] | None:
     """Runs `archives.names` in the sandbox."""
-    names: list[list[str]] | None = (await _read("image-names", "the archive of images", archive, archive.parent))[
-        "names"
-    ]
+    names: list[list[str]] | None = (
+        await _read("image-names", "the archive of images", archive, archive.parent, limits)
+    )["names"]
     return names
 
 
-async def check_root(archive: Path) -> None:
+async def check_root(archive: Path, limits: Limits = LIMITS) -> None:
     """Runs `archives.check_root` in the sandbox."""
-    await _read("check-root", "the root filesystem", archive, archive.parent)
+    await _read("check-root", "the root filesystem", archive, archive.parent, limits)
 
 
-async def _read(operation: str, subject: str, archive: Path, directory: Path) -> Values:
-    seconds = CPU_SECONDS + CPU_SECONDS_PER_MIB * (archive.stat().st_size >> 20)
+async def _read(operation: str, subject: str, archive: Path, directory: Path, limits: Limits) -> Values:
+    seconds = limits.cpu_seconds + limits.cpu_seconds_per_mib * (archive.stat().st_size >> 20)
     values = {
         "archive": str(archive.absolute()),
         "directory": str(directory.absolute()),
         "cpu_seconds": seconds,
-        "memory_bytes": MEMORY_BYTES,
+        "memory_bytes": limits.memory_bytes,
     }
     try:
         return await call("agent.images.confined", operation, values, timeout=TIMEOUT)

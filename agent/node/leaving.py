@@ -20,6 +20,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.control_pb2_grpc import ControlStub
 
 from agent.node.member import Member
+from agent.node.parts import LeaveTimeouts
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlAsyncStub
@@ -28,9 +29,9 @@ log = logging.getLogger(__name__)
 
 CALL_TIMEOUT = 10.0
 DEMOTION_TIMEOUT = 20.0  # seconds until this node is a worker
-STOP_REQUEST_TIMEOUT = 1.0  # seconds until the managers ask the leaving node to stop its tasks
+
 DRAIN_TIMEOUT = 30.0  # seconds for tasks to drain and stop; the rest is stopped without draining
-LEAVE_TIMEOUT = 120.0  # seconds for all tasks to stop
+
 REPORT_TIMEOUT = 3.0  # seconds for the last task statuses to reach a manager
 
 
@@ -109,16 +110,16 @@ async def _demote(stub: ControlAsyncStub, member: Member) -> None:
         ) from error
 
 
-async def stop_tasks(member: Member, *, force: bool) -> None:
+async def stop_tasks(member: Member, timeouts: LeaveTimeouts, *, force: bool) -> None:
     """Stops and removes all tasks, and reports this to the managers. Raises DeadlineExceeded if some tasks do not stop,
     unless `force` is set. After any failure the node stays in the swarm."""
     member.role.hold_manager()
     member.session.leave()
     try:
-        await _drain(member)
+        await _drain(member, timeouts.stop_request)
         member.assigned.refusing = True
         try:
-            await member.tasks.remove_all(LEAVE_TIMEOUT)
+            await member.tasks.remove_all(timeouts.all_stopped)
         except DeadlineExceeded:
             if not force:
                 raise
@@ -131,11 +132,11 @@ async def stop_tasks(member: Member, *, force: bool) -> None:
         raise
 
 
-async def _drain(member: Member) -> None:
+async def _drain(member: Member, request_timeout: float) -> None:
     """Waits for the managers to replace this node's tasks and ask them to stop. The tasks drain as in any other
     stop, even if the session moves to another manager."""
     now = member.clock.monotonic
-    ordered_until = now() + STOP_REQUEST_TIMEOUT
+    ordered_until = now() + request_timeout
     drained_until = now() + DRAIN_TIMEOUT
     while member.session.started and len(member.tasks):
         if now() >= (drained_until if member.tasks.stopping else ordered_until):

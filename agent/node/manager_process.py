@@ -50,7 +50,9 @@ class ManagerProcess:
         rng: random.Random,
         *,
         program: Sequence[str] = python("-m", "orchestrator.manager", "run"),
+        ready_timeout: float = READY_TIMEOUT,
     ) -> None:
+        self._ready_timeout = ready_timeout
         self._options = options
         self._arguments = arguments
         self._rng = rng
@@ -114,7 +116,7 @@ class ManagerProcess:
         holds its lock."""
         self._stopping = True
         with contextlib.suppress(TimeoutError):  # `stopped` still holds the files, and `run` starts nothing afterwards
-            async with asyncio.timeout(READY_TIMEOUT), self._files:
+            async with asyncio.timeout(self._ready_timeout), self._files:
                 pass
         await self._terminate()
 
@@ -172,7 +174,7 @@ class ManagerProcess:
             self.log_path.replace(self.log_path.with_suffix(".log.1"))
         program = [*self._program, *self._arguments()]
         try:
-            process = await processes.start(program, self.log_path, timeout=READY_TIMEOUT)
+            process = await processes.start(program, self.log_path, timeout=self._ready_timeout)
         except SwarmError as error:
             raise InternalError(f"the manager did not start: {error}: {self._last_log_line()}") from error
         log.info("the manager runs as process %d", process.pid)

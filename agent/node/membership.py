@@ -234,7 +234,7 @@ class Membership:
             await leave_managers(member, force=force)
             # If the managers remove the node now, the membership ends and stops no more tasks. `_forget` removes
             # the rest.
-            await self._while_running(stop_tasks(member, force=force))
+            await self._while_running(stop_tasks(member, self._parts.leave_timeouts, force=force))
             await carried_through(self._forget())  # completes even if the caller is gone
         return self.local_state()
 

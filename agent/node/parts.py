@@ -20,6 +20,14 @@ from agent.volumes.store import VolumeStore
 
 
 @dataclass(frozen=True)
+class LeaveTimeouts:
+    """Seconds that a node waits when it leaves the swarm."""
+
+    stop_request: float = 1.0  # until the managers ask it to stop its tasks
+    all_stopped: float = 120.0  # until all tasks have stopped
+
+
+@dataclass(frozen=True)
 class NodeParts:
     """The parts of a node that do I/O, and their dependencies."""
 
@@ -35,6 +43,7 @@ class NodeParts:
     counters: TaskCounters = field(default_factory=TaskCounters)
     until_serving: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)  # waits until the services may answer
     manager_program: tuple[str, ...] = ()  # tests replace the manager program with this
+    leave_timeouts: LeaveTimeouts = LeaveTimeouts()
     new_session: type[SessionClient] = SessionClient
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep  # waits between two attempts
 

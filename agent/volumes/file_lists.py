@@ -49,10 +49,12 @@ async def write_list(source: Path, settled_at: float, listing: IO[bytes]) -> Non
 
 
 @asynccontextmanager
-async def comparing(source: Path, listing: IO[bytes]) -> AsyncIterator[Callable[[], Awaitable[list[bytes]]]]:
+async def comparing(
+    source: Path, listing: IO[bytes], share_bytes: int = SHARE_BYTES
+) -> AsyncIterator[Callable[[], Awaitable[list[bytes]]]]:
     """Provides a function that returns the paths of the list that have changed or are gone. Both raise OSError."""
     cores, pipe = len(os.sched_getaffinity(0)), asyncio.subprocess.PIPE
-    shares = min(cores, MAX_SHARES, 1 + os.fstat(listing.fileno()).st_size // SHARE_BYTES)
+    shares = min(cores, MAX_SHARES, 1 + os.fstat(listing.fileno()).st_size // share_bytes)
     async with AsyncExitStack() as stack:
         processes = []
         for index in range(shares):

@@ -19,7 +19,7 @@ MOUNT_TIMEOUT = 60.0  # a file server may be slow, or gone
 _WINDOWS_SHARES = ("cifs", "smb3")
 
 
-async def mount(options: Mapping[str, str], target: Path) -> None:
+async def mount(options: Mapping[str, str], target: Path, timeout: float = MOUNT_TIMEOUT) -> None:
     """Mounts `device` with the file system `type` and the mount options `o` at `target`.
 
     Raises FailedPrecondition with the reason, which contains no options."""
@@ -29,14 +29,14 @@ async def mount(options: Mapping[str, str], target: Path) -> None:
         os.write(table, table_entry(chosen, target).encode())
         done = await run(
             ["mount", "--internal-only", "--fstab", f"/proc/self/fd/{table}", target],
-            timeout=MOUNT_TIMEOUT,
+            timeout=timeout,
             check=False,
             # mount(2), as in Docker. With the newer system calls, the error could quote a part of a password.
             env={"LIBMOUNT_FORCE_MOUNT2": "always"},
             pass_fds=[table],
         )
     except DeadlineExceeded as error:
-        raise FailedPrecondition(f"this took longer than {MOUNT_TIMEOUT:g} s; is its file server reachable?") from error
+        raise FailedPrecondition(f"this took longer than {timeout:g} s; is its file server reachable?") from error
     finally:
         os.close(table)
     if done.exit_code != 0:

@@ -27,7 +27,7 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1.copies_pb2 import CopyTransfer
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
-from agent.volumes.replication.capture import CLOCK_TICK
+from agent.volumes.replication.capture import LIMITS
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
 from tests.unit.agent.volumes.replication.test_copies import AUTHORITY, Copying
@@ -93,7 +93,7 @@ async def many_files(copying: Copying, count: int) -> None:
 
 async def a_hole(copying: Copying, gigabytes: int) -> None:
     os.truncate(copying.write("image", ""), gigabytes * 1000 * MB)
-    await asyncio.sleep(CLOCK_TICK)  # a file that has just changed is sent twice
+    await asyncio.sleep(LIMITS.clock_tick)  # a file that has just changed is sent twice
     await measure(copying, f"a hole of {gigabytes} GB")
 
 

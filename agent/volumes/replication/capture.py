@@ -41,23 +41,35 @@ from agent.host.disk import check_room, disk_error, remove_tree
 from agent.volumes.file_lists import comparing, write_list
 from agent.volumes.listing import Tree, join, record, records, split, version
 
-MAX_FROZEN = 10.0  # seconds; a copy that needs longer fails, and the containers resume
-SHORT = 1.0  # seconds; after a pass that took no longer, little is left
 MAX_PASSES = 4
 SYNC_TIMEOUT = 600.0
-CLOCK_TICK = 1.0  # seconds; times of files come from a coarser clock, and some file systems keep whole seconds
-LARGE = 4 << 20  # bytes of a file
+
+
 _CHUNK_BYTES = 16 << 20
-_COMPARED_BYTES = 256 << 10  # two such chunks stay in the CPU cache
+
 _FICLONE = 0x40049409  # from linux/fs.h
 
 Quiesce = Callable[[], AbstractAsyncContextManager[None]]  # in this context no container changes the files
 _Found = tuple[bytes, int, os.stat_result]  # a relative path, an O_PATH descriptor and its status
 
 
-async def settle(source: Path, clock: Clock) -> float:
+@dataclass(frozen=True)
+class Limits:
+    """The times and sizes that steer a capture and a round."""
+
+    max_frozen: float = 10.0  # seconds; a copy that needs longer fails, and the containers resume
+    short_pass: float = 1.0  # seconds; after a pass that took no longer, little is left
+    clock_tick: float = 1.0  # seconds; file times come from a coarser clock, and some file systems keep whole seconds
+    large_bytes: int = 4 << 20  # larger files are copied ahead even if they keep changing
+    compared_bytes: int = 256 << 10  # two chunks of this size stay in the CPU cache
+
+
+LIMITS = Limits()
+
+
+async def settle(source: Path, clock: Clock, limits: Limits) -> float:
     """Writes all changes to the disk. Files that are older than the returned time cannot change without a new time."""
-    settled_at = clock.wall() - CLOCK_TICK
+    settled_at = clock.wall() - limits.clock_tick
     await run(["sync", "--file-system", source], timeout=SYNC_TIMEOUT)
     return settled_at
 
@@ -71,16 +83,16 @@ def has_reflinks(source: Path, directory: Path) -> bool:
         return False
 
 
-async def capture(source: Path, target: Path, quiesce: Quiesce, clock: Clock) -> None:
+async def capture(source: Path, target: Path, quiesce: Quiesce, clock: Clock, limits: Limits = LIMITS) -> None:
     """Creates `target` with the contents that `source` has in the context `quiesce()`.
 
     The parent of `target` is a scratch directory that the caller removes. Raises what `Capture` raises."""
     with tempfile.TemporaryFile() as listing:
-        await write_list(source, await settle(source, clock), listing)
-        async with Capture(source, target.parent, clock, listing, whole=True) as made:
+        await write_list(source, await settle(source, clock, limits), listing)
+        async with Capture(source, target.parent, clock, listing, limits, whole=True) as made:
             await made.prepare()
             async with quiesce():
-                await made.take(MAX_FROZEN)
+                await made.take()
             await made.build(target)
 
 
@@ -89,9 +101,11 @@ class Capture:
 
     The steps raise ResourceExhausted if the disk is full, or another SwarmError."""
 
-    def __init__(self, source: Path, scratch: Path, clock: Clock, listing: IO[bytes], *, whole: bool) -> None:
-        self._source, self._clock, self._listing = source, clock, listing
-        self._pool = _Pool(source, scratch / "pool", listing, whole=whole)
+    def __init__(
+        self, source: Path, scratch: Path, clock: Clock, listing: IO[bytes], limits: Limits, *, whole: bool
+    ) -> None:
+        self._source, self._clock, self._listing, self._limits = source, clock, listing, limits
+        self._pool = _Pool(source, scratch / "pool", listing, limits, whole=whole)
         self._thread = ThreadPoolExecutor(1)
         self._processes = AsyncExitStack()
 
@@ -110,18 +124,18 @@ class Capture:
             await self._run(self._pool.add_listed)
         took = math.inf
         for _ in range(MAX_PASSES):
-            began, settled_at = self._clock.monotonic(), await settle(self._source, self._clock)
+            began, settled_at = self._clock.monotonic(), await settle(self._source, self._clock, self._limits)
             async with self._step(SYNC_TIMEOUT):
                 changed = await self._changed()
             async with self._step():
                 await self._run(self._pool.add_ahead, changed, settled_at)
             took, before = self._clock.monotonic() - began, took
-            if took <= SHORT or took > before / 2:
+            if took <= self._limits.short_pass or took > before / 2:
                 break
 
-    async def take(self, timeout: float) -> None:
-        """Call this while no container writes. Raises DeadlineExceeded after `timeout` seconds."""
-        async with self._step(timeout):
+    async def take(self) -> None:
+        """Call this while no container writes. Raises DeadlineExceeded if it takes too long."""
+        async with self._step(self._limits.max_frozen):
             await self._run(self._pool.add_rest, await self._changed())
 
     async def build(self, target: Path) -> None:
@@ -179,7 +193,8 @@ class _Attributes:
 class _Pool:
     """The three steps. They block, and return early once `abandoned` is set."""
 
-    def __init__(self, source: Path, directory: Path, listing: IO[bytes], *, whole: bool) -> None:
+    def __init__(self, source: Path, directory: Path, listing: IO[bytes], limits: Limits, *, whole: bool) -> None:
+        self._limits = limits
         self.directory = directory
         self.abandoned = False
         self._source, self._listing, self._whole = source, listing, whole
@@ -217,7 +232,7 @@ class _Pool:
         self._check_room(visit)
         for _, handle, status in visit():
             settled = status.st_ctime < settled_at
-            if not stat.S_ISDIR(status.st_mode) and (settled or status.st_size >= LARGE):
+            if not stat.S_ISDIR(status.st_mode) and (settled or status.st_size >= self._limits.large_bytes):
                 with _ignoring(errno.ENODATA):
                     self._add(handle, status, settled=settled)
 
@@ -304,7 +319,7 @@ class _Pool:
             return inode
         copy, attributes = self.directory / inode, _Attributes.read(_path_of(handle), status)
         self._versions.pop(inode, None)
-        updatable = self._updatable.pop(inode, None) == set(attributes.extended) and _is_updatable(status)
+        updatable = self._updatable.pop(inode, None) == set(attributes.extended) and self._is_updatable(status)
         if not updatable:
             copy.unlink(missing_ok=True)
         if stat.S_ISREG(status.st_mode):
@@ -313,7 +328,7 @@ class _Pool:
                     self._update_in_place(old, new.fileno(), status.st_size)
                 elif not _reflink(old, new.fileno()):
                     self._copy_bytes(old, new.fileno(), status.st_size)
-                    updatable = _is_updatable(status)
+                    updatable = self._is_updatable(status)
         elif stat.S_ISLNK(status.st_mode):
             copy.symlink_to(os.readlink("", dir_fd=handle))
         else:
@@ -329,8 +344,8 @@ class _Pool:
         """Writes the chunks that differ."""
         check_room(self.directory, size - os.fstat(new).st_size)
         os.ftruncate(new, size)
-        wanted, found = bytearray(_COMPARED_BYTES), bytearray(_COMPARED_BYTES)
-        for offset in range(0, size, _COMPARED_BYTES):
+        wanted, found = bytearray(self._limits.compared_bytes), bytearray(self._limits.compared_bytes)
+        for offset in range(0, size, self._limits.compared_bytes):
             self._check_wanted()
             length = os.preadv(old, [wanted], offset)
             differs = os.preadv(new, [found], offset) != length or wanted != found
@@ -357,10 +372,9 @@ class _Pool:
         if self.abandoned:
             raise InterruptedError
 
-
-def _is_updatable(status: os.stat_result) -> bool:
-    """Whether comparing the file is quicker than copying it. A copy skips holes."""
-    return stat.S_ISREG(status.st_mode) and LARGE <= status.st_size <= 2 * 512 * status.st_blocks
+    def _is_updatable(self, status: os.stat_result) -> bool:
+        """Whether comparing the file is quicker than copying it. A copy skips holes."""
+        return stat.S_ISREG(status.st_mode) and self._limits.large_bytes <= status.st_size <= 2 * 512 * status.st_blocks
 
 
 def _inode(status: os.stat_result) -> str:

@@ -26,7 +26,7 @@ from swarm.rpc.cancellation import cancelled
 from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.volumes.file_lists import write_list
-from agent.volumes.replication.capture import MAX_FROZEN, MAX_PASSES, SHORT, SYNC_TIMEOUT, Capture, Quiesce, settle
+from agent.volumes.replication.capture import LIMITS, MAX_PASSES, SYNC_TIMEOUT, Capture, Limits, Quiesce, settle
 from agent.volumes.replication.transfer import Steps, Target, send
 
 log = logging.getLogger(__name__)
@@ -52,13 +52,14 @@ async def copy_round(
     *,
     changing: bool = False,
     scratch: Callable[[], AbstractAsyncContextManager[Path]] | None = None,
+    limits: Limits = LIMITS,
 ) -> Round:
     """Copies `source` to all targets, which are keyed by node id. In the context `quiesce()` no container changes the files.
 
     `start` names the volume. `changing`: files change even then, because a command prepared the containers instead.
     `scratch` makes a directory for a capture. Raises SwarmError if the files cannot be quiesced or captured."""
     passes = _Passes(targets)
-    round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing)
+    round_steps = _RoundSteps(start, source, passes, quiesce, clock, changing, limits)
     try:
         if start.HasField("left_at"):
             await round_steps.send_unused()
@@ -86,6 +87,7 @@ class _RoundSteps:
     quiesce: Quiesce
     clock: Clock
     changing: bool
+    limits: Limits
     moment: str = field(default_factory=lambda: secrets.token_hex(8))  # joins a partial pass to the one before
     settled_at: float = 0.0
     took: float = math.inf  # seconds of the last pass ahead
@@ -109,22 +111,24 @@ class _RoundSteps:
             await self.passes.send(start, self.source, changing=True)
             self.took, before = self.clock.monotonic() - began, self.took
             is_exact = self.passes.take_partial and not self.passes.missed_files
-            if (until_exact and is_exact) or self.took <= SHORT or self.took > before / 2:
+            if (until_exact and is_exact) or self.took <= self.limits.short_pass or self.took > before / 2:
                 break
 
     async def send_captured(self, scratch: Callable[[], AbstractAsyncContextManager[Path]]) -> None:
         """Completes the copies if it can. Afterwards, little is left for the targets that still wait."""
         passes = self.passes
         partial, targets = passes.take_partial, passes.waiting()
-        if not targets or passes.missed_files or (not partial and self.took <= SHORT):
+        if not targets or passes.missed_files or (not partial and self.took <= self.limits.short_pass):
             return
         try:
             async with scratch() as directory:
-                async with Capture(self.source, directory, self.clock, passes.listing, whole=not partial) as capture:
+                async with Capture(
+                    self.source, directory, self.clock, passes.listing, self.limits, whole=not partial
+                ) as capture:
                     await capture.prepare()
                     self.at = self.clock.wall()
                     async with self._frozen():
-                        await capture.take(MAX_FROZEN)
+                        await capture.take()
                     await capture.build(directory / "content")
                 await passes.send(self._last(self.moment if partial else ""), directory / "content", partial=partial)
             passes.done = set(passes.waiting())
@@ -138,7 +142,7 @@ class _RoundSteps:
 
     async def send_frozen(self) -> None:
         """rsync reads the files while they are quiesced."""
-        passes, limit = self.passes, SYNC_TIMEOUT if self.changing else MAX_FROZEN
+        passes, limit = self.passes, SYNC_TIMEOUT if self.changing else self.limits.max_frozen
         self.at = self.clock.wall()
         passes.begin(self._last(), self.source, changing=self.changing)
         await passes.ready()
@@ -164,7 +168,7 @@ class _RoundSteps:
         self.froze += self.clock.monotonic() - began
 
     async def _list(self) -> None:
-        self.settled_at = await settle(self.source, self.clock)
+        self.settled_at = await settle(self.source, self.clock, self.limits)
         await write_list(self.source, self.settled_at, self.passes.listing)
 
     def _last(self, moment: str = "") -> CopyTransfer.Start:

@@ -43,6 +43,7 @@ class Target:
     name: str  # for messages
     connect: Callable[[], grpc.aio.Channel]
     pace: Callable[[int], Awaitable[None]] | None = None  # awaited with the size of each chunk, unless containers wait
+    stall_timeout: float = STALL_TIMEOUT
 
 
 @dataclass
@@ -70,11 +71,13 @@ async def send(target: Target, start: CopyTransfer.Start, source: Path, steps: S
                 steps.takes_partial = await _begin(call, start, target.name)
                 steps.ready.set()
                 await steps.go.wait()
-                async with asyncio.timeout(STALL_TIMEOUT) as deadline:
-                    return await _send(_Watched(call, deadline), start, source, target, steps, changing=changing)
+                async with asyncio.timeout(target.stall_timeout) as deadline:
+                    return await _send(
+                        _Watched(call, deadline, target.stall_timeout), start, source, target, steps, changing=changing
+                    )
             except TimeoutError as error:
                 raise DeadlineExceeded(
-                    f"the copy to {target.name} made no progress for {STALL_TIMEOUT:g} s; check the disks of both nodes"
+                    f"the copy to {target.name} made no progress for {target.stall_timeout:g} s; check the disks of both nodes"
                 ) from error
             except ResourceExhausted as error:
                 raise ResourceExhausted(
@@ -90,9 +93,9 @@ async def send(target: Target, start: CopyTransfer.Start, source: Path, steps: S
 class _Watched:
     """A call whose messages extend a deadline."""
 
-    def __init__(self, call: Any, deadline: asyncio.Timeout) -> None:
+    def __init__(self, call: Any, deadline: asyncio.Timeout, timeout: float) -> None:
         self.done_writing = call.done_writing
-        self._call, self._deadline = call, deadline
+        self._call, self._deadline, self._timeout = call, deadline, timeout
 
     async def read(self) -> Any:
         response = await self._call.read()
@@ -105,7 +108,7 @@ class _Watched:
 
     def _extend(self) -> None:
         if not self._deadline.expired():
-            self._deadline.reschedule(asyncio.get_running_loop().time() + STALL_TIMEOUT)
+            self._deadline.reschedule(asyncio.get_running_loop().time() + self._timeout)
 
 
 async def _begin(call: Any, start: CopyTransfer.Start, peer: str) -> bool:

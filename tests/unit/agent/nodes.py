@@ -56,7 +56,7 @@ async def briefly(_: float) -> None:
 
 
 class Node:
-    def __init__(self, tmp_path: Path) -> None:
+    def __init__(self, tmp_path: Path, **parts) -> None:
         self.host = FakeHost(tmp_path)
         self.options = Options(state=tmp_path / "state", run=tmp_path / "run")
         self.options.run.mkdir()
@@ -79,6 +79,7 @@ class Node:
             manager_program=(sys.executable, "-c", LOCKED_MANAGER, str(self.manager_lock)),
             new_session=Session,
             sleep=briefly,
+            **parts,
         )
         self.membership = Membership(self.parts, lambda _: None)
 

@@ -13,7 +13,6 @@ from swarm.clock import SystemClock
 from swarm.errors import ResourceExhausted
 from swarm.rpc.servers import RpcServer
 
-from agent import daemon
 from agent.daemon import Daemon
 from agent.host import mounting
 from agent.node import children
@@ -79,7 +78,7 @@ async def test_orphans_are_reaped_after_a_moment_without_descriptors(
 ) -> None:
     """swarmd had once no descriptor left for a moment: from then on each container that ended left a zombie, until the host
     had no process numbers left."""
-    monkeypatch.setattr(daemon, "SWEEP_INTERVAL", 0.01)
+
     looked = asyncio.Event()
     failures = [OSError(errno.EMFILE, os.strerror(errno.EMFILE))]
 
@@ -90,7 +89,7 @@ async def test_orphans_are_reaped_after_a_moment_without_descriptors(
         raise failures.pop()
 
     monkeypatch.setattr(children, "_children", processes)
-    reaping = asyncio.create_task(daemon_of(tmp_path)._reap(()))
+    reaping = asyncio.create_task(daemon_of(tmp_path)._reap((), interval=0.01))
     await asyncio.wait({reaping, asyncio.create_task(looked.wait())}, timeout=20, return_when=asyncio.FIRST_COMPLETED)
     assert looked.is_set() and not reaping.done()
     reaping.cancel()

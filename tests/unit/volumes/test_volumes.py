@@ -52,7 +52,8 @@ class Swarm:
         self.runtime = FakeRuntime()
         self._servers: list[RpcServer] = []
         self.nodes = {
-            name: VolumeStore(Directories(directory / name, directory / name / "run")) for name in ("m1", "w1")
+            name: VolumeStore(Directories(directory / name, directory / name / "run"), release_timeout=0.1)
+            for name in ("m1", "w1")
         }
 
     def channel(self, node: types.Node) -> grpc.aio.Channel:
@@ -103,7 +104,7 @@ class Swarm:
 def swarm(
     tmp_path: Path, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Swarm]:
-    monkeypatch.setattr(store, "RELEASE_TIMEOUT", 0.1)
+
     made = Swarm(tmp_path, capsysbinary, monkeypatch)
     with ServedApi(tmp_path / "control.sock", made.channel) as api:
         api.run(made.start(api))

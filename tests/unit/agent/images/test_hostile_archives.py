@@ -53,21 +53,19 @@ def deep() -> bytes:
 @pytest.mark.slow
 @pytest.mark.parametrize(("made", "read"), [(long_name, "context"), (long_name, "images"), (long_name, "root")])
 async def test_an_archive_that_stalls_its_reader_is_given_up(
-    made: Callable[[], bytes], read: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    made: Callable[[], bytes], read: str, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(confined, "CPU_SECONDS", 1)
-    monkeypatch.setattr(confined, "CPU_SECONDS_PER_MIB", 0)
-    monkeypatch.setattr(confined, "MEMORY_BYTES", 150 << 20)
+    limits = confined.Limits(cpu_seconds=1, cpu_seconds_per_mib=0, memory_bytes=150 << 20)
     archive, context = tmp_path / "sent.tar", tmp_path / "context"
     context.mkdir()
     archive.write_bytes(made())
     with pytest.raises(InvalidArgument, match="damaged or hostile"):
         if read == "context":
-            await confined.unpack_context(archive, context)
+            await confined.unpack_context(archive, context, limits)
         elif read == "images":
-            await confined.image_names(archive)
+            await confined.image_names(archive, limits)
         else:
-            await confined.check_root(archive)
+            await confined.check_root(archive, limits)
 
 
 @pytest.mark.parametrize(("made", "sentence"), [(large_file, "MiB; exclude unneeded"), (deep, "levels of directories")])

@@ -21,6 +21,7 @@ from agent.host import processes
 from agent.host.layout import Directories
 from agent.node import manager_process
 from agent.node.manager_process import ManagerProcess
+from agent.node.parts import LeaveTimeouts
 from agent.node.record import NodeFile, NodeRecord
 from agent.runtime.interface import ContainerState
 from tests.unit.agent.manager_program import LOCKED_MANAGER, process_of
@@ -29,8 +30,8 @@ from tests.unit.orchestrator.identity.certificates import MANAGER
 
 
 @pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[Node]:
-    node = Node(tmp_path)
+async def node(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Node]:
+    node = Node(tmp_path, leave_timeouts=getattr(request, "param", LeaveTimeouts()))
     yield node
     await node.close()
 
@@ -246,12 +247,11 @@ async def test_a_record_that_is_just_written_does_not_come_back_after_the_member
     assert not (node.options.state / "node.json").exists()
 
 
-async def test_a_node_that_leaves_by_force_does_not_come_back_for_a_moment(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("node", [LeaveTimeouts(all_stopped=0.05)], indirect=True)
+async def test_a_node_that_leaves_by_force_does_not_come_back_for_a_moment(node: Node) -> None:
     """A task did not end: while the manager of that host was being stopped, up to ten seconds, the node said that it stays
     after all, and was given new tasks, which ended with it unnoticed."""
-    monkeypatch.setattr("agent.node.leaving.LEAVE_TIMEOUT", 0.05)
+
     node.host.runtime.obeys = False
     _, session = await node.running("t1")
     with pytest.raises(DeadlineExceeded, match="have not stopped"):

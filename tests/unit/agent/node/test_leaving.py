@@ -14,8 +14,9 @@ import pytest
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.node.leaving import CALL_TIMEOUT, DEMOTION_TIMEOUT, DRAIN_TIMEOUT, LEAVE_TIMEOUT, REPORT_TIMEOUT
+from agent.node.leaving import CALL_TIMEOUT, DEMOTION_TIMEOUT, DRAIN_TIMEOUT, REPORT_TIMEOUT
 from agent.node.manager_process import READY_TIMEOUT, STOP_TIMEOUT
+from agent.node.parts import LeaveTimeouts
 from agent.session import mirror_file
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self
@@ -26,8 +27,8 @@ from tests.unit.agent.nodes import Node
 
 
 @pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[Node]:
-    node = Node(tmp_path)
+async def node(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Node]:
+    node = Node(tmp_path, leave_timeouts=getattr(request, "param", LeaveTimeouts()))
     yield node
     await node.close()
 
@@ -106,10 +107,9 @@ async def test_a_leaving_node_takes_no_tasks_once_all_were_told_to_end(node: Nod
     assert "create t2" not in node.host.runtime.log and session.said == [True]
 
 
-async def test_tasks_drain_also_while_the_session_goes_to_another_manager(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("agent.node.leaving.STOP_REQUEST_TIMEOUT", DRAIN_TIMEOUT)  # a busy host gets its orders late
+@pytest.mark.parametrize("node", [LeaveTimeouts(stop_request=DRAIN_TIMEOUT)], indirect=True)  # for a busy host
+async def test_tasks_drain_also_while_the_session_goes_to_another_manager(node: Node) -> None:
+
     member, session = await node.running("t1")
     session.started = 1
     leaving = asyncio.create_task(node.membership.leave(False))
@@ -199,5 +199,5 @@ async def test_a_node_that_stays_after_all_takes_tasks_again(node: Node) -> None
 def test_whoever_asks_a_node_to_leave_waits_until_it_has_or_says_why_not() -> None:
     """`swarmctl swarm leave --force` must not give up a moment before swarmd leaves without waiting any more."""
     demotion = 3 * CALL_TIMEOUT + DEMOTION_TIMEOUT
-    tasks = DRAIN_TIMEOUT + LEAVE_TIMEOUT + REPORT_TIMEOUT
+    tasks = DRAIN_TIMEOUT + LeaveTimeouts().all_stopped + REPORT_TIMEOUT
     assert demotion + tasks + READY_TIMEOUT + STOP_TIMEOUT < commands.LEAVE_TIMEOUT

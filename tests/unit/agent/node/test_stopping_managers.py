@@ -38,11 +38,11 @@ def born(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def manager(tmp_path: Path) -> ManagerProcess:
+def manager(tmp_path: Path, request: pytest.FixtureRequest) -> ManagerProcess:
     options = Options(state=tmp_path / "state", run=tmp_path / "run")
     options.run.mkdir()
     program = (sys.executable, "-c", SLOW_MANAGER, str(options.run / manager_process.PID_FILE))
-    return ManagerProcess(options, lambda: [], random.Random(1), program=program)
+    return ManagerProcess(options, lambda: [], random.Random(1), program=program, **getattr(request, "param", {}))
 
 
 async def test_a_manager_that_is_stopped_while_it_starts_does_not_stay(manager: ManagerProcess, born: Path) -> None:
@@ -64,11 +64,12 @@ async def test_a_manager_that_is_stopped_while_it_starts_does_not_stay(manager: 
             process.close()
 
 
+@pytest.mark.parametrize("manager", [{"ready_timeout": 0.05}], indirect=True)
 async def test_a_manager_whose_files_are_worked_on_is_not_started_after_a_stop(
-    manager: ManagerProcess, born: Path, monkeypatch: pytest.MonkeyPatch
+    manager: ManagerProcess, born: Path
 ) -> None:
     """A swarm was being restored on a manager, and the node was told to leave: its manager was started once more after that."""
-    monkeypatch.setattr(manager_process, "READY_TIMEOUT", 0.05)
+
     async with asyncio.timeout(30):
         async with manager.stopped():
             running = asyncio.create_task(manager.run())

@@ -18,7 +18,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host import processes
 from agent.runtime import cgroups
-from agent.volumes import guard, leases
+from agent.volumes import guard
 from agent.volumes.leases import Leases
 
 
@@ -36,6 +36,7 @@ class Node:
             users=lambda: self.users,
             parent_of=lambda _: "/parent",
             now=lambda: self.now,
+            admit_timeout=0.01,
         )
 
     async def answer(self, request: int, *volumes: str) -> None:
@@ -45,7 +46,6 @@ class Node:
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     monkeypatch.setattr(guard, "is_running", lambda _: True)
-    monkeypatch.setattr(leases, "WAIT", 0.01)
     return Node(tmp_path)
 
 
@@ -103,7 +103,6 @@ async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, mo
 
     monkeypatch.setattr(cgroups, "kill", kill)
     monkeypatch.setattr(cgroups, "freeze", freeze)
-    monkeypatch.setattr(guard, "PERIOD", 0.01)
     now = guard.now()
     guard.write(tmp_path, {"c1": guard.Entry("/p", now + 0.2), "c2": guard.Entry("/p", now + 60)})
     await guard.guard(tmp_path)

@@ -39,11 +39,10 @@ async def test_passwords_of_volumes_stand_in_no_command_line(program: Any, tmp_p
     )
 
 
-async def test_errors_of_mounts_name_no_password(program: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_errors_of_mounts_name_no_password(program: Any, tmp_path: Path) -> None:
     program("exec sleep 60")
-    monkeypatch.setattr(mounting, "MOUNT_TIMEOUT", 0.2)
     with pytest.raises(FailedPrecondition, match="this took longer than") as caught:
-        await mounting.mount(SHARE, tmp_path / "data")
+        await mounting.mount(SHARE, tmp_path / "data", timeout=0.2)
     assert "se#" not in str(caught.value)
 
 

@@ -214,12 +214,12 @@ async def test_a_volume_that_cannot_be_mounted_is_told_in_a_sentence(host: FakeH
 
 
 async def test_a_volume_that_a_task_uses_is_not_removed_not_even_after_a_restart(
-    host: FakeHost, tasks: TaskSupervisor, monkeypatch: pytest.MonkeyPatch
+    host: FakeHost, tasks: TaskSupervisor
 ) -> None:
-    monkeypatch.setattr(store, "RELEASE_TIMEOUT", 0.1)
+
     tasks.apply(mirror_of(with_volume(), make_task("t1")))
     await host.sink.until("t1", RUNNING)
-    restarted = VolumeStore(Directories(host.state, host.state / "run"))
+    restarted = VolumeStore(Directories(host.state, host.state / "run"), release_timeout=0.1)
     with pytest.raises(InUse, match="t1"):
         await restarted.remove("data")
     tasks.apply(mirror_of(with_volume(), index=2))

@@ -327,17 +327,14 @@ def test_archives_are_joined_and_shared_files_stay_single(tmp_path: Path) -> Non
     assert archives.names(opened(tmp_path / "oci")) is None
 
 
-def test_archives_of_strangers_do_not_fill_the_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_archives_of_strangers_do_not_fill_the_memory(tmp_path: Path) -> None:
     manifest = json.dumps([{"RepoTags": ["a:1"]}]).encode()
     write_archive(tmp_path / "a", {"1": b"", "2": b"", "manifest.json": manifest})
     assert archives.names(opened(tmp_path / "a")) == [["a:1"]]
-    monkeypatch.setattr(archives, "MAX_MEMBERS", 2)
     with pytest.raises(InvalidArgument, match="more than 2 files"):
-        archives.names(opened(tmp_path / "a"))
-    monkeypatch.setattr(archives, "MAX_MEMBERS", 3)
-    monkeypatch.setattr(archives, "MAX_LIST_BYTES", len(manifest) - 1)
+        archives.names(opened(tmp_path / "a"), max_members=2)
     with pytest.raises(InvalidArgument, match=r"manifest.json is larger"):
-        archives.names(opened(tmp_path / "a"))
+        archives.names(opened(tmp_path / "a"), max_members=3, max_list_bytes=len(manifest) - 1)
 
 
 @pytest.mark.parametrize(

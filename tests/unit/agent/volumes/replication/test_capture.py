@@ -30,9 +30,7 @@ TICK = 0.02  # seconds; longer than a tick of the kernel
 
 
 @pytest.fixture
-async def disk(
-    request: pytest.FixtureRequest, tmp_path: Path, copying: Copying, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[Path]:
+async def disk(request: pytest.FixtureRequest, tmp_path: Path, copying: Copying) -> AsyncIterator[Path]:
     """Puts the volume on its own file system."""
     kind, image, place = getattr(request, "param", "ext4"), tmp_path / "image", tmp_path / "disk"
     await run(["truncate", "--size", "300M" if kind == "xfs" else "16M", image])
@@ -41,7 +39,7 @@ async def disk(
     image.unlink()
     if mounted.exit_code:
         pytest.skip(mounted.complaint)
-    monkeypatch.setattr(capture, "CLOCK_TICK", TICK)
+    copying.limit(clock_tick=TICK)
     copying.source = place / "source"
     copying.source.mkdir()
     yield place
@@ -110,7 +108,9 @@ class Writer:
 
 async def copy(copying: Copying, still: capture.Quiesce) -> None:
     start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": copying.target()}
-    made = await rounds.copy_round(start, copying.source, targets, still, SystemClock(), scratch=copying.scratch)
+    made = await rounds.copy_round(
+        start, copying.source, targets, still, SystemClock(), scratch=copying.scratch, limits=copying.limits
+    )
     assert not made.problems, [*map(str, made.problems.values())]
 
 
@@ -130,20 +130,17 @@ async def test_a_copy_shows_the_moment_of_the_freeze(copying: Copying, disk: Pat
 
 
 @pytest.fixture
-def large(disk: Path, monkeypatch: pytest.MonkeyPatch) -> int:
+def large(disk: Path, copying: Copying) -> int:
     """Files of this size are captured ahead although they keep changing."""
-    monkeypatch.setattr(capture, "LARGE", 10_000)
-    monkeypatch.setattr(capture, "_COMPARED_BYTES", 4096)
-    monkeypatch.setattr(capture, "CLOCK_TICK", 3600)  # so all files count as changing
+    copying.limit(large_bytes=10_000, compared_bytes=4096, clock_tick=3600)  # so all files count as changing
     return 10_000
 
 
 @pytest.mark.parametrize("seed", [3, 4, 5])
 async def test_busy_files_that_are_sent_after_the_thaw_show_the_same_moment(
-    copying: Copying, large: int, seed: int, monkeypatch: pytest.MonkeyPatch
+    copying: Copying, large: int, seed: int
 ) -> None:
-    monkeypatch.setattr(capture, "CLOCK_TICK", 0.3)
-    monkeypatch.setattr(capture, "SHORT", 0)
+    copying.limit(clock_tick=0.3, short_pass=0)
     writer = Writer(copying.source, seed)
     writing = asyncio.create_task(writer.run())
     try:
@@ -211,7 +208,7 @@ async def test_a_capture_keeps_attributes_holes_and_special_files(copying: Copyi
         os.setxattr(path, "user.note", b"kept")
     os.mkfifo(copying.source / "pipe")
     (copying.source / "link").symlink_to("nowhere")
-    await capture.capture(copying.source, captured, nullcontext, SystemClock())
+    await capture.capture(copying.source, captured, nullcontext, SystemClock(), copying.limits)
     assert described(captured) == described(copying.source)
     for name in ("dir", "dir/file"):
         assert os.getxattr(captured / name, "user.note") == b"kept"
@@ -232,15 +229,12 @@ async def test_without_room_the_rest_is_sent_while_frozen(copying: Copying, disk
     assert not list((disk / "scratch").iterdir())
 
 
-async def test_a_capture_that_takes_too_long_leaves_nothing(
-    copying: Copying, disk: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(capture, "MAX_FROZEN", 0)
+async def test_a_capture_that_takes_too_long_leaves_nothing(copying: Copying, disk: Path) -> None:
+    copying.limit(max_frozen=0)
     copying.write("table", "rows")
     with pytest.raises(DeadlineExceeded, match="changes too fast"):
         async with copying.scratch() as directory:
-            await capture.capture(copying.source, directory / "content", nullcontext, SystemClock())
-    monkeypatch.setattr(rounds, "MAX_FROZEN", 0)
+            await capture.capture(copying.source, directory / "content", nullcontext, SystemClock(), copying.limits)
     with pytest.raises(DeadlineExceeded):
         await copy(copying, nullcontext)
     assert not copying.copies.held()
@@ -254,7 +248,7 @@ async def test_listing_the_files_counts_towards_the_longest_freeze(
         monkeypatch.setattr(rounds, "write_list", lambda *_: asyncio.Event().wait())
         return nullcontext()
 
-    monkeypatch.setattr(rounds, "MAX_FROZEN", 0.1)
+    copying.limit(max_frozen=0.1)
     copying.scratch = None
     with pytest.raises(DeadlineExceeded, match=r"within 0\.1 s"):
         await copy(copying, still)
@@ -266,7 +260,9 @@ async def test_a_backup_shows_the_moment_of_the_freeze(copying: Copying, disk: P
     try:
         for _ in range(3):
             async with copying.scratch() as directory:
-                await capture.capture(copying.source, directory / "content", writer.still, SystemClock())
+                await capture.capture(
+                    copying.source, directory / "content", writer.still, SystemClock(), copying.limits
+                )
                 assert described(directory / "content") == writer.frozen
     finally:
         await cancelled(writing)
@@ -284,7 +280,7 @@ async def test_an_older_agent_gets_a_whole_capture(
 
     monkeypatch.setattr(transfer, "receive", receive_as_released)
     monkeypatch.setattr(file_lists, "match_list", None)
-    monkeypatch.setattr(rounds, "SHORT", 0)
+    copying.limit(short_pass=0)
     writer = Writer(copying.source, 7)
     await copy(copying, writer.still)
     assert described(copying.copied) == writer.frozen
@@ -340,14 +336,13 @@ async def test_a_partial_pass_never_completes_a_wrong_copy(copying: Copying, dis
     assert ((copying.copied / "file").read_text(), (copying.copied / "file").stat().st_mtime) == ("right", LONG_AGO)
 
 
-async def test_several_processes_share_the_comparison(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_lists, "SHARE_BYTES", 1000)
+async def test_several_processes_share_the_comparison(copying: Copying) -> None:
     names = [os.fsdecode(b"%d/\xff %d\n" % (number % 2, number)) for number in range(3000)]
     for name in names:
         copying.write(name, "")
     with tempfile.TemporaryFile() as listing:
         await file_lists.write_list(copying.source, float("inf"), listing)
-        async with file_lists.comparing(copying.source, listing) as changed:
+        async with file_lists.comparing(copying.source, listing, share_bytes=1000) as changed:
             assert await changed() == []
             await asyncio.sleep(TICK)
             for name in names[::7]:

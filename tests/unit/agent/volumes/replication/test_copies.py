@@ -9,6 +9,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,7 @@ from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.volumes.copies import CopyStore
 from agent.volumes.file_lists import write_list
 from agent.volumes.replication import transfer
+from agent.volumes.replication.capture import Limits
 from agent.volumes.replication.freezing import Freezer
 from agent.volumes.replication.rounds import copy_round
 from agent.volumes.replication.service import NodeCopiesService
@@ -49,6 +51,11 @@ class Copying:
             copies=[types.VolumeCopy(node_id="n2")],
         )
         self.port = 0
+        self.limits = Limits()
+        self.stall_timeout = transfer.STALL_TIMEOUT
+
+    def limit(self, **values) -> None:
+        self.limits = replace(self.limits, **values)
 
     @property
     def copied(self) -> Path:
@@ -75,7 +82,9 @@ class Copying:
 
     def target(self, sender: str = "n1") -> Target:
         material = AUTHORITY.node(sender, WORKER)
-        return Target("node n2", lambda: open_channel(f"127.0.0.1:{self.port}", material, "n2"))
+        return Target(
+            "node n2", lambda: open_channel(f"127.0.0.1:{self.port}", material, "n2"), None, self.stall_timeout
+        )
 
 
 @pytest.fixture
@@ -154,7 +163,7 @@ async def test_a_link_that_became_a_directory_is_not_followed(copying: Copying, 
 
 
 async def test_a_copy_to_a_hanging_disk_fails(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transfer, "STALL_TIMEOUT", 0.2)
+    copying.stall_timeout = 0.2
     monkeypatch.setattr(copying.copies, "compare", lambda *_: asyncio.Event().wait())
     with pytest.raises(DeadlineExceeded, match="node n2 made no progress"):
         await copying.send()

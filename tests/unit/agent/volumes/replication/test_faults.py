@@ -17,7 +17,6 @@ from swarm.host.process import run
 from swarm.v1.copies_pb2 import CopyTransfer
 
 from agent.host import processes
-from agent.volumes.replication import capture
 from agent.volumes.replication.rounds import Round, copy_round
 from tests.unit.agent.volumes.replication.test_copies import LONG_AGO, NOW, Copying, copying
 
@@ -30,14 +29,21 @@ async def one_round(copying: Copying, *, changing: bool = False, pace=None) -> R
     start, targets = CopyTransfer.Start(volume="data", generation=1), {"n2": replace(copying.target(), pace=pace)}
     async with asyncio.timeout(60):
         return await copy_round(
-            start, copying.source, targets, nullcontext, SystemClock(), changing=changing, scratch=copying.scratch
+            start,
+            copying.source,
+            targets,
+            nullcontext,
+            SystemClock(),
+            changing=changing,
+            scratch=copying.scratch,
+            limits=copying.limits,
         )
 
 
 @pytest.fixture
-async def disk(copying: Copying, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Path]:
+async def disk(copying: Copying) -> AsyncIterator[Path]:
     """A small disk for the copies."""
-    monkeypatch.setattr(capture, "CLOCK_TICK", 0)  # or rounds would send new files twice
+    copying.limit(clock_tick=0)  # or rounds would send new files twice
     place = copying.source.with_name(".copies")
     await run(["mount", "--mkdir", "-t", "tmpfs", "-o", "size=64m,nr_inodes=2000", "small", place])
     yield place
@@ -140,7 +146,13 @@ async def test_every_pass_has_the_whole_description(copying: Copying, monkeypatc
     for left_at, passes in ((None, 2), (timestamp(NOW), 1)):
         start = CopyTransfer.Start(volume="data", generation=1, volume_id="v1", left_at=left_at)
         await copy_round(
-            start, copying.source, {"n2": copying.target()}, nullcontext, SystemClock(), scratch=copying.scratch
+            start,
+            copying.source,
+            {"n2": copying.target()},
+            nullcontext,
+            SystemClock(),
+            scratch=copying.scratch,
+            limits=copying.limits,
         )
         assert seen == ["v1"] * passes
         assert copying.copies.complete("data").left_at == start.left_at
