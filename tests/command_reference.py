@@ -61,7 +61,7 @@ LIMITS = {
         ("one argument or variable", f"{values.MAX_TEXT:,} characters"),
         ("host name of a container", f"{names.MAX_HOST_NAME} characters"),
         ("revisions that are kept", reaper.KEPT_REVISIONS),
-        ("runs of a scheduled job at the same time", runs.MAX_SIDE_BY_SIDE),
+        ("runs of a scheduled job at the same time", runs.MAX_CONCURRENT_RUNS),
     ),
     "Containers that people run by hand": (
         ("exposed ports; each port of a range counts", ports.MAX_CONTAINER_PORTS),

@@ -99,7 +99,7 @@ class NodeVolumesService(NodeVolumesServicer):
         volumes, latest = self._volumes, volume_versions.of_latest(await restic.backups())
         volumes.local(name)
         label = await next_label(volumes, name, self._freezer)
-        if latest is not None and volume_versions.is_rival(label, latest):
+        if latest is not None and volume_versions.conflicts_with(label, latest):
             volumes.history.fork(name)
             raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
         async with snapshot(volumes, name, self._freezer, self._clock) as path:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from swarm.monitoring.histogram import Histogram
+from swarm.monitoring.exposition import Histogram
 from swarm.v1 import types_pb2 as types
 
 from agent.containers.backends import Backends

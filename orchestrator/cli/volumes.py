@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.names import is_kept_aside
+from swarm.names import is_superseded_volume
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
@@ -45,9 +45,9 @@ def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, e
     dangling = [*wanted, control.Filter(key="dangling", value="true")]
     names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
     names = [name for name in names if every or name.startswith(ANONYMOUS)]
-    for name in filter(is_kept_aside, names):
+    for name in filter(is_superseded_volume, names):
         output.note(f"{name} has contents that were kept aside, and stays; `swarmctl volume rm {name}` removes it.")
-    return [name for name in names if not is_kept_aside(name)]
+    return [name for name in names if not is_superseded_volume(name)]
 
 
 class Copy(NamedTuple):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm.clock import seconds_of
-from swarm.leases import TAKEN_AFTER
+from swarm.leases import TAKEOVER_DELAY
 from swarm.specs.schedules import show_time
 from swarm.specs.volumes import has_primary
 from swarm.v1 import types_pb2 as types
@@ -81,7 +81,7 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
     if copy is not None and fails_over:
         where += f"; the copy on {_name(copy)} will take over"
         if since:
-            where += f" at {show_time(since + max(TAKEN_AFTER, seconds_of(volume.spec.copies.failover)), '')}"
+            where += f" at {show_time(since + max(TAKEOVER_DELAY, seconds_of(volume.spec.copies.failover)), '')}"
     severity = WARNING if fails_over else CRITICAL
     return finding("volume", volume.spec.name, "home-lost", where, advice, severity=severity, since=since)
 

@@ -1,0 +1,4 @@
+"""The manager process: it wires the other packages together, and handles bootstrap, leadership, roles, autolock and recovery.
+
+This is the top layer. It may import every server package of `orchestrator`, and none of them imports it.
+"""

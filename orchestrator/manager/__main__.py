@@ -51,9 +51,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _init(options: InitOptions) -> None:
-    from orchestrator.manager.bootstrap import initialise
+    from orchestrator.manager.bootstrap import initialize
 
-    made = initialise(options, clock=SystemClock(), ids=id_source())
+    made = initialize(options, clock=SystemClock(), ids=id_source())
     sys.stdout.write(json.dumps(made) + "\n")
 
 
@@ -80,16 +80,16 @@ def _run(options: RunOptions) -> None:
 async def _manager(options: RunOptions) -> None:
     from swarm.host import stalls
 
-    from orchestrator.manager.autolock import opened
+    from orchestrator.manager.autolock import wait_until_unlocked
     from orchestrator.manager.process import Manager
 
     with stalls.reported(asyncio.get_running_loop()):
-        keys, ready_fd = await opened(options.paths, options.ready_fd)
+        keys, ready_fd = await wait_until_unlocked(options.paths, options.ready_fd)
         await Manager(replace(options, ready_fd=ready_fd), keys).run()
 
 
 def exit_code(error: SwarmError) -> int:
-    """The exit code of the process if it ends with `error`."""
+    """The exit code of the process if it fails with `error`."""
     from orchestrator.raft.replay import JournalDamaged
     from orchestrator.raft.snapshots import SnapshotDamaged
     from orchestrator.store.features import NewerVersion

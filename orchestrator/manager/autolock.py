@@ -1,8 +1,8 @@
 """Autolock: a restarted manager waits for the swarm's unlock key.
 
 `AutoLock` runs in each manager. It stores the manager's keys on disk as the replicated cluster object demands:
-encrypted with the current unlock key, or in plain form. A starting manager calls `opened`. If its keys are locked, it
-only listens on the local socket, and refuses every call except `Unlock`.
+encrypted with the current unlock key, or in plain form. A starting manager calls `wait_until_unlocked`. If its keys are locked,
+it only listens on the local socket, and refuses every call except `Unlock`.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ from orchestrator.store import Store, kinds
 log = logging.getLogger(__name__)
 
 LOCKED = "Swarm is encrypted and needs to be unlocked before it can be used. Please use `swarmctl swarm unlock` to unlock it."
-RETRY = 5.0  # seconds to wait after a failure
-LOOK_AGAIN = 3600.0
+RETRY_DELAY = 5.0  # seconds to wait after a failure
+CHECK_INTERVAL = 3600.0  # seconds
 
 
 class AutoLock:
@@ -58,15 +58,15 @@ class AutoLock:
         """Runs until cancelled."""
         with self._store.changes(kinds.CLUSTER) as watch:
             while True:
-                patience = LOOK_AGAIN
+                timeout = CHECK_INTERVAL
                 try:
-                    await self._settle()
+                    await self._reconcile()
                 except (SwarmError, OSError) as error:
                     raise_if_cancelled()
                     log.warning(
-                        "this manager's keys are not stored as the swarm wants, which is tried again: %s", error
+                        "cannot store this manager's keys as the autolock setting requires; will retry: %s", error
                     )
-                    patience = RETRY
+                    timeout = RETRY_DELAY
                 # The agent renews only the certificate in its own files, so a locked manager renews its certificate
                 # itself.
                 renewing = asyncio.create_task(self._renewal.run()) if self._keys.locked_at else None
@@ -74,7 +74,7 @@ class AutoLock:
                 if cluster is not None and cluster.ca.certificate_pem != self._keys().ca:  # the CA was rotated
                     self._renewal.request()
                 try:
-                    async with asyncio.timeout(patience):
+                    async with asyncio.timeout(timeout):
                         await watch.next()
                 except TimeoutError:
                     pass
@@ -82,7 +82,7 @@ class AutoLock:
                     if renewing is not None:
                         await cancelled(renewing)
 
-    async def _settle(self) -> None:
+    async def _reconcile(self) -> None:
         while True:
             cluster = self._store.snapshot().cluster
             if cluster is None:
@@ -104,14 +104,14 @@ class AutoLock:
         failure: SwarmError = FailedPrecondition("no manager's address is known")
         for address in self._managers():
             try:
-                answer = await renew_at(address, tls, made.csr_pem, for_agent=True)
+                response = await renew_at(address, tls, made.csr_pem, for_agent=True)
             except SwarmError as error:
                 raise_if_cancelled()
                 failure = error
                 continue
-            if answer.role != types_pb2.NODE_ROLE_WORKER:
+            if response.role != types_pb2.NODE_ROLE_WORKER:
                 raise FailedPrecondition("the leader runs a version without autolock; upgrade it first")
-            return TlsMaterial(made.key_pem, answer.certificate_pem, answer.ca_pem)
+            return TlsMaterial(made.key_pem, response.certificate_pem, response.ca_pem)
         raise failure
 
     @staticmethod
@@ -122,7 +122,7 @@ class AutoLock:
 # ------------------------------------------------------------------------------------------------------------- a locked start
 
 
-async def opened(paths: ManagerPaths, ready_fd: int | None) -> tuple[ManagerKeys, int | None]:
+async def wait_until_unlocked(paths: ManagerPaths, ready_fd: int | None) -> tuple[ManagerKeys, int | None]:
     """Waits until the keys of a starting manager are unlocked. Returns the keys and the remaining `ready_fd`.
 
     A manager that waits for the unlock key already reports that it is ready. `ready_fd` is then closed, and None is
@@ -145,11 +145,11 @@ async def opened(paths: ManagerPaths, ready_fd: int | None) -> tuple[ManagerKeys
 
 
 def announce_ready(descriptor: int) -> None:
-    """Reports through `descriptor` that this manager answers, and closes it."""
+    """Reports through `descriptor` that this manager is ready, and closes it."""
     try:
         os.write(descriptor, b"ready\n")
     except BrokenPipeError:
-        log.info("who started this manager has gone meanwhile")
+        log.info("the process that started this manager has exited")
     finally:
         os.close(descriptor)
 
@@ -167,7 +167,7 @@ class _Lock(ManagerLockServicer):
 
 
 class NotLocked(ManagerLockServicer):
-    """Answers `Unlock` on a manager that is not locked."""
+    """Handles `Unlock` on a manager that is not locked."""
 
     async def Unlock(self, request: control_pb2.UnlockRequest, context: Any) -> control_pb2.UnlockResponse:
         raise FailedPrecondition("this manager is not locked")

@@ -1,6 +1,6 @@
 """Creates a new cluster: its CA, its first node and its first transaction.
 
-`initialise` runs once, in its own process, before any manager runs. It creates the cluster's CA and this node's key and
+`initialize` runs once, in its own process, before any manager runs. It creates the cluster's CA and this node's key and
 certificate. It also writes the first transaction, which contains the CA's key, to a file that only root can read. The
 manager commits this transaction when it leads and the store is empty, and then deletes the file. After that, only the
 replicated state contains the CA's key.
@@ -38,7 +38,7 @@ class ClusterLost(FailedPrecondition):
     """This manager leads, but it has neither a state nor a first transaction."""
 
 
-def initialise(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str, str]:
+def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str, str]:
     """Creates the files of a new cluster. Returns the ids of the cluster and of this node.
 
     Raises AlreadyExists if this host already belongs to a cluster.
@@ -110,14 +110,14 @@ async def commit_bootstrap(paths: ManagerPaths, store: Store, transactions: Tran
         if changes is None:
             raise ClusterLost(
                 f"this manager leads an empty cluster and {paths.bootstrap} is missing: the state directory was damaged; "
-                "restore it from a backup, or let the host leave the swarm and join anew"
+                "restore it from a backup, or let the host leave the swarm and join again"
             )
         await transactions.commit(changes, request_id=BOOTSTRAP_REQUEST)
-        log.info("the cluster begins")
+        log.info("the cluster is initialized")
     if changes is not None:
         paths.bootstrap.unlink(missing_ok=True)
 
 
-def is_founder(paths: ManagerPaths) -> bool:
+def is_bootstrapping(paths: ManagerPaths) -> bool:
     """Whether this manager is the first one of a cluster whose first transaction is not committed yet."""
     return paths.bootstrap.exists()

@@ -25,12 +25,12 @@ class AgentImages:
         if self._channel is None:
             self._channel = open_local(self._socket)
         try:
-            answer: node_pb2.ResolveImageResponse = await ImagesStub(self._channel).Resolve(
+            response: node_pb2.ResolveImageResponse = await ImagesStub(self._channel).Resolve(
                 node_pb2.ImageRequest(reference=reference, registry_auth=auth), timeout=RESOLVE_TIMEOUT
             )
         except grpc.aio.AioRpcError as error:
             raise from_rpc(error, "the agent of this manager's host") from error
-        return answer
+        return response
 
     async def close(self) -> None:
         if self._channel is not None:

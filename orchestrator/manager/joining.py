@@ -1,8 +1,8 @@
 """Keeps this manager a member of the log.
 
-It asks to be added until the log names it as it is: with its address and its log. It also asks if it has heard no leader for a
+It asks to be added until the log lists it with its current address and log id. It also asks if it has had no leader for a
 while. It may have been removed without noticing: its node was demoted, and promoted again before the agent stopped it.
-If it still is a member, the request changes nothing.
+If it is still a member, the request changes nothing.
 """
 
 from __future__ import annotations
@@ -33,8 +33,15 @@ class Joining:
     """`others` are addresses of managers to ask besides the members that the log names."""
 
     def __init__(
-        self, consensus: RaftNode, others: Sequence[str], tls: Callable[[], TlsMaterial], rng: random.Random
+        self,
+        consensus: RaftNode,
+        others: Sequence[str],
+        tls: Callable[[], TlsMaterial],
+        rng: random.Random,
+        *,
+        leaderless_timeout: float = LEADERLESS_TIMEOUT,
     ) -> None:
+        self._leaderless_timeout = leaderless_timeout
         self._consensus = consensus
         self._others = others
         self._tls = tls
@@ -56,14 +63,14 @@ class Joining:
                 delays = _JOIN_BACKOFF.delays(self._rng)
                 leaderless = not self._consensus.leadership().leader_id
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(LEADERLESS_TIMEOUT if leaderless else None):
+                    async with asyncio.timeout(self._leaderless_timeout if leaderless else None):
                         await changed.wait()
                     continue
             try:
                 await self._ask()
             except SwarmError as error:
                 raise_if_cancelled()
-                log.warning("this manager asks again to be a member of the log: %s", error)
+                log.warning("cannot join the Raft cluster; will retry: %s", error)
             await asyncio.sleep(next(delays))
 
     async def _ask(self) -> None:

@@ -13,16 +13,17 @@ from __future__ import annotations
 
 import base64
 import json
+import logging
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.identity.peers import Role, TlsMaterial, write_atomically
+from swarm.identity.peers import Role, TlsFiles, TlsMaterial, write_atomically
 
-from orchestrator.manager.certificates import CertificateSource
-from orchestrator.manager.data_key import data_key
 from orchestrator.manager.options import ManagerPaths
 from orchestrator.raft.sealing import Sealed, Sealer
+
+log = logging.getLogger(__name__)
 
 _CONTEXT = b"manager.locked"
 
@@ -55,6 +56,53 @@ class _Locked:
         tls = TlsMaterial(*(pem.encode() for pem in fields["tls"]))
         position = fields.get("epoch", 0), fields["version"]
         return cls(unlock_key, position, base64.b64decode(fields["data_key"]), tls)
+
+
+def data_key(paths: ManagerPaths) -> Path | None:
+    """The path of the key, or None if there is a log without a key. A new log creates the key at this path.
+
+    The key is never replaced. It is stored beside the node's key, so that a copy of the log alone reveals nothing. A new key
+    could not decrypt an existing log, and would hide that the right key is missing. Without a key, opening an encrypted log
+    fails with an error, and an unencrypted log stays unencrypted."""
+    key = paths.data_key
+    return key if key.exists() or not has_log(paths) else None
+
+
+def has_log(paths: ManagerPaths) -> bool:
+    """Whether this host has a manager's log."""
+    return paths.raft.is_dir() and any(path.suffix in (".journal", ".snapshot") for path in paths.raft.iterdir())
+
+
+class CertificateSource:
+    """Call it to get the newest key, certificate and CA certificate from the agent's files.
+
+    The agent replaces the files in one step (`TlsFiles`). Each new connection checks whether they changed, which takes
+    microseconds. So a renewal needs no restart."""
+
+    def __init__(self, files: TlsFiles) -> None:
+        """Raises FailedPrecondition if there is no certificate."""
+        self._files = files
+        self._identity = self._stat()  # before reading, so that a replacement during the read is noticed later
+        self._material = files.read()
+
+    def __call__(self) -> TlsMaterial:
+        """The newest certificate, or the last good one if the files cannot be read now."""
+        try:
+            identity = self._stat()
+            if identity != self._identity:
+                self._material, self._identity = self._files.read(), identity
+                log.info("the certificate was replaced by its agent")
+        except FailedPrecondition as error:
+            log.warning("the renewed certificate cannot be read, the last one stays in use: %s", error)
+        return self._material
+
+    def _stat(self) -> tuple[int, int]:
+        path = self._files.certificate
+        try:
+            status = path.stat()
+        except OSError as error:
+            raise FailedPrecondition(f"the certificate cannot be read: {path}: {error.strerror}") from error
+        return status.st_ino, status.st_mtime_ns
 
 
 class ManagerKeys:

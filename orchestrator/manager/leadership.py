@@ -22,11 +22,11 @@ from orchestrator.manager.bootstrap import ClusterLost
 log = logging.getLogger(__name__)
 
 _BACKOFF = Backoff(first=0.2, maximum=10.0)
-LONG_ENOUGH = 60.0  # seconds of work after which the retry delay starts from the beginning
+BACKOFF_RESET = 60.0  # seconds of work after which the backoff is reset
 
 
 class LeaderWork:
-    """Runs `prepare` to its end, then one run of each of `tasks`."""
+    """Runs `prepare` to completion, then one run of each of `tasks`."""
 
     def __init__(
         self,
@@ -62,8 +62,8 @@ class LeaderWork:
                 results = await cancelled(work, ended)
             if not failed:
                 continue
-            self._note(results[0])
-            if self._monotonic() - began > LONG_ENOUGH:
+            self._log_failure(results[0])
+            if self._monotonic() - began > BACKOFF_RESET:
                 delays = _BACKOFF.delays(self._rng)
             await asyncio.sleep(next(delays))
 
@@ -86,13 +86,13 @@ class LeaderWork:
             await self._changed.wait()
 
     @staticmethod
-    def _note(result: object) -> None:
+    def _log_failure(result: object) -> None:
         if isinstance(result, ClusterLost):
             raise result
         if isinstance(result, SwarmError):
-            log.warning("the leader's work begins anew: %s", result)
+            log.warning("the leader's work restarts: %s", result)
         elif isinstance(result, BaseException) and not isinstance(result, asyncio.CancelledError):
-            log.error("the leader's work failed and begins anew", exc_info=result)
+            log.error("the leader's work failed and restarts", exc_info=result)
 
 
 async def _as_coroutine(task: Awaitable[None]) -> None:

@@ -5,7 +5,7 @@
   On a manager of the same cluster, the old log is moved aside.
 * `inspect` describes a snapshot file.
 
-`recover` and `restore` both cut the cluster's history, so they leave a note (`Cut`) for the next start of the manager.
+`recover` and `restore` both cut the cluster's history, so they leave a marker (`Cut`) for the next start of the manager.
 When that manager leads, it first raises the cluster's epoch and removes the nodes of the other managers (`commit_cut`).
 Agents follow the higher epoch and refuse the old one.
 
@@ -36,8 +36,7 @@ from orchestrator.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.identity import unlock_key
 from orchestrator.identity.membership import join_changes, join_host_port, require_cluster, split_advertised
 from orchestrator.identity.revocation import revoke
-from orchestrator.manager.data_key import has_log
-from orchestrator.manager.keys import ManagerKeys
+from orchestrator.manager.keys import ManagerKeys, has_log
 from orchestrator.manager.options import ManagerPaths, OfflineOptions
 from orchestrator.manager.pidfile import locked
 from orchestrator.raft.disk import LocalDirectory
@@ -57,7 +56,7 @@ from orchestrator.store.persistence import load
 
 log = logging.getLogger(__name__)
 
-COPIES = 3  # attempts to copy a log that its manager is still writing
+COPY_ATTEMPTS = 3  # attempts to copy a log that its manager is still writing
 REPLACED = "raft.replaced"  # the old log that a restore moved aside
 RESTORING = "raft.restoring"  # the new log while it is being written
 
@@ -78,7 +77,7 @@ class Cut:
 
 
 def read_cut(path: Path) -> Cut | None:
-    """The stored note, or None if there is none. Raises InternalError if it is damaged."""
+    """The stored marker, or None if there is none. Raises InternalError if it is damaged."""
     try:
         return Cut(**json.loads(path.read_bytes()))
     except FileNotFoundError:
@@ -103,10 +102,10 @@ def recover(options: OfflineOptions, ids: IdSource) -> dict[str, Any]:
     if not has_log(paths):
         raise FailedPrecondition(f"{paths.raft} holds no log; recover on a host that was a manager")
     if options.dry_run:
-        found = _look(paths, member, keys)
+        found = _dry_run(paths, member, keys)
     else:
         with locked(paths.pid_file):
-            _note(options, member, ids)
+            _write_marker(options, member, ids)
             found = recovery.force_new_cluster(paths.raft, member, dry_run=False, data_key=keys.log_key)
             paths.superseded.unlink(missing_ok=True)  # only now, because the manager must not start with its old log
     return {
@@ -117,26 +116,26 @@ def recover(options: OfflineOptions, ids: IdSource) -> dict[str, Any]:
     }
 
 
-def _look(paths: ManagerPaths, member: Member, keys: ManagerKeys) -> Any:
+def _dry_run(paths: ManagerPaths, member: Member, keys: ManagerKeys) -> Any:
     """Tries the recovery on a copy. Opening a log modifies it, and a running manager may be using the original."""
     from orchestrator.raft import recovery
 
-    for attempt in range(COPIES):
+    for attempt in range(COPY_ATTEMPTS):
         with tempfile.TemporaryDirectory(prefix="recovery-", dir=paths.manager) as directory:
             copy = Path(directory) / "raft"
             try:
                 shutil.copytree(paths.raft, copy)
             except shutil.Error:  # files disappeared because the log was compacted
-                if attempt == COPIES - 1:
+                if attempt == COPY_ATTEMPTS - 1:
                     raise FailedPrecondition(
-                        f"{paths.raft} changes too fast to be looked at; this manager is well"
+                        f"{paths.raft} changes too fast to be copied, so this manager is healthy"
                     ) from None
                 continue
             return recovery.force_new_cluster(copy, member, dry_run=True, data_key=keys.log_key)
     raise AssertionError("the loop returns or raises")
 
 
-def _note(options: OfflineOptions, member: Member, ids: IdSource) -> None:
+def _write_marker(options: OfflineOptions, member: Member, ids: IdSource) -> None:
     cut = Cut(ids(), member.node_id, options.hostname, member.address, options.seen_epoch)
     cut.write(options.paths.recovery)
 
@@ -180,7 +179,7 @@ def _read(path: Path) -> tuple[Any, Snapshot]:
     summary = recovery.inspect(path)
     snapshot, *_ = load(summary.index, recovery.state_of(path))
     if snapshot.cluster is None:
-        raise InvalidArgument(f"{path} holds the snapshot of a cluster that had not begun")
+        raise InvalidArgument(f"{path} holds the snapshot of a cluster that was not initialized")
     return summary, snapshot
 
 
@@ -211,7 +210,7 @@ def restore(options: OfflineOptions, clock: Clock, ids: IdSource) -> dict[str, A
         shutil.rmtree(made, ignore_errors=True)
         made.mkdir(mode=0o700)
         recovery.restore(path, made, member, data_key=keys.log_key)
-        _note(options, member, ids)  # only now: if the restore failed, the old manager would act on this note
+        _write_marker(options, member, ids)  # only now: if the restore failed, the old manager would act on this marker
         _put_in_place(made, paths)
         paths.bootstrap.unlink(missing_ok=True)
         paths.superseded.unlink(missing_ok=True)
@@ -306,17 +305,17 @@ def _own_node(snapshot: Snapshot, cluster: types.Cluster, cut: Cut) -> Iterable[
 async def commit_cut(
     paths: ManagerPaths, store: Store, transactions: Transactions, members: Sequence[Member], now: float
 ) -> None:
-    """Commits the change that a recovery or restore left behind, then deletes the note. Runs on the leader."""
+    """Commits the change that a recovery or restore left behind, then deletes the marker. Runs on the leader."""
     cut = read_cut(paths.recovery)
     if cut is None:
         return
     if [member.node_id for member in members] != [cut.node_id]:
-        log.warning("%s is ignored: a recovery was begun and did not happen", paths.recovery)
+        log.warning("%s is ignored: a recovery was started and did not finish", paths.recovery)
     else:
         snapshot = store.snapshot()
         await transactions.commit(cut_changes(snapshot, cut, now), request_id=cut.request_id)
         log.warning(
-            "this manager is the only one from here on: epoch %d; the other managers' nodes were removed",
+            "this manager is now the only one: epoch %d; the other managers' nodes were removed",
             require_cluster(store.snapshot()).epoch,
         )
     paths.recovery.unlink(missing_ok=True)

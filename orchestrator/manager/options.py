@@ -114,7 +114,7 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
     """The options of the command. If they are invalid, it prints the usage and exits with code 2."""
     parser = argparse.ArgumentParser(prog="python -m orchestrator.manager", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
-    _add_init(commands.add_parser("init", help="make a new cluster's authority and this node's identity"))
+    _add_init(commands.add_parser("init", help="create a new cluster's CA and this node's identity"))
     _add_run(commands.add_parser("run", help="run the manager of this node"))
     _add_offline(commands)
     options = parser.parse_args(arguments)
@@ -152,7 +152,7 @@ def parse(arguments: Sequence[str] | None = None) -> InitOptions | RunOptions | 
 
 
 def _add_common(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--state-dir", type=Path, default=STATE_DIRECTORY, help="what survives a reboot")
+    parser.add_argument("--state-dir", type=Path, default=STATE_DIRECTORY, help="state that survives a reboot")
     parser.add_argument("--run-dir", type=Path, default=RUN_DIRECTORY, help="sockets and process ids")
     parser.add_argument(
         "--advertise", required=True, metavar="IP", help="the address that other nodes reach this one at"
@@ -169,16 +169,18 @@ def _add_init(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_offline(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    recover = commands.add_parser("recover", help="make this manager the only one, after the others were lost for good")
-    restore = commands.add_parser("restore", help="found a cluster of one manager with the state of a snapshot")
-    inspect = commands.add_parser("inspect", help="say what a snapshot holds")
-    recover.add_argument("--dry-run", action="store_true", help="only say what that would mean")
+    recover = commands.add_parser(
+        "recover", help="make this manager the only one, after the others were lost permanently"
+    )
+    restore = commands.add_parser("restore", help="create a cluster of one manager with the state of a snapshot")
+    inspect = commands.add_parser("inspect", help="describe a snapshot")
+    recover.add_argument("--dry-run", action="store_true", help="only report the effect")
     for parser in (restore, inspect):
         parser.add_argument("file", type=Path, metavar="FILE")
     for parser in (recover, restore):
         _add_common(parser)
         parser.add_argument("--hostname", required=True)
-        parser.add_argument("--seen-epoch", type=int, default=0, help="the highest that this host's agent knows")
+        parser.add_argument("--seen-epoch", type=int, default=0, help="the highest epoch that this host's agent knows")
 
 
 def _add_run(parser: argparse.ArgumentParser) -> None:
@@ -188,10 +190,10 @@ def _add_run(parser: argparse.ArgumentParser) -> None:
         "--metrics",
         default=f"127.0.0.1:{MANAGER_METRICS_PORT}",
         metavar="HOST:PORT",
-        help="where Prometheus asks; another address than loopback needs --metrics-token; empty: nowhere",
+        help="the address to serve metrics on; all but loopback need --metrics-token; empty: off",
     )
     parser.add_argument(
-        "--metrics-token", type=Path, metavar="FILE", help="serve metrics over TLS, to whoever knows this"
+        "--metrics-token", type=Path, metavar="FILE", help="serve metrics over TLS, to callers with this token"
     )
     parser.add_argument(
         "--join", default="", metavar="HOST:PORT,…", help="managers of the cluster to become a member of"

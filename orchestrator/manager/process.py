@@ -5,7 +5,7 @@ the manager can only catch up if the other members of the log can reach it. The 
 joins the cluster, and opens the enrolment port, the local socket and the metrics. From then on it serves agents and
 users, whether it leads or not. Work that only the leader does starts and stops with the leadership.
 
-At the end, the manager sends its agents to other managers, transfers the leadership and closes its ports. If the log
+On shutdown, the manager sends its agents to other managers, transfers the leadership and closes its ports. If the log
 fails permanently, for example because of a damaged disk or an entry of a newer version, the process exits with that
 error.
 """
@@ -52,7 +52,7 @@ from orchestrator.identity.revocation import check_history, is_demoted, is_revok
 from orchestrator.identity.rotation import RotationKeeper
 from orchestrator.manager.autolock import AutoLock, NotLocked, announce_ready
 from orchestrator.manager.backups import Backups
-from orchestrator.manager.bootstrap import commit_bootstrap, is_founder
+from orchestrator.manager.bootstrap import commit_bootstrap, is_bootstrapping
 from orchestrator.manager.images import AgentImages
 from orchestrator.manager.joining import Joining
 from orchestrator.manager.keys import ManagerKeys
@@ -79,7 +79,7 @@ class Manager:
     """One manager. `run` returns after SIGTERM or SIGINT, and raises if the manager cannot continue."""
 
     def __init__(self, options: RunOptions, keys: ManagerKeys) -> None:
-        """Raises FailedPrecondition if `keys` are not a manager's, HistoryCut if the swarm went on without this one."""
+        """Raises FailedPrecondition if `keys` are not a manager's, HistoryCut if the swarm continued without this one."""
         paths = options.paths
         if paths.superseded.exists():
             raise HistoryCut(paths.superseded.read_text().strip())
@@ -136,7 +136,7 @@ class Manager:
             rng=self._rng,
         )
         self.consensus.on_leadership(self._leader_work.leadership_changed)
-        self.consensus.on_leadership(self._say_leadership)
+        self.consensus.on_leadership(self._log_leadership)
         self._events = EventRecorder(
             self.consensus,
             self._transactions,
@@ -152,7 +152,7 @@ class Manager:
     def _make_consensus(self) -> RaftNode:
         paths = self._options.paths
         paths.raft.mkdir(parents=True, exist_ok=True, mode=0o700)
-        if not is_founder(paths) and not any(paths.raft.iterdir()) and not self._options.join:
+        if not is_bootstrapping(paths) and not any(paths.raft.iterdir()) and not self._options.join:
             raise FailedPrecondition(
                 f"{paths.raft} is empty, so this manager needs the address of another one to become a member (--join)"
             )
@@ -160,7 +160,7 @@ class Manager:
             state_directory=paths.raft,
             member=self._member,
             tls=self._tls,
-            initial_members=(self._member,) if is_founder(paths) else (),
+            initial_members=(self._member,) if is_bootstrapping(paths) else (),
             data_key=self._keys.log_key,
             compaction=CompactionPolicy(
                 chosen_entries=lambda: self._raft_settings().snapshot_interval,
@@ -260,7 +260,7 @@ class Manager:
     def _informed_until(self) -> float:
         """The wall time up to which this manager's state is current.
 
-        Newer certificates are trusted, because a manager that was away does not know the current leader yet.
+        Newer certificates are trusted, because a manager that was offline does not know the current leader yet.
         """
         if self.consensus.is_current():
             self._last_informed = self._clock.wall()
@@ -291,7 +291,7 @@ class Manager:
         loop = ControlLoop(self.store, self._transactions, clock=self._clock, new_id=stocked_id_source())
         await loop.run()
 
-    def _say_leadership(self, leadership: Leadership) -> None:
+    def _log_leadership(self, leadership: Leadership) -> None:
         log.info("term %d: the leader is %s", leadership.term, leadership.leader_id or "not known")
 
     # ------------------------------------------------------------------------------------------------------------ running
@@ -301,7 +301,7 @@ class Manager:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
-        loop.add_signal_handler(signal.SIGHUP, lambda: None)  # keep running if the parent process ends
+        loop.add_signal_handler(signal.SIGHUP, lambda: None)  # keep running if the parent process exits
         options = self._options
         self._cluster.listen_tls(join_host_port(options.listen, options.cluster_port), self._tls)
         self._enrolment.listen_tls(join_host_port(options.listen, options.enrolment_port), self._tls)
@@ -330,7 +330,7 @@ class Manager:
             tasks.append(asyncio.create_task(self._announce_ready()))
             await self._until_stopped(tasks)
         finally:
-            await self._end(tasks)
+            await self._shut_down(tasks)
 
     def _manager_addresses(self) -> list[str]:
         """The addresses of all managers, with this one first."""
@@ -344,7 +344,7 @@ class Manager:
             while not stop.done():
                 done, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
                 for task in done - {stop}:
-                    task.result()  # raises if the task failed; announcing readiness ends normally
+                    task.result()  # raises if the task failed; announcing readiness returns normally
         finally:
             stop.cancel()
         if self._failure is not None:
@@ -357,9 +357,9 @@ class Manager:
             try:
                 write_atomically(self._options.paths.superseded, f"{failure}\n".encode())
             except OSError as error:  # after its next start, the other managers refuse it again
-                log.error("that this manager is to stop for good cannot be written down: %s", error)
+                log.error("cannot record that this manager was superseded: %s", error)
 
-    async def _end(self, tasks: list[asyncio.Task[None]]) -> None:
+    async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
         self._dispatcher.shut_down()
         await self.consensus.stop(transfer=self._failure is None)
         for task in tasks:

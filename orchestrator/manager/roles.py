@@ -1,10 +1,10 @@
-"""Keeps the members of the log in step with the roles of the nodes.
+"""Keeps the members of the log in sync with the roles of the nodes.
 
 The leader compares members and nodes and takes one step at a time, the safest first:
 
 * A demoted node leaves the log before its role changes. So it never counts for the quorum without running a manager.
 * A node that was removed from the swarm also leaves the log.
-* No member is removed if fewer than a majority of the remaining members would answer.
+* No member is removed if fewer than a majority of the remaining members would be reachable.
 
 A new manager joins the log by itself (`raft.admission`). The leader then writes its address to its node. Pure except
 for `RoleKeeper`.
@@ -25,7 +25,7 @@ from orchestrator.store import Snapshot, Store, Transactions, Update, copy_of, k
 
 log = logging.getLogger(__name__)
 
-LOOK_AGAIN = 2.0  # seconds until the next check, because members may be reachable again
+CHECK_INTERVAL = 2.0  # seconds until the next check, because members may be reachable again
 CHANGE_TIMEOUT = 10.0
 
 
@@ -68,7 +68,7 @@ def next_step(snapshot: Snapshot, status: ConsensusStatus, leader_id: str) -> St
             return _removal(status, member.member.node_id, leader_id, reason)
     members = {member.member.node_id: member.member for member in status.members}
     for node in sorted(snapshot.nodes.managers(), key=lambda node: node.number):
-        wanted = _as_it_is(node, members[node.id].address if node.id in members else "")
+        wanted = _with_membership(node, members[node.id].address if node.id in members else "")
         if wanted != node:
             return WriteNode(wanted)
     return None
@@ -78,11 +78,11 @@ def _reason_to_leave(node: types.Node | None) -> str:
     if node is None:
         return "it was removed from the swarm"
     if types.NODE_ROLE_WORKER in (node.role, node.spec.desired_role):
-        return "it is to be a worker"
+        return "it was demoted"
     return ""
 
 
-def _as_it_is(node: types.Node, address: str) -> types.Node:
+def _with_membership(node: types.Node, address: str) -> types.Node:
     """The node with the role and address that match its membership. `address` is empty if it is not a member."""
     wanted = copy_of(node)
     if address:
@@ -95,13 +95,13 @@ def _as_it_is(node: types.Node, address: str) -> types.Node:
 
 def _removal(status: ConsensusStatus, node_id: str, leader_id: str, reason: str) -> Step:
     others = [member for member in status.members if member.member.node_id != node_id and not member.learner]
-    answering = [member for member in others if member.reachable or member.member.node_id == leader_id]
+    reachable = [member for member in others if member.reachable or member.member.node_id == leader_id]
     if not others:
         return Blocked(f"manager {node_id} is the last one and stays; promote another node first")
-    if 2 * len(answering) <= len(others):
+    if 2 * len(reachable) <= len(others):
         return Blocked(
             f"manager {node_id} stays a member although {reason}: of the other {len(others)} managers only "
-            f"{len(answering)} answer, which is no majority"
+            f"{len(reachable)} answer, which is no majority"
         )
     if node_id == leader_id:
         return HandOver(reason)
@@ -122,14 +122,14 @@ class RoleKeeper:
         """Runs until cancelled. Checks after each change of a node, and every few seconds."""
         with self._store.changes(kinds.NODE) as watch:
             while True:
-                await self._settle()
+                await self._reconcile()
                 try:
-                    async with asyncio.timeout(LOOK_AGAIN):
+                    async with asyncio.timeout(CHECK_INTERVAL):
                         await watch.next()
                 except TimeoutError:
                     continue
 
-    async def _settle(self) -> None:
+    async def _reconcile(self) -> None:
         """Takes steps until none is left or one fails. The next check retries a failed step."""
         while True:
             step = next_step(self._store.snapshot(), self._consensus.status(), self._node_id)
@@ -145,7 +145,7 @@ class RoleKeeper:
                 await self._take(step)
             except SwarmError as error:
                 raise_if_cancelled()
-                log.warning("the managers' membership is tried again: %s", error)
+                log.warning("cannot change the managers' membership; will retry: %s", error)
                 return
             if isinstance(step, HandOver):
                 return

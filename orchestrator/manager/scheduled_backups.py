@@ -1,7 +1,7 @@
-"""The leader starts the backups that are due (`controllers.volumes.backups`) and stores how they went.
+"""The leader starts the backups that are due (`controllers.volumes.backups`) and records their results.
 
-A volume's home makes its backup and gets the secret with the call. The leader backs up the swarm's state itself. If the
-leadership ends, running backups end too, and the next leader repeats them.
+A volume's primary node makes its backup and gets the secret with the call. The leader backs up the swarm's state itself. If
+the leadership ends, running backups are cancelled, and the next leader repeats them.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from orchestrator.store import Change, Snapshot, Store, Transactions, Update, co
 
 log = logging.getLogger(__name__)
 
-PERIOD = 2.0  # seconds between two looks at the plans
-CHECK_TIMEOUT = 20.0  # seconds for a look at a repository; tasks may wait for it
+PERIOD = 2.0  # seconds between two checks of the plans
+CHECK_TIMEOUT = 20.0  # seconds to list a repository's backups; tasks may wait for it
 
 
 class ScheduledBackups:
@@ -41,7 +41,10 @@ class ScheduledBackups:
         agent_channel: AgentChannel,
         saved: Callable[[], AbstractAsyncContextManager[Path]],
         clock: Clock,
+        *,
+        period: float = PERIOD,
     ) -> None:
+        self._period = period
         self._store = store
         self._transactions = transactions
         self._agent_channel = agent_channel
@@ -63,7 +66,7 @@ class ScheduledBackups:
                     ids = (subject.id, subject.home.node_id) if isinstance(subject, Volume) else (subject.id,)
                     if running.keys().isdisjoint(ids) and not obstacle(snapshot, subject):
                         running |= dict.fromkeys(ids, group.create_task(self._attempt(snapshot, subject)))
-                await asyncio.sleep(PERIOD)
+                await asyncio.sleep(self._period)
 
     async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
         made, problem, plan = None, "", subject.spec.backups
@@ -85,7 +88,7 @@ class ScheduledBackups:
             status.attempted_at.CopyFrom(timestamp(self._clock.wall()))
             status.problem, status.served = problem, subject.backup.requested
             status.secret_id = secret_id(snapshot, plan)
-            _note_latest(status, made, plan)
+            _record_latest(status, made, plan)
             return [Update(changed)]
 
         try:
@@ -94,7 +97,7 @@ class ScheduledBackups:
             log.warning("the backup of %s was not recorded and will be repeated: %s", subject.spec.name, error)
 
     async def _check(self, snapshot: Snapshot, volume: Volume) -> None:
-        """Records the latest backup of a volume. If its repository does not answer, the first attempt finds it."""
+        """Records the latest backup of a volume. If its repository is unreachable, the first attempt finds it."""
         latest = await self._latest(snapshot, volume)
 
         def record(newest: Snapshot) -> list[Change]:
@@ -103,13 +106,13 @@ class ScheduledBackups:
                 return []
             changed = copy_of(current)
             changed.backup.checked_epoch = (snapshot.cluster or Cluster()).epoch
-            _note_latest(changed.backup, latest, volume.spec.backups)
+            _record_latest(changed.backup, latest, volume.spec.backups)
             return [Update(changed)]
 
         try:
             await self._transactions.update(record)
         except SwarmError as error:
-            log.warning("the backups of %s will be looked at again: %s", volume.spec.name, error)
+            log.warning("the backups of %s will be checked again: %s", volume.spec.name, error)
 
     async def _latest(self, snapshot: Snapshot, volume: Volume) -> Backup | None:
         """The latest backup in the repository, as the volume's node or else a manager's sees it. None if it sees none."""
@@ -144,7 +147,7 @@ class ScheduledBackups:
         return made
 
 
-def _note_latest(status: BackupStatus, latest: Backup | None, plan: BackupPlan) -> None:
+def _record_latest(status: BackupStatus, latest: Backup | None, plan: BackupPlan) -> None:
     if latest is not None:
         status.contents_at.CopyFrom(latest.contents_at)
         status.stored_in = plan.target

@@ -19,13 +19,13 @@ from orchestrator.store import Store, Transactions, Update, copy_of, features
 
 log = logging.getLogger(__name__)
 
-LOOK_AGAIN = 3.0  # seconds until the next check, because a manager may have been updated
+CHECK_INTERVAL = 3.0  # seconds until the next check, because a manager may have been updated
 
 AskLevel = Callable[[Member], Awaitable[int]]
 
 
 class FeatureKeeper:
-    """`ask` returns the level that a member supports, or raises SwarmError if the member does not answer."""
+    """`ask` returns the level that a member supports, or raises SwarmError if the member is unreachable."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class FeatureKeeper:
             except SwarmError as error:
                 raise_if_cancelled()
                 log.info("the feature level stays for now: %s", error)
-            await self._pause(LOOK_AGAIN)
+            await self._pause(CHECK_INTERVAL)
 
     async def _raise(self) -> bool:
         """Whether the level was raised."""

@@ -1,4 +1,4 @@
-"""Counts what a snapshot of the store does not show: how long tasks stayed in each state, and how often they ended.
+"""Counts what a snapshot of the store does not show: how long tasks stayed in each state, and how often they exited.
 
 So this module watches the store while the manager runs. A starting manager replays its log. It ignores the older
 changes in it, because the manager of that time has already counted them.
@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 
 from swarm.clock import seconds_of
-from swarm.monitoring.histogram import Histogram
+from swarm.monitoring.exposition import Histogram
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.controllers.restarts import exited_by_itself

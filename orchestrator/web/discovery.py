@@ -1,4 +1,4 @@
-"""Tells Prometheus what to scrape: the pages under /sd/, for its `http_sd_configs`. Pure.
+"""Service discovery for Prometheus: the endpoints under /sd/, for its `http_sd_configs`. Pure.
 
 Every manager serves them from its own copy of the state. docs/observing.md describes them.
 """
@@ -40,7 +40,7 @@ def nodes(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[Target]:
 
 
 def services(snapshot: Snapshot, _: Mapping[str, str]) -> Iterator[Target]:
-    """Every service with the label `prometheus.port`, by its name. One of its tasks answers."""
+    """Every service with the label `prometheus.port`, by its name. One of its tasks responds."""
     for service in snapshot.services:
         settings = _settings(service)
         if settings is not None and not service.removing:

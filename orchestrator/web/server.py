@@ -1,4 +1,4 @@
-"""The manager's pages for Prometheus: its metrics, and what else to scrape."""
+"""The manager's HTTP server for Prometheus: metrics and service discovery."""
 
 from __future__ import annotations
 

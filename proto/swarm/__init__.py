@@ -1,6 +1,8 @@
-"""What the node daemon and the manager share, and nothing else.
+"""The code that `agent` and `orchestrator` share. It imports neither.
 
-`v1` holds the messages and services, `identity` certificates and permissions, `rpc` channels and servers, `host`
-subprocesses and signals, `specs` the checks of service specs, and `docker` Docker's words for them. The modules beside
-them hold errors, ids, clocks and well-known names.
+* `v1`: the gRPC messages and services; `rpc`: channels and servers; `http`: the HTTP server
+* `identity`: certificates, tokens and authorization; `monitoring`: metrics
+* `host`: subprocesses and signals; `specs`: the settings of services and their validation
+
+The modules beside them hold errors, ids, clocks, well-known names, and the rules that both sides of a protocol must follow.
 """

@@ -1,4 +1,6 @@
-"""Sections are the parts of a mirror that many nodes share: some peers, a network's content, or a large service.
+"""Digests of assignments, so that a reconnecting agent gets only what changed.
+
+A section is a part of the assignments that many nodes share: some peers, a network's content, or a large service.
 
 An agent's hello has a digest of each section that it holds. The manager sends only the sections that differ. Both
 sides compute digests from the serialized objects. If their versions serialize differently, the section is sent again.

@@ -1,6 +1,6 @@
 """Clocks are passed in as arguments: only the outermost code reads the system's time.
 
-`wall` is the time that people see (seconds since the epoch, UTC); `monotonic` measures waits.
+`wall` is the time that users see (seconds since the epoch, UTC); `monotonic` measures waits.
 """
 
 from __future__ import annotations

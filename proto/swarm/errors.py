@@ -133,7 +133,7 @@ class Unauthenticated(SwarmError):
 
 
 class NodeRemoved(Unauthenticated):
-    """This manager does not know the caller as a member. Only a majority of managers can tell for sure that it was
+    """This manager does not know the caller as a member. Only a majority of managers can confirm that it was
     removed."""
 
 
@@ -252,11 +252,11 @@ def from_rpc(error: grpc.RpcError, peer: str = "") -> SwarmError:
                 return kind(details)
     code = error.code().name
     if details == _BROKEN_WHILE_SENDING:
-        code, details = "UNAVAILABLE", "it ended while a message was sent"
-    return _BY_STATUS.get(code, InternalError)(_in_our_words(code, details, peer or "the other side"))
+        code, details = "UNAVAILABLE", "it closed while a message was sent"
+    return _BY_STATUS.get(code, InternalError)(_describe(code, details, peer or "the other side"))
 
 
-def _in_our_words(code: str, details: str, peer: str) -> str:
+def _describe(code: str, details: str, peer: str) -> str:
     """Turns gRPC's own error text into a sentence. `code` is the name of the status."""
     match code:
         case "UNAVAILABLE" | "CANCELLED":

@@ -1,6 +1,6 @@
-"""Makes text visible that could steer a terminal.
+"""Escapes control characters in text, so that it cannot manipulate a terminal.
 
-Names, labels, errors and output come from hosts and containers, which may have been taken over. In a terminal, escape
+Names, labels, errors and output come from hosts and containers, which may have been compromised. In a terminal, escape
 sequences and other control characters move the cursor, hide or replace lines, and some even type commands. Bidirectional
 controls show text in another order. Everything that `swarmctl` prints goes through this module
 (`orchestrator.cli.formatting.output`).
@@ -13,8 +13,8 @@ from __future__ import annotations
 import re
 
 # In this order: C0 (without tab and line feed) and C1, marks and line separators that are invisible, bidirectional
-# controls, and halves of characters, which cannot be written.
-_STEERING = re.compile(
+# controls, and lone surrogates, which cannot be written.
+_CONTROL_CHARACTERS = re.compile(
     r"[\x00-\x08\x0b-\x1f\x7f-\x9f"
     r"\xad\u180e\u200b\u2028\u2029\u2060-\u2064\ufeff\ufff9-\ufffb"
     r"\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069"
@@ -28,7 +28,7 @@ def visible(text: str) -> str:
     """Replaces control characters by escapes, as in `\\x1b[2J`. Tabs and line feeds stay."""
     if text.isprintable():  # this is quick, and most text is
         return text
-    return _STEERING.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
+    return _CONTROL_CHARACTERS.sub(lambda found: found[0].encode("unicode_escape").decode(), text)
 
 
 def as_text(name: str) -> str:
@@ -38,11 +38,11 @@ def as_text(name: str) -> str:
 
 def visible_in_json(document: str) -> str:
     """As `visible`, for a JSON document: with JSON's own escapes, so that its values stay the same."""
-    return _STEERING.sub(lambda found: f"\\u{ord(found[0]):04x}", document)
+    return _CONTROL_CHARACTERS.sub(lambda found: f"\\u{ord(found[0]):04x}", document)
 
 
 def visible_output(text: str, *, colours: bool) -> str:
-    """As `visible`, for what a program printed for a terminal. Its colours either stay, up to the end of the text, or are left
+    """As `visible`, for what a process printed for a terminal. Its colours either stay, up to the end of the text, or are left
     out."""
     parts = _COLOUR.split(text.replace("\r\n", "\n").removesuffix("\r"))
     if not colours:
@@ -53,4 +53,4 @@ def visible_output(text: str, *, colours: bool) -> str:
 
 def is_word(text: str) -> bool:
     """Whether the text is one line without control characters."""
-    return "\n" not in text and "\t" not in text and _STEERING.search(text) is None
+    return "\n" not in text and "\t" not in text and _CONTROL_CHARACTERS.search(text) is None

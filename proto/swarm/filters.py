@@ -1,4 +1,4 @@
-"""What the filters of lists mean. Pure."""
+"""Evaluates the filters of list calls. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _WILDCARDS = {"*": "[^/]*", "?": "[^/]"}
 
 
 def matches(filters: Mapping[str, Iterable[str]], fits: Mapping[str, Fits], labels: Mapping[str, str]) -> bool:
-    """Whether one value of every filter fits. Of labels, all must; of `label!`, none may. Ignores other
+    """Whether one value of every filter matches. Of labels, all must; of `label!`, none may. Ignores other
     filters that are not in `fits`."""
     return (
         all(label_matches(labels, wanted) for wanted in filters.get("label", ()))

@@ -45,7 +45,7 @@ def id_source(rng: random.Random | None = None) -> IdSource:
 def stocked_id_source() -> IdSource:
     """Like `id_source()`, for a process that needs thousands of ids and never forks.
 
-    It asks the system for many at once. Each such call lets other threads take the interpreter for a while."""
+    It asks the system for many at once. Each such call releases the GIL, and other threads then hold it for a while."""
     stock: list[int] = []
 
     def draw() -> str:

@@ -1,6 +1,6 @@
-"""Ports that are open at some addresses only, on their way from a manager to an agent and on the agent's disk.
+"""How ports that are bound to specific host addresses are sent to an agent, and stored on its disk.
 
-An older agent does not know `PortConfig.host_ip` and would open such a port to everybody. It does not know
+An older agent does not know `PortConfig.host_ip` and would open such a port on all addresses. It does not know
 `AssignedObject.limited_ports` either. So the ports are sent there, and an older agent does not open them at all.
 """
 

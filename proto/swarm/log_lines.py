@@ -1,4 +1,4 @@
-"""Lines of logs on their way from the agents through a manager to the caller.
+"""Log lines on their way from the agents through a manager to the caller.
 
 Lines travel in batches: a message for each line costs a hundred times more than the line itself. Agents and managers
 use the same code to merge several logs by time.
@@ -21,8 +21,8 @@ MAX_BATCH_BYTES = 512 << 10  # of the lines in one message; a single line may be
 
 
 class Source(NamedTuple):
-    """Who wrote a line. `notice`: what is said instead of a line; `missing`: lines are missing that should be there; `whole`:
-    the line had a line feed."""
+    """The origin of a line. `notice`: a message that replaces the line; `missing`: expected lines are missing; `whole`: the
+    line ended with a line feed."""
 
     task_id: str
     task_name: str

@@ -25,7 +25,7 @@ NODE_SOCKET = "swarmd.sock"  # of the agent, in the run directory
 SOCKET_GROUP = "swarm"
 
 STACK_LABEL = "com.docker.stack.namespace"  # on all that belongs to a stack; its value is the stack's name
-FRESH_LABEL = "swarm.fresh"  # on a volume; "true": a cache, so tasks may begin with an empty one on another node
+FRESH_LABEL = "swarm.fresh"  # on a volume; "true": a cache, so tasks may start with an empty one on another node
 SINGLE_WRITER_LABEL = "swarm.single-writer"  # on a volume; "true": only one container at a time may write to it
 
 DEFAULT_CLUSTER_NAME = "default"
@@ -36,7 +36,7 @@ NO_NETWORK = "none"
 HOST_GATEWAY = "host-gateway"  # `--host NAME:host-gateway`: the address of the task's node
 PREDEFINED_NETWORKS = (HOST_NETWORK, NO_NETWORK)  # specs name them, but they are no objects in the store
 
-NODE_METADATA_KEY = "swarm-node-bin"  # of calls that managers pass on: the name or id of the node
+NODE_METADATA_KEY = "swarm-node-bin"  # of calls that managers forward: the name or id of the node
 
 NODE_LEFT = "the node left the swarm"  # status message of a node that is down because it left
 DISK_FULL = "disk-full"  # kind of the `HostProblem` that keeps new tasks away from a node
@@ -90,7 +90,7 @@ def is_volume_name(text: str) -> bool:
     return _VOLUME_NAME.fullmatch(text) is not None
 
 
-def is_kept_aside(volume: str) -> bool:
+def is_superseded_volume(volume: str) -> bool:
     """Whether a volume has contents that a promotion, a move or a restore has replaced. No prune removes it."""
     return re.search(r"\.before-\d{4}-\d\d-\d\dT\d{6}$", volume) is not None
 

@@ -6,9 +6,10 @@ A version has two parts.
   and around each copy or backup. It starts a new branch with a random id if it did not raise the last one itself, in this
   process. So a promoted copy, or a disk that returns from an image, never repeats a position.
 * Its **term** names the last decision that made the contents the volume, such as a move or a promotion. A decision supersedes
-  the contents that it gives up. They may have writes that exist nowhere else, but nothing waits for them.
+  the contents that it discards. They may have writes that exist nowhere else, but nothing waits for them.
 
-Releases before feature level 5 stored only the generation of the volume's home. It serves as the version of their contents.
+Releases before feature level 5 stored only the generation of the volume's primary node. It serves as the version of their
+contents.
 """
 
 from __future__ import annotations
@@ -53,16 +54,16 @@ class Relation(enum.Enum):
     """What other contents are, seen from ours."""
 
     OLDER = "older"  # or the same: ours have all their writes
-    SUPERSEDED = "superseded"  # they may have further writes, but a decision gave them up
+    SUPERSEDED = "superseded"  # they may have further writes, but a decision discarded them
     NEWER = "newer"
     DIVERGED = "diverged"  # each has writes that the other lacks
     UNRELATED = "unrelated"  # they only share the name, as the volumes of two replicas do
 
 
 class Source(enum.Enum):
-    """What becomes the volume on its home."""
+    """Which contents become the volume on its primary node."""
 
-    OWN = enum.auto()  # what lies in the volume's place, or a new volume
+    OWN = enum.auto()  # the node's existing volume, or a new one
     COPY = enum.auto()
     EMPTY = enum.auto()
 
@@ -86,17 +87,17 @@ def compare(ours: Versioned, other: Versioned) -> Relation:
     if (contains(theirs, mine) and mine.branches) or supersedes(theirs, mine.term):
         return Relation.NEWER
     shares_a_branch = {each.id for each in mine.branches} & {each.id for each in theirs.branches}
-    # Contents of a volume that had a home were once the only ones that counted, so they are never just namesakes.
+    # Contents that had a primary node were once the only valid ones, so they never merely share the name.
     return Relation.DIVERGED if shares_a_branch or other.volume_id else Relation.UNRELATED
 
 
-def is_rival(ours: Versioned, other: Versioned) -> bool:
-    """Whether `other` forbids to use `ours`, and to overwrite `other` with them."""
+def conflicts_with(ours: Versioned, other: Versioned) -> bool:
+    """Whether `other` conflicts with `ours`, which then must neither be used nor overwrite `other`."""
     return compare(ours, other) in (Relation.NEWER, Relation.DIVERGED)
 
 
 def is_left_behind(contents: Versioned) -> bool:
-    """Whether the volume went on elsewhere, and no later decision has chosen these contents again."""
+    """Whether the volume continued elsewhere, and no later decision has chosen these contents again."""
     return contents.successor.HasField("term") and not supersedes(contents.version, contents.successor.term)
 
 
@@ -109,7 +110,7 @@ def contains(version: ContentsVersion, other: ContentsVersion) -> bool:
 
 
 def supersedes(version: ContentsVersion, term: Term) -> bool:
-    """Whether a decision for contents of `version` has given up those of `term`."""
+    """Whether a decision for contents of `version` has superseded those of `term`."""
     is_earlier = term.series == version.term.series and term.number < version.term.number
     return is_earlier or any(term.series == each.series and term.number <= each.number for each in version.superseded)
 
@@ -160,7 +161,7 @@ def merged(version: ContentsVersion, restored: ContentsVersion) -> ContentsVersi
 
 
 def superseding(version: ContentsVersion, terms: Iterable[Term]) -> ContentsVersion:
-    """The version after a decision has given up the contents of `terms`. It never gives up its own term."""
+    """The version after a decision has superseded the contents of `terms`. It never supersedes its own term."""
     own, changed = version.term, _copy(version)
     del changed.superseded[:]
     changed.superseded.extend(latest(each for each in (*version.superseded, *terms) if each.series != own.series))
@@ -186,18 +187,19 @@ def in_term(version: ContentsVersion, term: Term, given_up: Iterable[Term] = ())
 
 
 def term_of(volume: Volume, epoch: int) -> Term:
-    """The term of a volume's home. A snapshot restore turns the generation back, so each epoch has a series of its own."""
+    """The term of a volume's primary node. A snapshot restore turns the generation back, so each epoch has a series of its
+    own."""
     series = int.from_bytes(hashlib.sha256(f"{volume.id} {epoch}".encode()).digest()[:8])
     return Term(series=series, number=volume.home.generation)
 
 
 def on_primary(version: ContentsVersion, volume: Volume, epoch: int) -> ContentsVersion:
-    """The version that contents have once the volume's home has taken them up."""
+    """The version that contents have once the volume's primary node has adopted them."""
     return in_term(version, term_of(volume, epoch), volume.home.supersedes)
 
 
 def choose(volume: Volume, own: Versioned | None, copy: Versioned | None) -> Source:
-    """What the volume's home takes up. `own`: what lies in the volume's place. `copy`: the node's complete copy.
+    """Which contents the primary node adopts. `own`: its existing volume. `copy`: the node's complete copy.
 
     Raises FailedPrecondition if the managers count on a copy that is gone."""
     primary = volume.home
@@ -234,7 +236,7 @@ def of_latest(backups: Sequence[Backup]) -> Contents | None:
     """The contents of the last of these backups. None if it records no version."""
     for backup in backups[-1:]:
         for tag in backup.tags:
-            with suppress(ValueError, DecodeError):  # anybody with restic can add tags
+            with suppress(ValueError, DecodeError):  # any restic user can add tags
                 if tag.startswith(_TAG):
                     found = Contents.FromString(base64.urlsafe_b64decode(tag.removeprefix(_TAG)))
                     found.contents_at.CopyFrom(backup.contents_at)

@@ -9,7 +9,7 @@ primary changes in one of these ways:
 * **A lost primary.** The newest copy is promoted if the operator requests it (`promoted_node_id`), if the node was removed
   from the swarm, or after the volume's failover time. If the volume has a failover time, the old primary may still run tasks
   with it, and its lease must expire first. So `leaving_since` is committed as soon as the node is down: from then on no
-  manager renews the lease. `TAKEN_AFTER` seconds later the lease has certainly expired.
+  manager renews the lease. `TAKEOVER_DELAY` seconds later the lease has certainly expired.
   A primary that is up is lost too if it once reported the contents (`filled`) and no longer does. Then the operator decides.
 * **A conflict.** Newer or diverged contents are known (`scheduler.volumes.contents`). Nothing happens until the
   operator promotes one set of contents.
@@ -28,7 +28,7 @@ from dataclasses import dataclass, field
 from google.protobuf.timestamp_pb2 import Timestamp
 from swarm import volume_versions as versions
 from swarm.clock import seconds_of, timestamp
-from swarm.leases import TAKEN_AFTER
+from swarm.leases import TAKEOVER_DELAY
 from swarm.specs.volumes import has_contents, has_lost, has_primary
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
@@ -171,8 +171,8 @@ def _replace_lost(snapshot: Snapshot, volume: Volume, node: Node | None, now: fl
     is_leased = fails_over if node is None else report_of(node, volume).leased
     if is_leased and not primary.HasField("leaving_since"):
         primary.leaving_since.CopyFrom(timestamp(now))
-        return now + TAKEN_AFTER
-    due = now + TAKEN_AFTER - waited if is_leased else now
+        return now + TAKEOVER_DELAY
+    due = now + TAKEOVER_DELAY - waited if is_leased else now
     if not promoted and not is_given_up:
         if not (fails_over and is_leased):
             return None  # the operator has to decide

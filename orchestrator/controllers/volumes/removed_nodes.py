@@ -52,6 +52,6 @@ def _is_missed(snapshot: Snapshot, volume: Volume, own: Candidate, found: list[C
         or not all(has_primary(volume) or has_single_slot(each, name) for each in users)
     ):
         return False
-    is_newest = is_current(own, found) and any(versions.is_rival(each.contents, own.contents) for each in others)
+    is_newest = is_current(own, found) and any(versions.conflicts_with(each.contents, own.contents) for each in others)
     is_in_use = {id_ for service in users for id_ in primaries_of(snapshot, service, name)} == {own.node_id}
     return is_newest or (is_in_use and (bool(others) or not given_up))

@@ -6,7 +6,7 @@ import secrets
 from contextlib import suppress
 
 from swarm.errors import FailedPrecondition, InUse, NotFound
-from swarm.names import is_kept_aside
+from swarm.names import is_superseded_volume
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
@@ -90,7 +90,7 @@ async def prune(call: Call) -> Json:
             continue
         if (
             not (every or ANONYMOUS in each.spec.labels)
-            or is_kept_aside(each.spec.name)
+            or is_superseded_volume(each.spec.name)
             or each.spec.options
             or each.newest
         ):

@@ -105,7 +105,7 @@ def rivals(ours: Contents, found: Sequence[Candidate]) -> list[Candidate]:
     return [
         each
         for each in found
-        if each.contents is not ours and not each.is_empty and versions.is_rival(ours, each.contents)
+        if each.contents is not ours and not each.is_empty and versions.conflicts_with(ours, each.contents)
     ]
 
 
@@ -179,7 +179,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node, found: Sequence[Candi
         return None
     found, volume = found or candidates(snapshot, name), snapshot.table(kinds.VOLUME).by_name(name)
     is_primary = volume is not None and volume.home.node_id == node.id
-    chosen = taken_up(volume, found) if volume is not None and is_primary else on_node(found, node.id, own=True)
+    chosen = adopted_contents(volume, found) if volume is not None and is_primary else on_node(found, node.id, own=True)
     ours = Contents()
     if chosen is not None:
         ours.CopyFrom(chosen.contents)
@@ -193,7 +193,7 @@ def conflict_on(snapshot: Snapshot, name: str, node: Node, found: Sequence[Candi
     return Conflict(node_name(node), ours, chosen, better) if better or versions.is_left_behind(ours) else None
 
 
-def taken_up(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
+def adopted_contents(volume: Volume, found: Sequence[Candidate]) -> Candidate | None:
     """The contents that the volume's primary node uses, or is about to use. None: an empty volume."""
     own, copy = (on_node(found, volume.home.node_id, own=is_own) for is_own in (True, False))
     with suppress(FailedPrecondition):  # the agent says that its copy is gone

@@ -1,6 +1,6 @@
 """Decides who may do what: `allowed(caller, action, target)`. No other code compares roles to grant a right. Pure.
 
-An action is the full name of a gRPC method, or an `Action`. Nobody may do what the tables lack. `peers.Role` defines the
+An action is the full name of a gRPC method, or an `Action`. Anything that the tables lack is denied. `peers.Role` defines the
 roles. The handlers check which objects a node may touch (its own session, its own tasks), with `servers.current_peer()`.
 
 Users never call a node's agent themselves. A manager relays their calls (`RELAYED`), or Docker's TCP port does
@@ -39,7 +39,7 @@ _NODE = frozenset({Role.WORKER, Role.MANAGER})
 _MANAGER = frozenset({Role.MANAGER})
 _MANAGER_OR_LOCAL = frozenset({Role.MANAGER, Role.LOCAL})
 _LOCAL = frozenset({Role.LOCAL})
-_ANYBODY = frozenset({Role.ANONYMOUS})
+_ANONYMOUS = frozenset({Role.ANONYMOUS})
 
 _CONTROL = "/swarm.v1.Control/"
 _IMAGES = "/swarm.v1.Images/"
@@ -127,7 +127,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     "/swarm.v1.Certificates/Renew": _NODE,
     **{"/swarm.v1.Raft/" + method: _MANAGER for method in ("Exchange", "InstallSnapshot")},
     **{"/swarm.v1.RaftMembership/" + method: _MANAGER for method in ("Join", "Leave", "List")},
-    "/swarm.v1.Enrolment/Join": _ANYBODY,
+    "/swarm.v1.Enrolment/Join": _ANONYMOUS,
     "/swarm.v1.NodeAgent/TaskLogs": _MANAGER_OR_LOCAL,
     "/swarm.v1.NodeCopies/Receive": _NODE,
     **{"/swarm.v1.NodeVolumes/" + method: _MANAGER_OR_LOCAL for method in ("List", "Remove", "Transfer")},

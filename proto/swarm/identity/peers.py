@@ -1,6 +1,6 @@
 """Identifies peers, and keeps the files that prove a node's own identity.
 
-The subject of a certificate identifies a peer: CN is the node's id (or a person's name), OU the role, O the cluster's
+The subject of a certificate identifies a peer: CN is the node's id (or a user's name), OU the role, O the cluster's
 id. Nothing else in a request is trusted. The local socket needs no certificate: root and the group `swarm` can open it,
 and act as `Role.LOCAL`.
 """
@@ -44,7 +44,7 @@ class Role(enum.Enum):
 class Peer:
     """An authenticated caller."""
 
-    name: str  # node id, person's name, or "local"
+    name: str  # node id, user's name, or "local"
     role: Role
     cluster_id: str
     expires_at: float = float("inf")  # seconds since the epoch
@@ -91,7 +91,7 @@ def peer_from_certificate(pem: bytes) -> Peer:
     serial = number.to_bytes(number.bit_length() // 8 + 1, signed=True).hex()
     signer = next((each.key_identifier for each in extensions if isinstance(each, x509.AuthorityKeyIdentifier)), b"")
     if signer is None:
-        raise Unauthenticated(f"the certificate of {name!r} does not name the key of its CA; have it issued anew")
+        raise Unauthenticated(f"the certificate of {name!r} does not name the key of its CA; have it issued again")
     return Peer(name, role, cluster_id, expires_at, issued_at, serial, signer.hex())
 
 
@@ -115,7 +115,7 @@ def peer_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Peer:
 
 
 def check_not_revoked(cluster: Cluster | None, peer: Peer) -> None:
-    """Raises Unauthenticated if `peer` is a person or server whose certificate was revoked."""
+    """Raises Unauthenticated if `peer` is a user or server whose certificate was revoked."""
     if cluster is None or peer.is_node or not peer.serial:
         return
     listed = [each for each in cluster.certificates if each.serial == peer.serial]
@@ -133,8 +133,8 @@ def check_not_expired(peer: Peer, now: float) -> None:
 def check_authority(cluster: Cluster | None, peer: Peer, now: float) -> None:
     """Raises Unauthenticated if a former CA signed the certificate of `peer`.
 
-    TLS already refuses new connections with such a certificate. This check also ends the open ones. A replica may not
-    know the newest CA yet, so new certificates are accepted for a while.
+    TLS already refuses new connections with such a certificate. This check also rejects calls on the open ones. A replica may
+    not know the newest CA yet, so new certificates are accepted for a while.
     """
     if cluster is None or not peer.authority or peer.issued_at + JOINING_GRACE >= now:
         return
@@ -210,7 +210,7 @@ class TlsFiles:
             _link(self.directory / name, Path("current") / name)
         _link(self.directory / "current", Path(generation.name))
         _sync_directory(self.directory)
-        # Keep the previous generation: somebody may be reading it.
+        # Keep the previous generation: another process may be reading it.
         for old in self.directory.glob("generation-*"):
             if old not in (generation, before):
                 shutil.rmtree(old, ignore_errors=True)

@@ -1,8 +1,8 @@
 """Hides passwords and the arguments of processes from callers who may not see them. Pure.
 
-Every answer passes `redacted`: in the gRPC servers (`swarm.rpc.servers`), also if it was forwarded or relayed, and in Docker's
-API, which calls the local sockets for its clients. `_RULES` names the message types with sensitive fields. A rule applies
-wherever its type occurs, so a new method needs no code here.
+Every response passes `redacted`: in the gRPC servers (`swarm.rpc.servers`), also if it was forwarded or relayed, and in
+Docker's API, which calls the local sockets for its clients. `_RULES` names the message types with sensitive fields. A rule
+applies wherever its type occurs, so a new method needs no code here.
 
 The settings of services and containers, such as their commands and environment variables, are not hidden: passwords of
 programs belong in secrets. Fields that no caller sees, such as the data of secrets, are `Kind.hidden` in the store.
@@ -30,18 +30,18 @@ _PASSWORD = re.compile(
 )
 
 
-def redacted(caller: Peer, method: str, answer: Any) -> Any:
-    """An answer of `method` as `caller` may see it. It is a message, or the bytes of one.
+def redacted(caller: Peer, method: str, response: Any) -> Any:
+    """A response of `method` as `caller` may see it. It is a message, or the bytes of one.
 
-    Never changes `answer`, which may be an object of the store."""
+    Never changes `response`, which may be an object of the store."""
     if allowed(caller, Action.SEE_SENSITIVE):
-        return answer
-    is_serialized = isinstance(answer, bytes)
-    descriptor = _answer_type(method) if is_serialized else answer.DESCRIPTOR
+        return response
+    is_serialized = isinstance(response, bytes)
+    descriptor = _response_type(method) if is_serialized else response.DESCRIPTOR
     if not _is_sensitive(descriptor):
-        return answer
+        return response
     copy = message_factory.GetMessageClass(descriptor).FromString(
-        answer if is_serialized else answer.SerializeToString()
+        response if is_serialized else response.SerializeToString()
     )
     _hide(copy)
     return copy.SerializeToString() if is_serialized else copy
@@ -129,7 +129,7 @@ def _is_sensitive(start: Descriptor) -> bool:
 
 
 @cache
-def _answer_type(method: str) -> Descriptor:
+def _response_type(method: str) -> Descriptor:
     import swarm.v1.container_calls_pb2  # noqa: F401 – managers relay these calls without their stubs
 
     found: Descriptor = descriptor_pool.Default().FindMethodByName(method[1:].replace("/", ".")).output_type

@@ -15,7 +15,7 @@ MAX_CHAIN = 8  # certificates; the rest of a longer chain is ignored
 
 
 def shown_chain(host: str, port: int) -> list[bytes]:
-    """The server's certificates (DER), leaf first. Raises Unavailable if no TLS server answers, InvalidArgument if
+    """The server's certificates (DER), leaf first. Raises Unavailable if no TLS server responds, InvalidArgument if
     `host` is not a valid host name or address."""
     target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

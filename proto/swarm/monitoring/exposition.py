@@ -6,19 +6,18 @@ The Prometheus library takes 8 MB, so it is only loaded for the first scrape.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from typing import TYPE_CHECKING
-
-from swarm.monitoring.histogram import Histogram
 
 if TYPE_CHECKING:
     from prometheus_client.core import Metric as Family
 
 
 async def load() -> None:
-    """Imports the library on a thread, because the import would hold up the event loop."""
+    """Imports the library on a thread, because the import would block the event loop."""
     await asyncio.to_thread(import_module, "prometheus_client")
 
 
@@ -30,6 +29,27 @@ class Metric:
     kind: str
     text: str
     labels: tuple[str, ...] = ()
+
+
+class Histogram:
+    """Counts values by upper bound. `total` is their sum. It works without the Prometheus library."""
+
+    def __init__(self, bounds: Sequence[float]) -> None:
+        self._bounds = tuple(bounds)
+        self._counts = [0] * (len(self._bounds) + 1)
+        self.total = 0.0
+
+    def observe(self, value: float) -> None:
+        self._counts[bisect_left(self._bounds, value)] += 1
+        self.total += value
+
+    def buckets(self) -> list[tuple[str, float]]:
+        """Each bound with the number of values up to it, in Prometheus' format."""
+        found, count = [], 0
+        for bound, more in zip((*map(str, self._bounds), "+Inf"), self._counts, strict=True):
+            count += more
+            found.append((bound, float(count)))
+        return found
 
 
 class Page:

@@ -34,7 +34,7 @@ CONTAINER = (*SERVICE, "task", "task_id")
 
 _cluster = Section(
     "The cluster",
-    "Only the leading manager serves these, so `sum()` counts nothing twice. Its counters and histograms start at 0 when its"
+    "Only the leader serves these, so `sum()` counts nothing twice. Its counters and histograms start at 0 when its"
     " process starts.",
 )
 OBJECTS = _cluster.gauge("swarm_objects", "Objects in the store.", "kind")
@@ -43,7 +43,7 @@ NODE_READY = _cluster.gauge(
     "swarm_node_ready", "1 if the node is ready, 0 if it is down. Not for nodes that left.", "node", "availability"
 )
 MEMBER_REACHABLE = _cluster.gauge(
-    "swarm_raft_member_reachable", "1 if the manager answers the leader, else 0. More than half of them must.", "node"
+    "swarm_raft_member_reachable", "1 if the manager is reachable from the leader, else 0. A majority must be.", "node"
 )
 FINDING = _cluster.gauge(
     "swarm_finding",
@@ -55,12 +55,12 @@ FINDING = _cluster.gauge(
 )
 VOLUME_BACKUP = _cluster.gauge(
     "swarm_volume_backup_timestamp_seconds",
-    "Time that the newest backup of a volume shows; 0 if it has none.",
+    "Point in time of a volume's newest backup; 0 if it has none.",
     "volume",
 )
 VOLUME_COPY = _cluster.gauge(
     "swarm_volume_copy_timestamp_seconds",
-    "Time that a node's copy of a volume shows; reported every two minutes.",
+    "Point in time of a node's copy of a volume; reported every two minutes.",
     "volume",
     "node",
 )
@@ -83,12 +83,12 @@ TASKS_SERVING = _cluster.gauge(
 )
 TASKS_ENDED = _cluster.counter(
     "swarm_service_tasks_ended",
-    "Tasks that ended by themselves: complete, failed or rejected. Each was restarted if the restart policy allows it.",
+    "Tasks that exited by themselves: complete, failed or rejected. Each was restarted if the restart policy allows it.",
     *SERVICE,
     "state",
 )
 JOB_FAILED = _cluster.gauge(
-    "swarm_service_job_failed", "1 if the last run of the job that ended has failed, 0 if it completed.", *SERVICE
+    "swarm_service_job_failed", "1 if the job's last finished run failed, 0 if it completed.", *SERVICE
 )
 UPDATE_STATE = _cluster.gauge(
     "swarm_service_update_state",
@@ -98,7 +98,7 @@ UPDATE_STATE = _cluster.gauge(
     "state",
 )
 UPDATE_SECONDS = _cluster.gauge(
-    "swarm_service_update_duration_seconds", "Time that the last update or rollback took until it ended.", *SERVICE
+    "swarm_service_update_duration_seconds", "Duration of the last update or rollback.", *SERVICE
 )
 CA_EXPIRY = _cluster.gauge("swarm_ca_expiry_timestamp_seconds", "When the CA's certificate expires.")
 ISSUED_EXPIRY = _cluster.gauge(
@@ -128,7 +128,7 @@ AGENT_NETWORKS = _agent.gauge(
     "swarm_agent_networks_applied_index", "Index of the assignments that the networks correspond to."
 )
 MANAGER_RESTARTS = _agent.counter(
-    "swarm_agent_manager_restarts", "Times that the node's manager process ended by itself."
+    "swarm_agent_manager_restarts", "Times that the node's manager process exited unexpectedly."
 )
 TASK_START = _agent.histogram("swarm_agent_task_start_seconds", "Time from a task's assignment until it ran.")
 IMAGES = _agent.counter(
@@ -136,7 +136,7 @@ IMAGES = _agent.counter(
 )
 FAILED_PROBES = _agent.counter("swarm_service_failed_probes", "Failed health checks on this node.", *SERVICE)
 OOM_KILLS = _agent.counter(
-    "swarm_service_oom_kills", "Tasks on this node that ended because they had no memory left.", *SERVICE
+    "swarm_service_oom_kills", "Tasks on this node that were killed because they ran out of memory.", *SERVICE
 )
 VIRTUAL_IP_CONNECTIONS = _agent.gauge(
     "swarm_virtual_ip_connections",

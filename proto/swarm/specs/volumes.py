@@ -7,7 +7,7 @@ mounts: an NFS export, a tmpfs, or another directory of the node (`type=none,o=b
 from __future__ import annotations
 
 from swarm.clock import seconds_of
-from swarm.leases import TAKEN_AFTER
+from swarm.leases import TAKEOVER_DELAY
 from swarm.names import FRESH_LABEL, SINGLE_WRITER_LABEL, is_volume_name
 from swarm.specs.backups import check_plan
 from swarm.specs.checks import check_labels, check_text, refuse
@@ -73,8 +73,8 @@ def _check_copies(spec: types.VolumeSpec, prefix: str) -> None:
 
 def failover_warning(copies: types.VolumeCopies) -> str:
     """Says that the failover time is shorter than a failover can be. Empty if it is not."""
-    if copies.HasField("failover") and seconds_of(copies.failover) < TAKEN_AFTER:
-        return f"a failover takes at least {TAKEN_AFTER:.0f}s, because the lost node must first stop its tasks"
+    if copies.HasField("failover") and seconds_of(copies.failover) < TAKEOVER_DELAY:
+        return f"a failover takes at least {TAKEOVER_DELAY:.0f}s, because the lost node must first stop its tasks"
     return ""
 
 

@@ -9,7 +9,7 @@ from swarm import volume_versions
 
 from orchestrator.api.volumes.declarations import volume_users
 from orchestrator.scheduler.volumes import contents as known_contents
-from orchestrator.scheduler.volumes.admission import Verdict
+from orchestrator.scheduler.volumes.admission import Admission
 from orchestrator.scheduler.volumes.writers import OldWriters
 from tests.simulation.volumes.histories import Operator, live
 from tests.simulation.volumes.world import VolumeWorld
@@ -155,7 +155,7 @@ def test_a_second_mishap_loses_nothing(story) -> None:
 
 
 DEFECTS = {
-    "no admission": (importlib.import_module("orchestrator.scheduler.step"), "admit", lambda *_: Verdict()),
+    "no admission": (importlib.import_module("orchestrator.scheduler.step"), "admit", lambda *_: Admission()),
     "no versions": (volume_versions, "compare", lambda *_: volume_versions.Relation.OLDER),
     "no conflicts": (known_contents, "may_conflict", lambda *_: False),
     "no wait": (OldWriters, "why_wait", lambda *_: ""),

@@ -349,7 +349,7 @@ class VolumeWorld(World):
         if not (
             volume_versions.has_version(about)
             and volume_versions.has_version(label)
-            and volume_versions.is_rival(label, about)
+            and volume_versions.conflicts_with(label, about)
         ):
             lost = files - self.files(node_id, name) - self.given_up[name]
             assert not lost, f"an older state of {name} becomes the latest backup"

@@ -85,7 +85,7 @@ def test_long_sentences_fit_into_a_trailer() -> None:
             grpc.StatusCode.INTERNAL,
             "Internal error from Core",
             errors.Unavailable,
-            "the connection to manager m1 broke (it ended while a message was sent)",
+            "the connection to manager m1 broke (it closed while a message was sent)",
         ),
         (
             grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded", errors.DeadlineExceeded,

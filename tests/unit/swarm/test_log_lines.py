@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from swarm import log_lines
@@ -37,12 +36,12 @@ def test_lines_survive_the_way(lines: list[Line], in_runs: bool) -> None:
     assert in_runs or len(sent) == len(lines)
 
 
-def test_messages_stay_small(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_lines, "MAX_BATCH_BYTES", 100)
-    lines = [Line(number + 1, SOURCES[number // 7 % 4], b"x" * 30) for number in range(50)]
+def test_messages_stay_small() -> None:
+    limit = log_lines.MAX_BATCH_BYTES
+    lines = [Line(number + 1, SOURCES[number // 7 % 4], b"x" * (limit * 3 // 10)) for number in range(50)]
     made = list(records(lines, in_runs=True))
     assert [line for record in made for line in lines_of(record)] == lines
-    assert max(sum(len(run.lines) for run in record.runs) for record in made) < 110 and len(made) < 30
+    assert max(sum(len(run.lines) for run in record.runs) for record in made) < limit * 1.1 and len(made) < 30
 
 
 @given(st.lists(st.lists(st.lists(st.integers(1, 50), min_size=1)), max_size=5))

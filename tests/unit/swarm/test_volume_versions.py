@@ -45,7 +45,7 @@ def test_a_long_history_stays_small_and_still_knows_its_past() -> None:
         versions.append(volume_versions.advanced(versions[-1], branch))
     assert versions[-1].ByteSize() < 250
     for old in versions[:-1]:
-        assert not volume_versions.is_rival(of(versions[-1]), of(old)) and volume_versions.is_rival(
+        assert not volume_versions.conflicts_with(of(versions[-1]), of(old)) and volume_versions.conflicts_with(
             of(old), of(versions[-1])
         )
 

@@ -11,7 +11,7 @@ import typer
 from swarm.clock import seconds_of
 from swarm.errors import DeadlineExceeded, FailedPrecondition, NotFound
 from swarm.escaping import visible
-from swarm.leases import TAKEN_AFTER
+from swarm.leases import TAKEOVER_DELAY
 from swarm.names import SINGLE_WRITER_LABEL
 from swarm.packing import unpacked
 from swarm.specs.quantities import duration
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 NONE = "none"  # as a value of --failover
 PAUSE = 0.5  # seconds between two looks at the volume
-PROMOTED_WITHIN = TAKEN_AFTER + 30.0  # seconds
+PROMOTED_WITHIN = TAKEOVER_DELAY + 30.0  # seconds
 
 _names = completion.names_of("volume")
 _VOLUMES = PlainCommands("volume")
@@ -198,7 +198,7 @@ def promoted(managers: Caller[ControlStub], request: control.PromoteVolumeReques
     if not before.home.promoted_node_id:  # the volume had no home, so there is nothing to wait for
         return cast("types.Volume", before)
     if before.home.HasField("leaving_since") or before.spec.copies.HasField("failover"):
-        output.note(f"Waiting up to {TAKEN_AFTER:.0f}s, until the old node has certainly stopped its tasks")
+        output.note(f"Waiting up to {TAKEOVER_DELAY:.0f}s, until the old node has certainly stopped its tasks")
     ends = time.monotonic() + PROMOTED_WITHIN
     while True:
         volume: types.Volume = _VOLUMES.get(managers, before.id)

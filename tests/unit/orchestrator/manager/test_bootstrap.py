@@ -11,7 +11,7 @@ from swarm.identity.peers import Role
 from swarm.ids import id_source
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, initialise, is_founder
+from orchestrator.manager.bootstrap import ClusterLost, commit_bootstrap, initialize, is_bootstrapping
 from orchestrator.manager.options import InitOptions, ManagerPaths
 from tests.unit.orchestrator.dispatcher.worlds import World
 
@@ -22,7 +22,7 @@ def options(directory: Path, spec: Path | None = None) -> InitOptions:
 
 def init(directory: Path, spec: Path | None = None) -> tuple[ManagerPaths, dict[str, str]]:
     chosen = options(directory, spec)
-    return chosen.paths, initialise(chosen, clock=SystemClock(), ids=id_source())
+    return chosen.paths, initialize(chosen, clock=SystemClock(), ids=id_source())
 
 
 async def test_a_new_cluster_begins_once(tmp_path: Path) -> None:
@@ -31,7 +31,7 @@ async def test_a_new_cluster_begins_once(tmp_path: Path) -> None:
     paths, made = init(tmp_path, spec)
     peer = paths.certificates.read().peer
     assert (peer.name, peer.role, peer.cluster_id) == (made["node_id"], Role.MANAGER, made["cluster_id"])
-    assert is_founder(paths)
+    assert is_bootstrapping(paths)
     assert paths.bootstrap.stat().st_mode & 0o777 == 0o600
 
     world = World()

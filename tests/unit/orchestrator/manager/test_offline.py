@@ -15,8 +15,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.consensus import Member
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.identity.membership import bootstrap_objects, new_node
-from orchestrator.manager.bootstrap import initialise
-from orchestrator.manager.data_key import data_key
+from orchestrator.manager.bootstrap import initialize
+from orchestrator.manager.keys import data_key
 from orchestrator.manager.offline import (
     REPLACED,
     Cut,
@@ -139,7 +139,7 @@ def test_only_a_manager_with_a_log_is_recovered(tmp_path: Path) -> None:
     options = OfflineOptions("recover", paths, "192.0.2.1", "m1", 2378, False, None)
     with pytest.raises(FailedPrecondition):
         recover(options, id_source())
-    initialise(InitOptions(paths, "192.0.2.1", "m1", 2378, None, "active"), clock=SystemClock(), ids=id_source())
+    initialize(InitOptions(paths, "192.0.2.1", "m1", 2378, None, "active"), clock=SystemClock(), ids=id_source())
     with pytest.raises(FailedPrecondition, match="no log"):
         recover(options, id_source())
     assert not paths.recovery.exists()
@@ -149,7 +149,7 @@ def test_a_manager_whose_recovery_failed_does_not_start_again(tmp_path: Path, mo
     """`swarm recover` of a manager that the swarm went on without, on a full disk: it failed, and the manager was started with
     the log that it had, ready to lead together with others that were left behind."""
     paths = ManagerPaths(tmp_path / "state", tmp_path / "run")
-    initialise(InitOptions(paths, "192.0.2.1", "m1", 2378, None, "active"), clock=SystemClock(), ids=id_source())
+    initialize(InitOptions(paths, "192.0.2.1", "m1", 2378, None, "active"), clock=SystemClock(), ids=id_source())
     paths.raft.mkdir()
     (paths.raft / "00.journal").touch()
     paths.superseded.write_text("the swarm was recovered without this manager")

@@ -23,7 +23,7 @@ from orchestrator.identity.authority import RootAuthority
 from orchestrator.manager import bootstrap, joining, process
 from orchestrator.manager.__main__ import main
 from orchestrator.manager.backups import Backups
-from orchestrator.manager.certificates import CertificateSource
+from orchestrator.manager.keys import CertificateSource
 from orchestrator.manager.options import InitOptions, RunOptions, parse
 from orchestrator.manager.pidfile import locked, running
 from orchestrator.store import features
@@ -122,8 +122,6 @@ async def test_a_manager_asks_to_be_a_member_again_and_says_what_it_supports(
         asked.put_nowait(feature_level)
 
     monkeypatch.setattr(joining, "join_cluster", ask)
-    monkeypatch.setattr(joining, "LEADERLESS_TIMEOUT", 0.01)
-    monkeypatch.setattr(features, "SUPPORTED", 7)
     consensus: Any = SimpleNamespace(
         member=ME,
         leadership=lambda: Leadership(1, leader, False, False),
@@ -131,9 +129,11 @@ async def test_a_manager_asks_to_be_a_member_again_and_says_what_it_supports(
         on_leadership=lambda _: None,
         on_members=lambda _: None,
     )
-    staying = asyncio.create_task(joining.Joining(consensus, (), lambda: None, random.Random(1)).run())
+    staying = asyncio.create_task(
+        joining.Joining(consensus, (), lambda: None, random.Random(1), leaderless_timeout=0.01).run()
+    )
     try:
-        assert await asyncio.wait_for(asked.get(), 10.0) == 7
+        assert await asyncio.wait_for(asked.get(), 10.0) == features.SUPPORTED > features.FIRST
     finally:
         staying.cancel()
 

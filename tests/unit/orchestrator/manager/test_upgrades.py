@@ -7,13 +7,13 @@ from collections.abc import Sequence
 import pytest
 from swarm.errors import SwarmError, Unavailable
 from swarm.v1 import types_pb2 as types
-from swarm.v1.store_pb2 import Command
+from swarm.v1.store_pb2 import Command, SnapshotFrame
 
 from orchestrator.consensus import Member
 from orchestrator.manager.__main__ import EXIT_TOO_OLD, exit_code
 from orchestrator.manager.upgrades import FeatureKeeper
-from orchestrator.store import Create, Store, features
-from orchestrator.store.features import NewerVersion
+from orchestrator.store import Create, Snapshot, Store, features, persistence
+from orchestrator.store.features import SUPPORTED, NewerVersion
 from tests.unit.orchestrator.dispatcher.worlds import World
 
 MEMBERS = tuple(Member(name, f"{name}:2378") for name in ("m1", "m2", "m3"))
@@ -49,20 +49,13 @@ async def cluster_at(level: int) -> World:
     return world
 
 
-@pytest.fixture
-def newer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(features, "SUPPORTED", 3)
-
-
-@pytest.mark.usefixtures("newer")
 async def test_the_level_rises_when_the_last_manager_supports_it() -> None:
     world = await cluster_at(1)
     gone = Unavailable("it does not answer")
-    await keeper(world, {"m2": 1, "m3": 3}, [{"m2": gone}, {"m2": 3}]).run()
-    assert features.level_of(world.store.snapshot().cluster) == 3
+    await keeper(world, {"m2": 1, "m3": SUPPORTED}, [{"m2": gone}, {"m2": SUPPORTED}]).run()
+    assert features.level_of(world.store.snapshot().cluster) == SUPPORTED
 
 
-@pytest.mark.usefixtures("newer")
 async def test_the_level_is_what_all_have_in_common() -> None:
     world = await cluster_at(1)
     with pytest.raises(Enough):
@@ -70,7 +63,6 @@ async def test_the_level_is_what_all_have_in_common() -> None:
     assert features.level_of(world.store.snapshot().cluster) == 2
 
 
-@pytest.mark.usefixtures("newer")
 async def test_one_old_manager_holds_the_level() -> None:
     world = await cluster_at(2)
     with pytest.raises(Enough):
@@ -78,25 +70,20 @@ async def test_one_old_manager_holds_the_level() -> None:
     assert features.level_of(world.store.snapshot().cluster) == 2, "it never sinks"
 
 
-@pytest.mark.usefixtures("newer")
-async def test_a_snapshot_is_written_at_the_agreed_level(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_snapshot_is_written_at_the_agreed_level() -> None:
     world = await cluster_at(1)
-    data = b"".join(world.store.capture()())
-    monkeypatch.setattr(features, "SUPPORTED", 1)
-    older = Store()
-    older.restore(world.store.snapshot().index, [data])
-    assert older.snapshot().cluster is not None
+    assert {SnapshotFrame.FromString(frame[4:]).schema for frame in world.store.capture()()} == {1}
 
 
-@pytest.mark.usefixtures("newer")
-async def test_what_a_newer_version_wrote_stops_an_older_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = await cluster_at(2)
-    data = b"".join(world.store.capture()())
-    monkeypatch.setattr(features, "SUPPORTED", 1)
-    with pytest.raises(NewerVersion, match="update it"):
-        Store().restore(world.store.snapshot().index, [data])
-    with pytest.raises(NewerVersion, match="entry 7 of the log has schema 2, this manager knows up to 1") as stopped:
-        Store().apply(7, Command(schema=2).SerializeToString())
+def test_what_a_newer_version_wrote_stops_an_older_one() -> None:
+    newer = SUPPORTED + 1
+    written = Snapshot().with_changes([Create(types.Cluster(id="c1", epoch=1, feature_level=newer))])
+    with pytest.raises(NewerVersion, match=f"the snapshot has schema {newer}.*update it"):
+        Store().restore(1, persistence.dump(written, ()))
+    with pytest.raises(
+        NewerVersion, match=f"entry 7 of the log has schema {newer}, this manager knows up to {SUPPORTED}"
+    ) as stopped:
+        Store().apply(7, Command(schema=newer).SerializeToString())
     assert exit_code(stopped.value) == EXIT_TOO_OLD
 
 

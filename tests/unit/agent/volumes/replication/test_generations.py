@@ -149,7 +149,7 @@ def test_the_last_copy_of_a_lost_home_is_told_at_once() -> None:
         (volume(1, contents_at=timestamp(0.0)), False),  # the copy is of the new contents
     ],
 )
-async def test_a_copy_without_a_version_that_was_passed_over_is_kept_aside(
+async def test_a_copy_without_a_version_that_was_passed_over_is_superseded_volume(
     node: Node, went_on: types.Volume, kept: bool
 ) -> None:
     node.receive("copy")
@@ -214,7 +214,7 @@ async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_pa
     assert keeper.store.copies.held() and not list(keeper.place.parent.glob("data.before-*"))
 
 
-async def test_a_newer_copy_that_the_operator_passed_over_is_kept_aside(tmp_path: Path) -> None:
+async def test_a_newer_copy_that_the_operator_passed_over_is_superseded_volume(tmp_path: Path) -> None:
     home, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
     await in_use(home)
     shutil.copytree(tmp_path / "home", tmp_path / "image")
@@ -255,7 +255,7 @@ async def test_new_files_do_not_inherit_the_version_of_deleted_ones(node: Node) 
     shutil.rmtree(node.place)
     node.store.expected.discard("data")
     await node.store.provide("t2", DATA, None)
-    assert volume_versions.is_rival(node.store.contents()[0], copy)
+    assert volume_versions.conflicts_with(node.store.contents()[0], copy)
 
 
 async def test_a_single_writer_excludes_standalone_containers_until_it_stops(node: Node) -> None:

@@ -1,0 +1,60 @@
+"""The leader's scheduled backups, with the real restic."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from swarm.clock import ManualClock
+from swarm.v1 import types_pb2 as types
+
+from orchestrator.manager.scheduled_backups import ScheduledBackups
+from orchestrator.store import Create, Update, copy_of
+from tests.unit.orchestrator.dispatcher.worlds import World
+
+
+async def served(world: World, requested: int) -> types.Cluster:
+    """The cluster, once the attempt for this request is recorded."""
+    with world.store.changes() as watch:
+        async with asyncio.timeout(120):
+            while (cluster := world.store.snapshot().cluster) is None or cluster.backup.served != requested:
+                await watch.next()
+    return cluster
+
+
+async def test_a_repository_that_vanished_is_not_created_again(tmp_path: Path) -> None:
+    """Its disk may only be unmounted. A new, empty repository would hide that all earlier backups are missing."""
+    world, target, snapshot = World(), tmp_path / "backups", tmp_path / "snapshot"
+    target.mkdir()
+    snapshot.write_bytes(b"the state")
+    cluster = types.Cluster(id="c1", epoch=1, feature_level=5, backup=types.BackupStatus(requested=1))
+    cluster.spec.backups.CopyFrom(types.BackupPlan(target=str(target), secret="key"))
+    await world.commit(Create(cluster))
+    await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": b"RESTIC_PASSWORD=x"})))
+
+    @asynccontextmanager
+    async def saved() -> AsyncIterator[Path]:
+        yield snapshot
+
+    no_agents: Any = None
+    backups = ScheduledBackups(world.store, world.transactions, no_agents, saved, ManualClock(), period=0.01)
+    running = asyncio.create_task(backups.run())
+    try:
+        cluster = copy_of(await served(world, 1))
+        assert (cluster.backup.problem, cluster.backup.stored_in) == ("", str(target))
+        shutil.rmtree(target / "swarm")
+        cluster.backup.requested = 2
+        await world.commit(Update(cluster))
+        status = (await served(world, 2)).backup
+    finally:
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+    assert "the repository with the earlier backups is missing" in status.problem
+    assert not list(target.iterdir())
+    assert (status.stored_in, status.contents_at) == (str(target), cluster.backup.contents_at), (
+        "also for the next attempt"
+    )
