@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
+import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -142,3 +145,23 @@ def test_dockers_prune_keeps_contents_that_were_kept_aside(lone: TestLab) -> Non
     docker(lone, "volume", "create", "--label", "com.docker.volume.anonymous", aside)  # every client prunes these
     docker(lone, "volume", "prune", "--force")
     assert docker(lone, "volume", "rm", aside) == aside
+
+
+def test_a_log_driver_sends_every_line_although_the_daemon_is_killed(lone: TestLab) -> None:
+    script = "echo first; while [ ! -e /dev/shm/end ]; do sleep 0.1; done; echo second; exec sleep 1000"
+    with TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as server:
+        server.bind(f"{directory}/syslog")
+        server.settimeout(60)
+        options = ("--log-opt", f"syslog-address=unixgram://{directory}/syslog", "--log-opt", "tag={{.Name}}")
+        docker(lone, "run", "--rm", "--name", "brief", "--log-driver", "syslog", *options, "web", "echo", "once")
+        assert re.search(rb" brief\S*: once", server.recv(4096))
+        docker(lone, "run", "-d", "--name", "sent", "--log-driver", "syslog", *options, "web", "sh", "-c", script)
+        assert re.search(rb" sent\S*: first", server.recv(4096))
+        pid = pid_of(lone, "sent")
+        lone.kill_daemon("m1")
+        Path(f"/proc/{pid}/root/dev/shm/end").touch()
+        lone.start_daemon("m1")
+        assert b": second" in server.recv(4096)
+        assert docker(lone, "logs", "sent").split() == ["first", "second"]
+        assert "Containers 1 1" in docker(lone, "system", "df", "--format", "{{.Type}} {{.TotalCount}} {{.Active}}")
+        remove_all(lone)

@@ -38,6 +38,22 @@ def test_pruning_frees_the_space_of_ended_tasks_and_leaves_the_running_one(lab: 
     assert "x" * 9000 in lab.swarmctl("service", "logs", "db")
 
 
+def test_standalone_containers_and_their_logs_count(lab: TestLab) -> None:
+    write = "head -c 3000000 /dev/zero > /written; echo done; "
+    try:
+        lab.swarmctl("run", "--name", "exited", "web", "sh", "-c", write, node="w2")
+        lab.swarmctl("run", "-d", "--name", "runs", "web", "sleep", "1000", node="w2")
+        found = usage(lab, "w2")
+        assert (found["Containers"]["total"], found["Containers"]["active"]) == (2, 1)
+        assert found["Containers"]["size_bytes"] > found["Containers"]["reclaimable_bytes"] >= 3_000_000
+        assert (found["Logs"]["total"], found["Logs"]["reclaimable_bytes"]) == (1, 0)
+        assert "exited" in lab.swarmctl("system", "df", "--verbose", "w2")
+        lab.swarmctl("system", "prune", "--force", "--filter", "node=w2")
+        assert "done" in lab.swarmctl("logs", "exited", node="w2")
+    finally:
+        lab.swarmctl("rm", "-f", "exited", "runs", node="w2")
+
+
 def test_a_port_that_a_program_of_one_host_uses_is_refused(lab: TestLab) -> None:
     create = ("service", "create", "--name", "shop", "--publish", "8089:80", "web")
     enter = ["nsenter", f"--net={lab.host('w1').namespace_path}", sys.executable, "-m", "http.server", "8089"]

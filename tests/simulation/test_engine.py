@@ -137,7 +137,7 @@ class World:
             )
             return await self.survives(self.agent.create(spec))
         controller = self.agent.find(self.rng.choice(names))
-        if action in ("start", "stop"):
+        if action in ("start", "stop", "remove"):
             self.codes.pop(controller.id, None)
         if action == "start":
             return await self.survives(controller.start())

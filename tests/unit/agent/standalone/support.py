@@ -24,7 +24,7 @@ from agent.services.containers import NodeContainersService
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
 from agent.volumes.store import VolumeStore
-from tests.unit.agent.fakes import FakeImages, FakeRuntime
+from tests.unit.agent.fakes import FakeDataPlane, FakeImages, FakeRuntime
 
 
 class Runtime(FakeRuntime):
@@ -67,6 +67,9 @@ class Images(FakeImages):
     async def mount(self, container_id: str, image: object = None, **_: object) -> Path:
         self.rootfs.add(container_id)
         return Path("/nonexistent") / container_id
+
+    async def mounted(self) -> set[str]:
+        return set()  # only those of tasks count
 
     async def unmount(self, container_id: str) -> None: ...
 
@@ -136,7 +139,7 @@ class Host:
             runtime=self.runtime,  # type: ignore[arg-type]
             images=self.images,  # type: ignore[arg-type]
             volumes=VolumeStore(self.directories),
-            networks={Owner.STANDALONE: self.networks},
+            networks={Owner.STANDALONE: self.networks, Owner.TASK: FakeDataPlane()},
             directories=self.directories,
             events=EventFeed(self.clock),
             clock=self.clock,

@@ -8,7 +8,19 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument, NotFound, PermissionDenied
+from swarm.errors import (
+    AlreadyExists,
+    CommandNotExecutable,
+    CommandNotFound,
+    FailedPrecondition,
+    InternalError,
+    InUse,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    SwarmError,
+)
+from swarm.names import SINGLE_WRITER_LABEL
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import RestartRule
@@ -191,6 +203,32 @@ async def test_networks_change_while_a_container_runs_and_stay_for_its_next_run(
     assert host.networks.attached[container_id] == ["shop"]
     with pytest.raises(PermissionDenied, match="already exists in network shop"):
         await changes.connect(controller, containers.LocalEndpointSpec(network="shop"))
+
+
+async def test_an_exited_container_does_not_block_a_single_writer_volume(host: Host) -> None:
+    agent, mount = await host.agent(), volume("/data", "data")
+    mount.volume.spec.labels[SINGLE_WRITER_LABEL] = "true"
+    await started(agent, "first", task={"container": {"mounts": [mount]}})
+    with pytest.raises(InUse, match="allows a single writer"):
+        await started(agent, "second", task={"container": {"mounts": [mount]}})
+    await agent.find("first").stop()
+    await agent.find("second").start()
+    assert agent.find("second").record.state == RUNNING
+
+
+@pytest.mark.parametrize(
+    ("error", "exit_code"),
+    [
+        (CommandNotFound("x"), 127),
+        (CommandNotExecutable("x"), 126),
+        (FailedPrecondition("a mount: permission denied"), 128),
+    ],
+)
+async def test_the_type_of_a_start_error_decides_the_exit_code(host: Host, error: SwarmError, exit_code: int) -> None:
+    agent, host.runtime.create_error = await host.agent(), error
+    with pytest.raises(type(error)):
+        await started(agent)
+    assert (agent.find("web").record.state, agent.find("web").record.exit_code) == (CREATED, exit_code)
 
 
 # ---------------------------------------------------------------------------------------------------- the next process
