@@ -23,6 +23,7 @@ from swarm.v1 import types_pb2 as types
 
 from agent.containers import host_files, settings
 from agent.containers.backends import Backends
+from agent.containers.settings import VolumeMount
 from agent.exec.files import FileView
 from agent.host.layout import Owner
 from agent.images.interface import Image
@@ -97,7 +98,7 @@ class Launch(ABC):
     def completed(self, common: ContainerSettings) -> ContainerSettings:
         """Adds the settings that only this owner's containers have."""
 
-    async def provide_volume(self, volume: settings.VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
+    async def provide_volume(self, volume: VolumeMount, spec: types.VolumeSpec, content: Path | None) -> None:
         """`content` fills the volume if it is new."""
         await self.backends.volumes.provide(self.id, spec, content, writes=self.will_start and not volume.read_only)
 

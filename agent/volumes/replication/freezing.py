@@ -22,7 +22,7 @@ class Freezer:
     """`place` lists the frozen containers, so that a new agent thaws what a killed one left."""
 
     def __init__(self, runtime: Runtime, place: Path) -> None:
-        self._runtime = runtime
+        self.runtime = runtime
         self._place = place
         self._lock = asyncio.Lock()  # a container may use several volumes, and one copy must not thaw it for another
         self._admitted_until = 0.0
@@ -44,14 +44,14 @@ class Freezer:
                     self._place.mkdir(parents=True, exist_ok=True)
                     (self._place / container_id).touch()
                     stack.push_async_callback(lambda id_: carried_through(self._thaw(id_)), container_id)
-                    await self._runtime.pause(container_id)
+                    await self.runtime.pause(container_id)
             yield
             for container_id in await asyncio.to_thread(users):
                 if await self._runs(container_id):
                     raise Unavailable(f"container {container_id} started while the files were copied")
 
     async def _runs(self, container_id: str) -> bool:
-        state = await self._runtime.state(container_id)
+        state = await self.runtime.state(container_id)
         return state is not None and state.phase is ContainerPhase.RUNNING and not state.paused
 
     async def thaw_all(self) -> None:
@@ -62,7 +62,7 @@ class Freezer:
                 await self._thaw(path.name)
 
     async def _thaw(self, container_id: str) -> None:
-        await self._runtime.resume(container_id)
+        await self.runtime.resume(container_id)
         (self._place / container_id).unlink(missing_ok=True)
         with suppress(OSError):  # others are still frozen
             self._place.rmdir()

@@ -336,7 +336,7 @@ class PrimaryVolumes:
         """Runs the volume's commands in its containers, before and after a copy."""
         running = []
         for user in users:
-            state = await self._freezer.runtime_of(user).state(user)
+            state = await self._freezer.runtime.state(user)
             if state is not None and state.phase is ContainerPhase.RUNNING:
                 running.append(user)
         try:
@@ -350,7 +350,7 @@ class PrimaryVolumes:
 
     async def _execute(self, container_id: str, command: str) -> None:
         words = ("/bin/sh", "-c", command)
-        result = await self._freezer.runtime_of(container_id).exec(container_id, words, timeout=COMMAND_TIMEOUT)
+        result = await self._freezer.runtime.exec(container_id, words, timeout=COMMAND_TIMEOUT)
         if result.exit_code != 0:
             output = result.output.decode(errors="replace").strip()[-200:]
             failure = f"the command `{command}` exited with code {result.exit_code}"

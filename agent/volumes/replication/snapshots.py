@@ -35,7 +35,7 @@ async def next_label(store: VolumeStore, name: str, freezer: Freezer) -> About:
     Raises OSError, SwarmError."""
     in_use = False
     for user in await asyncio.to_thread(store.users, name):
-        state = await freezer.runtime_of(user).state(user)
+        state = await freezer.runtime.state(user)
         in_use |= store.has_provided(user) or (state is not None and state.phase is not ContainerPhase.EXITED)
     label = await asyncio.to_thread(store.history.before_copy, name, in_use=in_use)
     store.swarm.changed()
