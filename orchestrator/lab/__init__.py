@@ -1,6 +1,10 @@
 """Whole clusters on one machine. Each host is a network namespace with its own daemons, state and links.
 
-The lab uses `swarmd` as an operator of real hosts would. It knows nothing about the orchestrator's internals.
+* `lab`: the operations behind `swarmctl lab`. `quickstart` builds on them.
+* `layout`: names, addresses and paths. `formation`: creates the swarm and joins the hosts.
+* `wiring`: namespaces, links, mounts and cgroups. `hosts`: the daemons. `registry`: the image registry.
+
+The lab uses `swarmd` as an operator of real hosts would. It imports only `swarm` and `orchestrator.client`.
 """
 
 import os

@@ -35,9 +35,9 @@ SETTLE_TIMEOUT = 900.0  # for a join or leave that an interrupted command has le
 
 @dataclass(frozen=True)
 class Formation:
-    """The plan: `founder` creates a swarm (None if one exists), then `joining` join it through one of `managers`."""
+    """The plan: `initializer` creates a swarm (None if one exists), then `joining` join it through one of `managers`."""
 
-    founder: LabHost | None
+    initializer: LabHost | None
     joining: tuple[LabHost, ...]
     managers: tuple[LabHost, ...]
 
@@ -50,8 +50,8 @@ def plan_formation(layout: LabLayout, states: Mapping[str, node_pb2.LocalState])
     members = [host for host in layout.hosts if states[host.name].state != "inactive"]
     outside = tuple(host for host in layout.hosts if host not in members)
     if not members:
-        founder = layout.managers[0]
-        return Formation(founder, tuple(host for host in outside if host is not founder), (founder,))
+        initializer = layout.managers[0]
+        return Formation(initializer, tuple(host for host in outside if host is not initializer), (initializer,))
     swarms: dict[str, list[str]] = {}
     for host in members:
         swarms.setdefault(states[host.name].cluster_id, []).append(host.name)
@@ -59,7 +59,7 @@ def plan_formation(layout: LabLayout, states: Mapping[str, node_pb2.LocalState])
         parts = " and ".join(", ".join(names) for names in swarms.values())
         stranger = min(swarms.values(), key=len)[0]
         raise FailedPrecondition(
-            f"the hosts of lab {layout.name!r} are in different swarms: {parts}; take those out that shall join the others"
+            f"the hosts of lab {layout.name!r} are in different swarms: {parts}; remove the hosts of one swarm from it"
             f" (`swarmctl --lab {layout.name} --node {stranger} swarm leave --force`) and repeat `{up_command(layout.name)}`"
         )
     # Use the host's current role, not the planned one: it may have been promoted or demoted.
@@ -67,7 +67,7 @@ def plan_formation(layout: LabLayout, states: Mapping[str, node_pb2.LocalState])
     if not managers:
         names = ", ".join(host.name for host in members)
         raise FailedPrecondition(
-            f"{names} of lab {layout.name!r} belong to a swarm that has no manager here any more; take each out"
+            f"{names} of lab {layout.name!r} belong to a swarm that has no manager here any more; let each leave"
             f" (`swarmctl --lab {layout.name} --node {members[0].name} swarm leave --force`) and repeat"
             f" `{up_command(layout.name)}`, or remove the lab with `swarmctl lab down --name {layout.name}`"
         )
@@ -77,20 +77,22 @@ def plan_formation(layout: LabLayout, states: Mapping[str, node_pb2.LocalState])
 async def form_swarm(layout: LabLayout, say: Say) -> None:
     """Creates the swarm if there is none, starts the registry, and lets the remaining hosts join."""
     formation = plan_formation(layout, await _settled_states(layout))
-    founder = formation.founder
-    if founder is not None:
-        say(f"Creating the swarm on {founder.name}")
+    initializer = formation.initializer
+    if initializer is not None:
+        say(f"Creating the swarm on {initializer.name}")
         spec = types_pb2.ClusterSpec(name=layout.name, default_registry=layout.registry)
-        request = node_pb2.InitRequest(advertise_address=founder.address, listen_address=founder.address, spec=spec)
-        await hosts.initialise(founder, request, JOIN_TIMEOUT)
+        request = node_pb2.InitRequest(
+            advertise_address=initializer.address, listen_address=initializer.address, spec=spec
+        )
+        await hosts.initialize(initializer, request, JOIN_TIMEOUT)
     try:
-        answer = await ask_managers(
+        response = await ask_managers(
             layout, lambda stub: stub.GetCluster(control_pb2.GetClusterRequest(), timeout=CALL_TIMEOUT), LEADER_TIMEOUT
         )
     except Unavailable as error:
-        raise Unavailable(f"{error}{way_out(layout, formation)}") from error
+        raise Unavailable(f"{error}{recovery_advice(layout, formation)}") from error
     say(f"Starting the registry on {layout.registry}")
-    await registry.issue_certificate(layout, formation.managers[0], answer.cluster.ca.certificate_pem)
+    await registry.issue_certificate(layout, formation.managers[0], response.cluster.ca.certificate_pem)
     await registry.start(layout)
     if not formation.joining:
         return
@@ -108,30 +110,30 @@ async def form_swarm(layout: LabLayout, say: Say) -> None:
                 await hosts.join(host, tokens.manager, addresses, JOIN_TIMEOUT)
 
 
-def way_out(layout: LabLayout, formation: Formation) -> str:
+def recovery_advice(layout: LabLayout, formation: Formation) -> str:
     """Advice for the "no leader" error if some managers have lost their disks and cannot come back by themselves."""
     blank = [host.name for host in formation.joining if host.role == "manager"]
     if not blank:
         return ""
     left = formation.managers[0].name
     return (
-        f". {', '.join(blank)} of lab {layout.name!r} can only join anew: if too few managers are left for a majority,"
-        f" `swarmctl --lab {layout.name} --node {left} swarm recover --force` goes on with {left} alone"
+        f". {', '.join(blank)} of lab {layout.name!r} must join again: if too few managers are left for a majority,"
+        f" `swarmctl --lab {layout.name} --node {left} swarm recover --force` continues with {left} alone"
     )
 
 
-async def _settled_states(layout: LabLayout) -> dict[str, node_pb2.LocalState]:
+async def _settled_states(layout: LabLayout, timeout: float = SETTLE_TIMEOUT) -> dict[str, node_pb2.LocalState]:
     """The state of each host, once no host is joining or leaving. Raises DeadlineExceeded."""
     busy = ""
     try:
-        async with asyncio.timeout(SETTLE_TIMEOUT):
+        async with asyncio.timeout(timeout):
             while True:
                 found: dict[str, node_pb2.LocalState] = {}
                 busy = ""
                 for host in layout.hosts:
                     state = await hosts.daemon_state(host)
                     if state is None:
-                        busy = f"swarmd of {host.name} does not answer: {hosts.last_lines(host.log)}"
+                        busy = f"swarmd of {host.name} does not respond: {hosts.last_lines(host.log)}"
                     elif state.state == "pending" and not state.cluster_id:
                         busy = f"{host.name} is still {state.message}"
                     else:
@@ -146,8 +148,8 @@ async def _settled_states(layout: LabLayout) -> dict[str, node_pb2.LocalState]:
 async def ask_managers(
     layout: LabLayout, call: Callable[[control_pb2_grpc.ControlAsyncStub], Awaitable[T]], timeout: float
 ) -> T:
-    """Calls the managers in turn until one answers. After `timeout` seconds, it raises the last error."""
-    last: SwarmError = DeadlineExceeded(f"no manager of lab {layout.name!r} answered within {timeout:g} s")
+    """Calls the managers in turn until one responds. After `timeout` seconds, it raises the last error."""
+    last: SwarmError = DeadlineExceeded(f"no manager of lab {layout.name!r} responded within {timeout:g} s")
     try:
         async with asyncio.timeout(timeout):
             while True:
@@ -171,9 +173,9 @@ async def reasons(layout: LabLayout, names: set[str]) -> str:
         if host.name not in names:
             continue
         state = await hosts.daemon_state(host)
-        reason = "swarmd does not answer" if state is None else state.message
+        reason = "swarmd does not respond" if state is None else state.message
         if not await wiring.link_is_up(layout, host):
-            reason = "the network cable is pulled; plug it in with `swarmctl lab heal`"
+            reason = "its network link is down; connect it with `swarmctl lab heal`"
         if state is not None and not reason and state.state != "active":
             reason = f"its membership is {state.state}"
         if reason:

@@ -30,7 +30,7 @@ from swarm.v1 import node_pb2, node_pb2_grpc
 from orchestrator.lab import wiring
 from orchestrator.lab.layout import LabHost
 
-SOCKET_TIMEOUT = 300.0  # seconds in which a started daemon must answer; it is slow if many hosts share few cores
+SOCKET_TIMEOUT = 300.0  # seconds in which a started daemon must respond; it is slow if many hosts share few cores
 KILL_ROUNDS = 50
 
 
@@ -61,7 +61,7 @@ def spawn(
 
 
 async def start_daemon(host: LabHost, *options: str, log_level: str = "info") -> None:
-    """Starts the host's `swarmd` with additional `options`, and waits until it answers on its socket."""
+    """Starts the host's `swarmd` with additional `options`, and waits until it responds on its socket."""
     await wiring.provide_run_directory(host.run_directory)
     host.state_directory.mkdir(parents=True, exist_ok=True)
     if not host.metrics_token.exists():
@@ -83,16 +83,16 @@ async def start_daemon(host: LabHost, *options: str, log_level: str = "info") ->
         async with asyncio.timeout(SOCKET_TIMEOUT):
             while await daemon_state(host) is None:
                 if daemon.poll() is not None:
-                    raise InternalError(f"swarmd of {host.name} ended at once: {last_lines(host.log)}")
+                    raise InternalError(f"swarmd of {host.name} exited at startup: {last_lines(host.log)}")
                 await asyncio.sleep(0.05)
     except TimeoutError as error:
         raise DeadlineExceeded(
-            f"swarmd of {host.name} does not answer on {host.node_socket} after {SOCKET_TIMEOUT:g} s: {last_lines(host.log)}"
+            f"swarmd of {host.name} does not respond on {host.node_socket} after {SOCKET_TIMEOUT:g} s: {last_lines(host.log)}"
         ) from error
 
 
 async def daemon_state(host: LabHost, timeout: float = 5.0) -> node_pb2.LocalState | None:
-    """The state that the host's daemon reports, or None if it does not answer."""
+    """The state that the host's daemon reports, or None if it does not respond."""
     if not host.node_socket.exists():
         return None
     async with open_local(host.node_socket) as channel:
@@ -102,7 +102,7 @@ async def daemon_state(host: LabHost, timeout: float = 5.0) -> node_pb2.LocalSta
             return None
 
 
-async def initialise(host: LabHost, request: node_pb2.InitRequest, timeout: float) -> node_pb2.InitResponse:
+async def initialize(host: LabHost, request: node_pb2.InitRequest, timeout: float) -> node_pb2.InitResponse:
     """Runs `swarm init` on the host. Raises the daemon's SwarmError."""
     async with open_local(host.node_socket) as channel:
         try:
@@ -148,7 +148,7 @@ def processes(host: LabHost) -> HostProcesses:
     return HostProcesses(daemon, manager, frozenset(found))
 
 
-async def pull_plug(host: LabHost) -> None:
+async def power_off(host: LabHost) -> None:
     """Simulates a power loss. It kills every process and removes everything that a real host keeps in memory:
     namespaces, mounts and the run directory. The disk stays."""
     for _ in range(KILL_ROUNDS):

@@ -88,8 +88,10 @@ async def wait_ready(layout: LabLayout, names: set[str], timeout: float = READY_
     missing = set(names)
 
     async def seen(stub: control_pb2_grpc.ControlAsyncStub) -> None:
-        answer = await stub.ListNodes(control_pb2.ListRequest(), timeout=CALL_TIMEOUT)
-        ready = {node.description.hostname for node in answer.nodes if node.status.state == types_pb2.NODE_STATE_READY}
+        response = await stub.ListNodes(control_pb2.ListRequest(), timeout=CALL_TIMEOUT)
+        ready = {
+            node.description.hostname for node in response.nodes if node.status.state == types_pb2.NODE_STATE_READY
+        }
         missing.clear()
         missing.update(names - ready)
 
@@ -107,7 +109,7 @@ async def wait_ready(layout: LabLayout, names: set[str], timeout: float = READY_
         ) from None
 
 
-def holders(layout: LabLayout) -> list[str]:
+def hosts_with_state(layout: LabLayout) -> list[str]:
     """The hosts whose disk has a manager's log. As long as there are any, the lab may contain data that its user needs."""
     return [host.name for host in layout.hosts if (host.state_directory / "manager" / "raft").exists()]
 
@@ -133,7 +135,7 @@ async def _remove(name: str, say: Say) -> bool:
     for root in (RUN_ROOT / name, STATE_ROOT / name):
         names |= {entry.name for entry in root.iterdir() if entry.is_dir()} if root.is_dir() else set()
     for host_name in sorted(names):
-        await hosts.pull_plug(LabHost(name, host_name, "", ""))
+        await hosts.power_off(LabHost(name, host_name, "", ""))
     registry.stop(STATE_ROOT / name)
     await wiring.unmount_below(RUN_ROOT / name, STATE_ROOT / name)
     await wiring.unwire(name, layout, last=set(known_labs()) <= {name})
@@ -166,13 +168,13 @@ async def status(layout: LabLayout) -> list[HostStatus]:
 
 
 async def cut(layout: LabLayout, host: LabHost) -> None:
-    """Disconnects the host's network cable."""
+    """Disconnects the host's network link."""
     _require_powered(host)
     await wiring.set_link(layout, host, up=False)
 
 
 async def heal(layout: LabLayout, host: LabHost) -> None:
-    """Connects the host's network cable again."""
+    """Connects the host's network link again."""
     _require_powered(host)
     await wiring.set_link(layout, host, up=True)
 
@@ -180,7 +182,7 @@ async def heal(layout: LabLayout, host: LabHost) -> None:
 async def kill(layout: LabLayout, host: LabHost) -> None:
     """Simulates a power loss of the host."""
     _require_powered(host)
-    await hosts.pull_plug(host)
+    await hosts.power_off(host)
 
 
 async def start(layout: LabLayout, host: LabHost) -> None:
@@ -204,13 +206,13 @@ def require_root() -> None:
 
 
 @asynccontextmanager
-async def _exclusively() -> AsyncIterator[None]:
+async def _exclusively(timeout: float = LOCK_TIMEOUT) -> AsyncIterator[None]:
     """Allows one lab at a time to be built or removed, because labs share addresses and the forwarding setting."""
     RUN_ROOT.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(RUN_ROOT / ".lock", os.O_CREAT | os.O_RDWR, 0o600)
     try:
         try:
-            async with asyncio.timeout(LOCK_TIMEOUT):
+            async with asyncio.timeout(timeout):
                 while True:
                     try:
                         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -35,10 +35,10 @@ from orchestrator.lab.layout import LabLayout, load
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "compose-examples" / "web"
 BUSYBOX = Path("/bin/busybox")
-PROGRAM = Path(sys.executable).parent / "swarmctl"
+SWARMCTL = Path(sys.executable).parent / "swarmctl"
 PUBLISHED_PORT = 8080
 REPLICAS = 3
-ANSWER_TIMEOUT = 300.0  # seconds; long for the same reason as in `formation`
+RESPONSE_TIMEOUT = 300.0  # seconds; long for the same reason as in `formation`
 # Always use the default lab, whatever this shell's variables say.
 TARGET = {"SWARM_LAB": DEFAULT_LAB, "SWARM_HOST": "", "SWARM_TLS": "", "SWARM_NODE": ""}
 _started = time.monotonic()
@@ -63,7 +63,7 @@ def show(text: str) -> None:
 
 async def swarmctl(*arguments: str, check: bool = True, timeout: float = 1800) -> process.Completed:
     """Runs this installation's `swarmctl`. Raises SwarmError with its error message if it fails."""
-    done = await process.run([PROGRAM, *arguments], check=False, timeout=timeout, env=TARGET)
+    done = await process.run([SWARMCTL, *arguments], check=False, timeout=timeout, env=TARGET)
     if check and done.exit_code != 0:
         raise SwarmError(f"`swarmctl {' '.join(arguments)}` failed: {done.complaint.removeprefix('Error: ')}")
     return done
@@ -81,13 +81,13 @@ async def build_lab() -> LabLayout:
         layout = load(DEFAULT_LAB)
         if layout is None:
             raise
-        holders = lab.holders(layout)
-        if holders:
+        stateful = lab.hosts_with_state(layout)
+        if stateful:
             raise FailedPrecondition(
-                f"the lab that is here does not come up: {error}. The state of its swarm is on {', '.join(holders)} and stays"
-                " there; mend it, or remove the lab with all that it holds (`swarmctl lab down`) and repeat `./dev quickstart`"
+                f"the existing lab does not come up: {error}. The state of its swarm is on {', '.join(stateful)} and stays"
+                " there; repair it, or remove the lab with all its data (`swarmctl lab down`) and repeat `./dev quickstart`"
             ) from error
-        say(f"The lab that was here does not come up and holds no swarm any more ({error}); building it anew")
+        say(f"The existing lab does not come up and has no swarm left ({error}); rebuilding it")
         await lab.down(DEFAULT_LAB, say)
         return await lab.up(DEFAULT_LAB, 3, 2, say)
 
@@ -116,16 +116,16 @@ async def deploy() -> None:
         raise SwarmError(found.complaint.removeprefix("Error: "))
     replicas = replicas_of(json.loads(found.text)[0]["service"])
     if replicas >= REPLICAS:
-        say(f"The service `web` is there with {replicas} replicas, which it keeps")
+        say(f"The service `web` exists and keeps its {replicas} replicas")
         await swarmctl("service", "update", "--image", "web", "web")  # does nothing if the image has not changed
     else:
-        say(f"The service `web` is there with only {replicas} of {REPLICAS} replicas; scaling it to {REPLICAS}")
+        say(f"The service `web` exists with only {replicas} of {REPLICAS} replicas; scaling it to {REPLICAS}")
         replicas = REPLICAS
         await swarmctl("service", "update", "--image", "web", "--replicas", str(REPLICAS), "web")
     nodes = len({place.node for place in (await places()).values()})
     if nodes < REPLICAS:
         # Stopped hosts or earlier scaling can leave replicas on few nodes. New tasks are spread again.
-        say(f"Its replicas are on fewer than {REPLICAS} nodes ({nodes}); stopping them all and placing them anew")
+        say(f"Its replicas are on fewer than {REPLICAS} nodes ({nodes}); stopping and rescheduling them")
         await swarmctl("service", "scale", "web=0")
         await swarmctl("service", "scale", f"web={replicas}")
 
@@ -140,14 +140,14 @@ def replicas_of(service: Mapping[str, Any]) -> int:
     ports = {(port["published_port"], port["target_port"]) for port in spec["ports"]}
     if image != "web" or (PUBLISHED_PORT, 80) not in ports or "replicated" not in spec["mode"]:
         raise FailedPrecondition(
-            f"the lab has a service `web` (image {image}) that is not the quickstart's, or no longer; if nobody needs it,"
+            f"the lab has a service `web` (image {image}) that is not the quickstart's, or was changed; if you do not need it,"
             " remove it with `swarmctl service rm web` and repeat `./dev quickstart`"
         )
     return int(spec["mode"]["replicated"]["replicas"])
 
 
 @dataclass(frozen=True)
-class Place:
+class Placement:
     """The task and node of a container."""
 
     task: str
@@ -155,28 +155,28 @@ class Place:
 
 
 @dataclass(frozen=True)
-class Answer:
-    """A container's answer to a request that was sent to a host's published port."""
+class Response:
+    """A container's response to a request that was sent to a host's published port."""
 
     asked: str
     text: str
     container: str
-    place: Place
+    place: Placement
 
 
-def placed(document: list[dict[str, Any]]) -> dict[str, Place]:
-    """The place of each running container, by its host name. `document` is the output of `service ps --format full`.
+def placed(document: list[dict[str, Any]]) -> dict[str, Placement]:
+    """The placement of each running container, by its host name. `document` is the output of `service ps --format full`.
 
     The container's host name is the beginning of its task's id.
     """
     return {
-        task["id"][:12]: Place(task["names"]["task"], task["names"]["node"])
+        task["id"][:12]: Placement(task["names"]["task"], task["names"]["node"])
         for task in document
         if task["status"]["state"] == "running" and task["desired_state"] == "running"
     }
 
 
-async def places() -> dict[str, Place]:
+async def places() -> dict[str, Placement]:
     return placed(json.loads((await swarmctl("service", "ps", "web", "--format", "full")).text))
 
 
@@ -188,15 +188,15 @@ def _ask(address: str) -> str:
 async def call(
     hosts: Mapping[str, str],
     ask: Callable[[str], str] = _ask,
-    look: Callable[[], Awaitable[dict[str, Place]]] = places,
+    look: Callable[[], Awaitable[dict[str, Placement]]] = places,
     *,
-    timeout: float = ANSWER_TIMEOUT,
-) -> list[Answer]:
-    """Calls the hosts (name → address) in turn until containers on REPLICAS different nodes have answered.
+    timeout: float = RESPONSE_TIMEOUT,
+) -> list[Response]:
+    """Calls the hosts (name → address) in turn until containers on REPLICAS different nodes have responded.
 
-    Returns one answer for each node, and ignores containers that were replaced meanwhile. Raises DeadlineExceeded.
+    Returns one response for each node, and ignores containers that were replaced meanwhile. Raises DeadlineExceeded.
     """
-    found: dict[str, Answer] = {}  # by node
+    found: dict[str, Response] = {}  # by node
     where, trouble = await look(), ""
     try:
         async with asyncio.timeout(timeout):
@@ -205,21 +205,21 @@ async def call(
                     try:
                         text = await asyncio.to_thread(ask, address)
                     except OSError as error:
-                        trouble = f"; {address} said {error}"
+                        trouble = f"; {address}: {error}"
                         continue
-                    said = re.match(r"container (\S+)", text)
-                    if said and said[1] not in where:
+                    match = re.match(r"container (\S+)", text)
+                    if match and match[1] not in where:
                         where = await look()
-                        found = {node: answer for node, answer in found.items() if answer.container in where}
-                    if said and said[1] in where:
-                        place = where[said[1]]
-                        found.setdefault(place.node, Answer(name, text, said[1], place))
+                        found = {node: one for node, one in found.items() if one.container in where}
+                    if match and match[1] in where:
+                        place = where[match[1]]
+                        found.setdefault(place.node, Response(name, text, match[1], place))
                     if len(found) >= REPLICAS:
-                        return sorted(found.values(), key=lambda answer: answer.place.task)
+                        return sorted(found.values(), key=lambda response: response.place.task)
                 await asyncio.sleep(0.05)
     except TimeoutError:
         raise DeadlineExceeded(
-            f"only containers on {len(found)} of {REPLICAS} nodes answered on port {PUBLISHED_PORT} within {timeout:g} s"
+            f"only containers on {len(found)} of {REPLICAS} nodes responded on port {PUBLISHED_PORT} within {timeout:g} s"
             f"{trouble}; `swarmctl service ps web` and `swarmctl node ls` show where they run"
         ) from None
 
@@ -230,19 +230,19 @@ async def main() -> None:
     await build_image()
     await deploy()
     say("Calling it through the hosts' published port")
-    answers = await call({host.name: host.address for host in layout.hosts})
+    responses = await call({host.name: host.address for host in layout.hosts})
     show("")
     for arguments in (("node", "ls"), ("service", "ls"), ("service", "ps", "web")):
         show(f"$ swarmctl {' '.join(arguments)}")
         show((await swarmctl(*arguments)).text)
         show("")
-    for answer in answers:
-        show(f"asked {answer.asked}: {answer.text} ({answer.place.task} on {answer.place.node})")
-    name = "swarmctl" if shutil.which("swarmctl") else str(PROGRAM)
+    for response in responses:
+        show(f"asked {response.asked}: {response.text} ({response.place.task} on {response.place.node})")
+    name = "swarmctl" if shutil.which("swarmctl") else str(SWARMCTL)
     show("\nThe lab keeps running. Try:")
     show(f"  {name} service scale web=6")
     show(f"  {name} service logs -f web")
-    show(f"  {name} lab kill w1          # pull a host's plug and watch `{name} service ps web`")
+    show(f"  {name} lab kill w1          # power a host off and watch `{name} service ps web`")
     show(f"  curl http://{layout.hosts[0].address}:{PUBLISHED_PORT}/cgi-bin/whoami")
     show("  ./dev examples              # prepare more applications to deploy")
     show(f"  {name} lab down             # remove it all")
@@ -274,7 +274,7 @@ if __name__ == "__main__":
         with steps:
             asyncio.run(main())
         if not shutil.which("swarmctl"):
-            offer_link(PROGRAM)  # outside the event loop, which would catch the first Ctrl-C
+            offer_link(SWARMCTL)  # outside the event loop, which would catch the first Ctrl-C
     except SwarmError as error:
         typer.echo(f"Error: {error}", err=True)
         sys.exit(error.exit_code)

@@ -1,7 +1,7 @@
 """The lab's image registry: Debian's `docker-registry` in the switch namespace, secured by the cluster's TLS.
 
 The cluster issues its certificate, and it only accepts clients with a certificate of the cluster. So every host of the
-lab can pull the images that another host has pushed, and nobody else can.
+lab can pull the images that another host has pushed, and no other client can.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ async def start(layout: LabLayout) -> None:
         async with asyncio.timeout(START_TIMEOUT):
             while not await asyncio.to_thread(_accepts, address):
                 if program.poll() is not None:
-                    raise InternalError(f"the lab's registry ended at once: {hosts.last_lines(log)}")
+                    raise InternalError(f"the lab's registry exited at startup: {hosts.last_lines(log)}")
                 await asyncio.sleep(0.05)
     except TimeoutError as error:
         raise DeadlineExceeded(

@@ -1,4 +1,4 @@
-"""The lab's network: namespaces, the switch, the links to the machine's own namespace and the way outside.
+"""The lab's network: namespaces, the switch, the link to the machine's own namespace, and NAT.
 
 Every function may be called again if its result already exists. `unwire` also removes a lab of which only parts are
 left. Links, addresses and routes are set up with pyroute2.
@@ -29,8 +29,8 @@ NAMESPACES = Path("/run/netns")
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 FORWARDING_BEFORE = "forwarding-before"
 RUN_BYTES = 256 << 20  # maximum size of a host's run directory
-_THERE_ALREADY = (errno.EEXIST,)
-_GONE_ALREADY = (errno.ENOENT, errno.ENODEV)
+_EXISTS = (errno.EEXIST,)
+_MISSING = (errno.ENOENT, errno.ENODEV)
 
 
 @contextlib.asynccontextmanager
@@ -96,26 +96,26 @@ async def _configure(netlink: AsyncIPRoute, name: str, *, address: str = "", rou
     await netlink.link("set", index=index, **settings)
     if address:
         local, prefix = address.split("/")
-        with _tolerating(f"give {name} the address {address}", *_THERE_ALREADY):
+        with _tolerating(f"give {name} the address {address}", *_EXISTS):
             await netlink.addr("add", index=index, address=local, prefixlen=int(prefix))
     if route:
-        with _tolerating(f"route {name} through {route}", *_THERE_ALREADY):
+        with _tolerating(f"route {name} through {route}", *_EXISTS):
             await netlink.route("add", dst="0.0.0.0/0", gateway=route)
 
 
 def _mac(address: str) -> str:
     """A fixed hardware address for an IPv4 address of the lab, like that of a real machine.
 
-    The kernel would choose a new address for each restarted host, and for the switch whenever a cable changes. Other
+    The kernel would choose a new address for each restarted host, and for the switch whenever a link changes. Other
     hosts would then use the old address for up to a minute.
     """
     return f"02:00:{ipaddress.IPv4Address(address).packed.hex(':')}"
 
 
-async def _add_cable(netlink: AsyncIPRoute, name: str, *, far_name: str, far_namespace: str, far_mac: str = "") -> None:
-    """Creates a pair of links: `name` in this namespace and `far_name` in another one."""
+async def _add_veth(netlink: AsyncIPRoute, name: str, *, far_name: str, far_namespace: str, far_mac: str = "") -> None:
+    """Creates a veth pair: `name` in this namespace and `far_name` in another one."""
     peer = {"ifname": far_name, "net_ns_fd": far_namespace, **({"address": far_mac} if far_mac else {})}
-    with _tolerating(f"lay the cable {name}", *_THERE_ALREADY):
+    with _tolerating(f"create the link {name}", *_EXISTS):
         await netlink.link("add", ifname=name, kind="veth", peer=peer)
 
 
@@ -157,9 +157,9 @@ async def wire_switch(layout: LabLayout) -> None:
     switch, link = layout.switch_namespace, layout.uplink
     await _add_namespace(switch)
     async with _netlink(switch) as inside, _netlink() as outside:
-        with _tolerating("make the switch", *_THERE_ALREADY):
+        with _tolerating("create the switch", *_EXISTS):
             await inside.link("add", ifname="br0", kind="bridge", address=_mac(layout.registry_address))
-        await _add_cable(outside, link, far_name="uplink", far_namespace=switch)
+        await _add_veth(outside, link, far_name="uplink", far_namespace=switch)
         await _configure(inside, "lo")
         await _configure(outside, link, address=f"{layout.gateway}/24")
         await _configure(inside, "uplink", master="br0")
@@ -181,22 +181,22 @@ def _outside_rules(layout: LabLayout) -> str:
 
 
 async def wire_host(layout: LabLayout, host: LabHost) -> None:
-    """Creates a host's namespace and its cable to the switch."""
+    """Creates a host's namespace and its link to the switch."""
     await _add_namespace(host.namespace)
     async with _netlink(layout.switch_namespace) as switch, _netlink(host.namespace) as inside:
         mac = _mac(str(host.address))
-        await _add_cable(switch, host.name, far_name="eth0", far_namespace=host.namespace, far_mac=mac)
+        await _add_veth(switch, host.name, far_name="eth0", far_namespace=host.namespace, far_mac=mac)
         await _configure(switch, host.name, master="br0")
         await _configure(inside, "lo")
         await _configure(inside, "eth0", address=f"{host.address}/24", route=layout.gateway)
 
 
 async def set_link(layout: LabLayout, host: LabHost, *, up: bool) -> None:
-    """Connects or disconnects the host's cable at the switch."""
+    """Connects or disconnects the host's link at the switch."""
     async with _netlink(layout.switch_namespace) as switch:
         index = await _index(switch, host.name)
         if index is None:
-            raise InternalError(f"the lab's switch has no cable to {host.name}")
+            raise InternalError(f"the lab's switch has no link to {host.name}")
         await switch.link("set", index=index, state="up" if up else "down")
 
 
@@ -211,9 +211,9 @@ async def link_is_up(layout: LabLayout, host: LabHost) -> bool:
 
 
 async def unwire_host(host: LabHost) -> None:
-    """Removes the host's cable, then its namespace.
+    """Removes the host's link, then its namespace.
 
-    The kernel removes a namespace in the background. Until then, the cable's end in the switch would look like a
+    The kernel removes a namespace in the background. Until then, the link's end in the switch would look like a
     working one.
     """
     switch = f"lab-{host.lab}-switch"
@@ -221,7 +221,7 @@ async def unwire_host(host: LabHost) -> None:
         async with _netlink(switch) as inside:
             index = await _index(inside, host.name)
             if index is not None:
-                with _tolerating(f"remove the cable of {host.name}", *_GONE_ALREADY):
+                with _tolerating(f"remove the link of {host.name}", *_MISSING):
                     await inside.link("del", index=index)
     _delete_namespace(host.namespace)
 
@@ -234,7 +234,7 @@ async def unwire(lab: str, layout: LabLayout | None, *, last: bool) -> None:
         async with _netlink() as outside:
             index = await _index(outside, layout.uplink)
             if index is not None:
-                with _tolerating(f"remove {layout.uplink}", *_GONE_ALREADY):
+                with _tolerating(f"remove {layout.uplink}", *_MISSING):
                     await outside.link("del", index=index)
     await process.run(["nft", "delete", "table", "ip", f"swarm-lab-{lab}"], check=False)
     before = Path("/run/swarm-lab") / FORWARDING_BEFORE
@@ -268,7 +268,7 @@ async def unmount_below(*directories: Path) -> None:
             await process.run(["umount", "-l", point], check=False)
     left = mounts_below(*directories)
     if left:
-        raise SwarmError(f"cannot unmount {left[0]}; `umount -l` it by hand and repeat")
+        raise SwarmError(f"cannot unmount {left[0]}; `umount -l` it and repeat")
 
 
 def mounts_below(*directories: Path) -> list[str]:
@@ -305,7 +305,7 @@ def _with_children(top: Path) -> list[Path]:
 
 
 def thaw_cgroups(path: str) -> None:
-    """Thaws a cgroup and its children. In version 1, frozen processes do not end, even after SIGKILL."""
+    """Thaws a cgroup and its children. In version 1, frozen processes do not exit, even after SIGKILL."""
     for directory in cgroups_of(path):
         with contextlib.suppress(OSError), (directory / "freezer.state").open("r+") as state:
             state.write("THAWED")

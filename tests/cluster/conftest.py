@@ -49,13 +49,13 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     if report.failed:
         used: dict[str, object] = getattr(item, "funcargs", {})
         for lab in {id(value): value for value in used.values() if isinstance(value, TestLab)}.values():
-            for name, lines in lab.last_words(LOG_LINES).items():
+            for name, lines in lab.log_tails(LOG_LINES).items():
                 report.sections.append((f"{lab.name} {name}", lines))
     return report
 
 
 @pytest.fixture(scope="session")
-def give_web(tmp_path_factory: pytest.TempPathFactory) -> Callable[[TestLab], None]:
+def provide_web_image(tmp_path_factory: pytest.TempPathFactory) -> Callable[[TestLab], None]:
     """Puts the image `web` into a lab's registry. Only the first call builds it; the others copy the registry's data."""
     kept = tmp_path_factory.mktemp("registry") / "data"
 
@@ -71,12 +71,12 @@ def give_web(tmp_path_factory: pytest.TempPathFactory) -> Callable[[TestLab], No
 
 
 @pytest.fixture(scope="session")
-def session_lab(request: pytest.FixtureRequest, give_web: Callable[[TestLab], None]) -> Iterator[TestLab]:
+def session_lab(request: pytest.FixtureRequest, provide_web_image: Callable[[TestLab], None]) -> Iterator[TestLab]:
     name = f"t{os.getpid()}"
     try:
         layout = asyncio.run(labs.up(name, 3, 2, print))
         running = TestLab(layout)
-        give_web(running)
+        provide_web_image(running)
         running.swarmctl("image", "pull", "--quiet", "web")  # if another lab built it, only the registry has it
         yield running
     finally:
@@ -99,7 +99,7 @@ def lab(session_lab: TestLab) -> Iterator[TestLab]:
         session_lab.start(host.name)
         session_lab.heal(host.name)
     session_lab.wait_ready()
-    eventually(session_lab.managers_answer, timeout=60)
+    eventually(session_lab.managers_reachable, timeout=60)
     session_lab.reset()
 
     def clean() -> bool:
@@ -111,10 +111,10 @@ def lab(session_lab: TestLab) -> Iterator[TestLab]:
 
 
 @pytest.fixture
-def own_lab(give_web: Callable[[TestLab], None]) -> Iterator[TestLab]:
+def own_lab(provide_web_image: Callable[[TestLab], None]) -> Iterator[TestLab]:
     """A lab with three managers and a worker for a single test, which may destroy them."""
     with temporary_lab(3, 1) as lab:
-        give_web(lab)
+        provide_web_image(lab)
         yield lab
 
 

@@ -69,7 +69,7 @@ class Bench:
         return (await self.runtime.start(settings.id)).pid
 
     async def output(self, settings: ContainerSettings) -> tuple[int | None, list[str]]:
-        """Runs a container to its end. Returns the exit code and the lines of its output."""
+        """Runs a container until it exits. Returns the exit code and the lines of its output."""
         await self.run(settings)
         async with asyncio.timeout(60):
             ended = await self.runtime.wait(settings.id)
@@ -79,7 +79,7 @@ class Bench:
 
     async def leftovers(self) -> list[str]:
         """Everything that this host has left in the kernel and in its directories, except logs. Processes that were killed
-        may need a moment to end."""
+        may need a moment to exit."""
         groups = [str(path) for path in Path("/sys/fs/cgroup").glob(f"**/{self.name}/*/")]
         files = [
             str(path) for place in ("state", "run") for path in (self.base / place).rglob("*") if not path.is_dir()

@@ -1,4 +1,4 @@
-"""Containers that people run by hand on a network of the swarm, as `docker run --network` does it."""
+"""Standalone containers on a network of the swarm, as with `docker run --network`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def fetch(lab: TestLab, host: str, container: str, name: str) -> str:
     return lab.fetch_beside(int(pid), f"http://{address}/").strip()
 
 
-def test_a_container_joins_a_network_of_the_swarm_by_hand(lab: TestLab) -> None:
+def test_a_standalone_container_joins_a_network_of_the_swarm(lab: TestLab) -> None:
     lab.swarmctl("network", "create", "--attachable", "front")
     lab.swarmctl("service", "create", "--name", "shop", "--network", "front", "web")
     server = ("sh", "-c", "echo proxy >/www/index.html; exec httpd -f -p 80 -h /www")

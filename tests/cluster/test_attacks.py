@@ -362,7 +362,7 @@ def test_a_removed_manager_is_refused_everywhere_also_by_a_freshly_restarted_age
     eventually(lambda: isinstance(ask_agent(), Unauthenticated))
     for host in ("m1", "m2"):  # the follower hears of it a moment later
         eventually(lambda host=host: isinstance(ask_manager(host), Unauthenticated))  # type: ignore[misc]
-    lab.kill("m1")  # now nobody can tell the restarted agent who the managers are
+    lab.kill("m1")  # now the restarted agent cannot learn the list of managers
     lab.kill("m2")
     lab.kill_daemon("w1")
     lab.start_daemon("w1")

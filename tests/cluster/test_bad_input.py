@@ -66,13 +66,13 @@ def test_a_network_in_use_is_not_removed(lab: TestLab) -> None:
     assert code == 4 and "user" in said
 
 
-def test_an_image_that_vanished_is_told_in_service_ps(lab: TestLab) -> None:
+def test_an_image_that_vanished_is_reported_in_service_ps(lab: TestLab) -> None:
     lab.swarmctl("service", "create", "--detach", "--name", "odd", "web", "/no/such/program")
     error = eventually(lambda: [t.error for t in lab.tasks("odd") if "/no/such/program" in t.error])
     assert "Traceback" not in error[0]
 
 
-def test_a_registry_that_swallows_packets_is_told_while_it_is_waited_for_and_given_up(lab: TestLab) -> None:
+def test_a_registry_that_drops_packets_is_reported_until_the_pull_times_out(lab: TestLab) -> None:
     registry = lab.layout.registry_address
     rules = f"add table inet swallow; add chain inet swallow out {{ type filter hook output priority 0; }}; \
 add rule inet swallow out ip daddr {registry} tcp dport 5999 drop"
@@ -89,7 +89,7 @@ add rule inet swallow out ip daddr {registry} tcp dport 5999 drop"
             lab.swarmctl("lab", "exec", host.name, "--", "nft", "delete table inet swallow")
 
 
-def test_a_registry_that_refuses_is_told_within_seconds(lab: TestLab) -> None:
+def test_a_registry_that_refuses_is_reported_within_seconds(lab: TestLab) -> None:
     lab.swarmctl("service", "create", "--detach", "--no-resolve-image", "--name", "odd", "127.0.0.1:1/x:1")
     refused = eventually(lambda: [t for t in lab.tasks("odd") if t.error], timeout=15)
     assert "connection refused" in refused[0].error
@@ -125,8 +125,8 @@ def test_of_many_that_want_the_same_name_or_port_at_once_one_gets_it(lab: TestLa
     assert len(lab.services()) == 2
 
 
-def test_a_program_that_ends_at_once_does_not_count_as_converged(lab: TestLab) -> None:
-    # The command ends after some failures in a row, however long a busy host needs for them.
+def test_a_task_that_exits_at_once_does_not_count_as_converged(lab: TestLab) -> None:
+    # The command exits after some failures in a row, however long a busy host needs for them.
     patience = ("--update-monitor", "5s", "--restart-delay", "100ms", "--wait-timeout", "60s")
     code, said = lab.refused("service", "create", "--name", "brief", *patience, "web", "/bin/false")
     assert code == 7 and "did not converge" in said and "exit code 1" in said
@@ -187,4 +187,4 @@ def test_a_live_node_is_not_removed_by_mistake_and_the_last_manager_not_demoted(
         assert code == 10 and "only manager" in said
     finally:
         lab.swarmctl("node", "promote", "m2", "m3")
-        eventually(lab.managers_answer, timeout=90)
+        eventually(lab.managers_reachable, timeout=90)

@@ -84,7 +84,7 @@ def out_of_room(lab: TestLab) -> Iterator[None]:
         yield
 
 
-def test_clients_see_one_truth_whatever_happens_to_the_managers(managers: TestLab, tmp_path: Path) -> None:
+def test_the_history_is_linearizable_whatever_happens_to_the_managers(managers: TestLab, tmp_path: Path) -> None:
     lab, rng = managers, random.Random(SEED)
     sockets = {host.name: host.control_socket for host in lab.layout.managers}
     registers = Registers(sockets, KEYS, clients=CLIENTS, seed=SEED)

@@ -56,5 +56,5 @@ def test_a_service_grows_and_breaks_before_the_users_eyes(lab: TestLab) -> None:
 
         broken = ("--args", "sh -c 'echo out of luck; exit 3'", "--update-failure-action", "continue")
         lab.swarmctl("service", "update", "--detach", *broken, "shop")
-        page.locator(".cells a.bad", has_text="shop.").first.click()  # the page has changed by itself
+        page.locator(".cells a.bad", has_text="shop.").first.click()  # the dashboard has updated itself
         expect(page.get_by_text("out of luck").first).to_be_visible()

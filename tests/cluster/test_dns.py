@@ -1,4 +1,4 @@
-"""DNS in real namespaces: which names containers can resolve, and what survives the end of the agent."""
+"""DNS in real namespaces: which names containers can resolve, and what survives the agent's exit."""
 
 from __future__ import annotations
 

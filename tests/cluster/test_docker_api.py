@@ -109,7 +109,7 @@ def test_docker_looks_into_containers_of_all_nodes(lab: TestLab, docker: Docker)
 
 
 def test_each_node_has_a_socket_of_its_own(lab: TestLab) -> None:
-    """Its process may end or be killed at any time: clients find the next one."""
+    """Its process may exit or be killed at any time: clients find the next one."""
 
     def docker(host: LabHost, *arguments: str) -> str:
         environment = {**os.environ, "DOCKER_HOST": f"unix://{host.docker_socket}"}

@@ -176,7 +176,7 @@ def test_dev_containers(run: Run, node_modules: Path, tmp_path: Path) -> None:
     (tmp_path / ".devcontainer.json").write_text(
         json.dumps({"image": "web", "containerUser": "0", "postCreateCommand": "echo made > note"})
     )
-    command = ("unshare", "--net", node_modules / ".bin/devcontainer")  # it would ask its makers for news
+    command = ("unshare", "--net", node_modules / ".bin/devcontainer")  # it would check for updates
     run("/usr/bin/docker", "pull", "web")
     made = json.loads(run(*command, "up", "--workspace-folder", "."))
     try:

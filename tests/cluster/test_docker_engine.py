@@ -48,7 +48,7 @@ def archive(**files: bytes) -> bytes:
     return buffer.getvalue()
 
 
-def test_a_container_runs_ends_and_runs_again(client: Any) -> None:
+def test_a_container_runs_exits_and_runs_again(client: Any) -> None:
     script = "echo begin; trap 'echo bye; exit 7' TERM; while :; do sleep 0.1; done"
     container = client.containers.run(
         IMAGE, ["sh", "-c", script], detach=True, name="one", environment={"A": "1"}, stop_signal="SIGTERM"

@@ -1,6 +1,6 @@
-"""What programs that live on Docker's socket ask for, in their order, and the fields that they read.
+"""The requests of tools that use Docker's socket, in their order, and the fields that they read.
 
-Traefik is the real program. The others come only as images, so the tests send their requests.
+Traefik is the real binary. The others come only as images, so the tests send their requests.
 """
 
 from __future__ import annotations

@@ -22,10 +22,10 @@ AS_USUAL, KILLED_AT_ONCE, KILLED_AT_THE_END = 'exec $CRUN "$@"', "kill -9 $$", '
 
 
 @pytest.fixture(scope="module")
-def lone(give_web: Callable[[TestLab], None]) -> Iterator[TestLab]:
+def lone(provide_web_image: Callable[[TestLab], None]) -> Iterator[TestLab]:
     """One host in no swarm: nothing here needs a manager."""
     with temporary_lab(1, 0) as lab:
-        give_web(lab)
+        provide_web_image(lab)
         lab.swarmctl("image", "pull", "--quiet", "web")
         docker(lab, "swarm", "leave", "--force")
         docker(lab, "tag", f"{lab.layout.registry}/web", "web")

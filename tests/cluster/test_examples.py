@@ -1,4 +1,4 @@
-"""Deploys every folder of compose-examples, and uses what it brings."""
+"""Deploys every directory of compose-examples, and uses what it brings."""
 
 from __future__ import annotations
 

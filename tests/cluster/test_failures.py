@@ -33,7 +33,7 @@ def test_a_cut_host_is_seen_down_and_its_tasks_are_replaced(lab: TestLab) -> Non
     eventually(lambda: len(lab.running("web")) == 5)
 
 
-def test_killing_the_leader_loses_nothing_and_the_cluster_goes_on(lab: TestLab) -> None:
+def test_killing_the_leader_loses_nothing_and_the_cluster_continues(lab: TestLab) -> None:
     create_web(lab, 3)
     before = {task.id for task in lab.running("web")}
     leader = lab.leader()
@@ -82,7 +82,7 @@ def create_client(lab: TestLab, host: str) -> str:
 def test_a_restarted_agent_takes_its_tasks_up_again(lab: TestLab) -> None:
     create_web(lab, 5)
     before = {task.id for task in lab.running("web")}
-    with lab.patient():
+    with lab.long_heartbeat():
         lab.kill_daemon("w1")
         lab.start_daemon("w1")
         lab.wait_ready("w1")
@@ -122,7 +122,7 @@ def test_without_a_quorum_writes_are_refused_with_a_reason_and_running_tasks_go_
     code, said = lab.refused("service", "create", "--detach", "--name", "late", "web")
     assert code in (5, 9), said
     assert "quorum" in said or "leader" in said, said
-    # Nobody can tell the workers that two hosts are gone. Some connections go to them and fail; the others are
+    # No manager can notify the workers that two hosts are gone. Some connections go to them and fail; the others are
     # answered.
     eventually(lambda: lab.who("w1", PORT))
     for name in others:

@@ -12,7 +12,7 @@ from swarm.v1 import containers_pb2 as containers
 
 from agent.network.kernel import namespaces
 from tests.cluster.network_lab import Host, Lab, laboratory, run
-from tests.cluster.test_local_networks import start
+from tests.cluster.test_bridge_networks import start
 
 pytestmark = pytest.mark.cluster
 

@@ -213,7 +213,7 @@ async def test_a_build_says_each_thing_once(base: Path, authority: Authority, re
         ('["/bin/busybox", "cat", "/nope"]', "exit status 1; cat: can't open '/nope': No such file or directory$"),
     ],
 )
-async def test_a_step_that_fails_is_told_with_its_last_words(
+async def test_a_step_that_fails_is_reported_with_its_last_output(
     base: Path, authority: Authority, step: str, words: str
 ) -> None:
     images = store(base, "a", authority)
@@ -558,8 +558,8 @@ async def test_a_cancelled_build_leaves_no_process_and_no_files(base: Path, auth
     assert list((base / "a/state/images-temporary").iterdir()) == []
 
 
-async def test_a_daemon_ends_the_builds_of_the_one_before_it(base: Path, authority: Authority) -> None:
-    """After `swarmd` was killed, its build step continues in a container that nobody knows."""
+async def test_a_daemon_stops_the_builds_of_the_one_before_it(base: Path, authority: Authority) -> None:
+    """After `swarmd` was killed, its build step continues in an orphaned container."""
     directory = context(base, 'FROM scratch\nCOPY busybox /sleep\nRUN ["/sleep", "98765"]\n')
     program = f"""
 import asyncio
@@ -587,7 +587,7 @@ asyncio.run(build())
     await store(base, "a", authority).images()
     await asyncio.to_thread(eventually, lambda: not step())
     assert list((base / "a/run/builds").iterdir()) == []
-    # buildah survived the daemon too, and ends because its step has ended.
+    # buildah survived the daemon too, and exits because its step has exited.
     await asyncio.to_thread(eventually, lambda: not [line for line in _command_lines() if str(base) in line])
 
 

@@ -56,7 +56,7 @@ def test_all_manager_processes_killed_at_once(lab: TestLab) -> None:
     lab.wait_consistent({"web": 6})
 
 
-def test_a_paused_leader_is_replaced_and_follows_when_it_goes_on(lab: TestLab) -> None:
+def test_a_paused_leader_is_replaced_and_follows_when_it_resumes(lab: TestLab) -> None:
     create_web(lab, 3)
     leader = lab.leader()
     with lab.paused(leader, manager=True):
@@ -66,7 +66,7 @@ def test_a_paused_leader_is_replaced_and_follows_when_it_goes_on(lab: TestLab) -
     lab.wait_consistent({"web": 5})
 
 
-def test_a_paused_agent_is_down_and_stops_what_was_replaced_when_it_goes_on(lab: TestLab) -> None:
+def test_a_paused_agent_is_down_and_stops_what_was_replaced_when_it_resumes(lab: TestLab) -> None:
     create_web(lab, 5)
     with lab.paused("w1", manager=False):
         # Its port still accepts connections, so it gets 15 heartbeat periods, which are longer if managers are slow.

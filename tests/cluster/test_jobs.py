@@ -17,7 +17,7 @@ def test_a_job_completes_and_runs_again(lab: TestLab) -> None:
     assert [task.state for task in lab.tasks("count")] == ["complete"] * 6
 
 
-def test_a_job_that_fails_ends_the_command_with_the_reason(lab: TestLab) -> None:
+def test_a_job_that_fails_makes_the_command_fail_with_the_reason(lab: TestLab) -> None:
     job = ("--mode", "global-job", "--constraint", "node.hostname==w1", "--restart-condition", "none")
     said = lab.refused("service", "create", "--name", "bad", *job, "web", "/bin/sh", "-c", "echo no input; exit 3")[1]
     assert "exit code 3: no input" in said and "is not restarted" in said

@@ -40,7 +40,7 @@ def test_a_first_manager_that_left_comes_back_into_the_swarm_of_the_others(own_l
     assert swarm_of(lab, "m1") == before
 
 
-def test_managers_that_the_swarm_went_on_without_say_so_when_the_lab_is_started(own_lab: TestLab) -> None:
+def test_superseded_managers_say_so_when_the_lab_is_started(own_lab: TestLab) -> None:
     lab = own_lab
     lab.swarmctl("lab", "kill", "m2", "m3")
     lab.swarmctl("swarm", "recover", "--force", node="m1", timeout=120)

@@ -116,10 +116,10 @@ async def test_a_host_finds_out_what_its_containers_use() -> None:
 
 
 @pytest.fixture
-def sampling_lab(give_web: Callable[[TestLab], None], monkeypatch: pytest.MonkeyPatch) -> Iterator[TestLab]:
+def sampling_lab(provide_web_image: Callable[[TestLab], None], monkeypatch: pytest.MonkeyPatch) -> Iterator[TestLab]:
     monkeypatch.setenv(VARIABLE, "0,4")
     with temporary_lab(1, 1) as lab:
-        give_web(lab)
+        provide_web_image(lab)
         yield lab
 
 

@@ -12,7 +12,7 @@ from tests.support.lab import TestLab, eventually
 def runs_only(host, count: int) -> bool:
     commands = []
     for pid in hosts.processes(host).all:
-        with contextlib.suppress(OSError):  # it has just ended
+        with contextlib.suppress(OSError):  # it has just exited
             commands.append(Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " "))
     assert len(commands) == count, "\n".join(commands)
     return True

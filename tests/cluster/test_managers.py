@@ -31,7 +31,7 @@ def local(lab: TestLab, host: str, *arguments: str) -> str:
 # ------------------------------------------------------------------------------------------------------------ recovery
 
 
-def test_the_last_of_three_managers_goes_on_alone_and_the_others_join_anew(own_lab: TestLab, tmp_path: Path) -> None:
+def test_the_last_of_three_managers_continues_alone_and_the_others_rejoin(own_lab: TestLab, tmp_path: Path) -> None:
     lab = own_lab
     lab.swarmctl("service", "create", "--name", "web", "--replicas", "4", "web")
     lab.swarmctl("network", "create", "-d", "overlay", "kept")
@@ -55,7 +55,7 @@ def test_the_last_of_three_managers_goes_on_alone_and_the_others_join_anew(own_l
     assert {task.node for task in lab.wait_running("web", 4)} == {"m1", "w1"}
     assert epoch(lab, tmp_path) > 1
 
-    # Both others come back. Together they would be a majority of the old swarm, but m1 tells them, and they stop for
+    # Both others come back. Together they would be a majority of the old swarm, but m1 notifies them, and they stop for
     # good.
     lab.start("m2")
     lab.start("m3")

@@ -18,7 +18,7 @@ PORT = 9090
 VARIABLES = {"service": "web", "node": "m1", "__rate_interval": "10s"}  # of the dashboards
 
 
-def impatient(directory: Path) -> Path:
+def with_short_intervals(directory: Path) -> Path:
     """A Compose file that changes the example: Prometheus looks every second, and alerts fire soon."""
     files = {}
     for name, key in (("prometheus.yaml", "settings"), ("rules.yaml", "rules")):
@@ -50,7 +50,7 @@ def firing(lab: TestLab) -> set[tuple[str, str]]:
 
 
 def test_prometheus_finds_everything_and_alerts_fire_and_clear(lab: TestLab, tmp_path: Path) -> None:
-    files = ("-c", str(EXAMPLE / "compose.yaml"), "-c", str(impatient(tmp_path)))
+    files = ("-c", str(EXAMPLE / "compose.yaml"), "-c", str(with_short_intervals(tmp_path)))
     try:
         # The dashboard of a node shows its containers, so the chosen one needs one.
         place = ("--constraint", f"node.hostname=={VARIABLES['node']}")

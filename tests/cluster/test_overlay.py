@@ -1,5 +1,4 @@
-"""The overlay network between real namespaces: who can reach whom, what is removed, and what survives the end of the
-agent."""
+"""The overlay network between real namespaces: who can reach whom, what is removed, and what survives the agent's exit."""
 
 from __future__ import annotations
 
@@ -135,7 +134,7 @@ async def _echoed(lab: Lab, connection: socket.socket, data: bytes) -> None:
         received += await lab.threads.run(connection.recv, 100)
 
 
-async def test_traffic_goes_on_without_the_agent_and_a_new_one_takes_over() -> None:
+async def test_traffic_continues_without_the_agent_and_a_new_one_takes_over() -> None:
     async with laboratory(2) as lab:
         first, second = await _pair(lab)
         host = lab.hosts[0]

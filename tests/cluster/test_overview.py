@@ -1,4 +1,4 @@
-"""What the swarm tells about itself."""
+"""What the swarm reports about itself."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import json
 from tests.support.lab import TestLab, eventually
 
 
-def test_every_manager_knows_what_happened_and_what_is_not_well(lab: TestLab) -> None:
+def test_every_manager_knows_what_happened_and_what_is_unhealthy(lab: TestLab) -> None:
     """The commands run through each manager, so also through followers. No other test has a service of this name."""
-    # The pause lets the last `touch` end by itself: the end of the script kills it.
+    # The pause lets the last `touch` finish: it is killed when the script exits.
     script = "while [ ! -e /stop ]; do sleep 0.1; done; sleep 1; exit 3"
     lab.swarmctl("service", "create", "--name", "noted", "--restart-condition", "none", "web", "sh", "-c", script)
     assert "service noted" not in lab.run("status").stdout

@@ -1,4 +1,4 @@
-"""`swarmctl run` and its like, as people use them in a terminal, on this host and on another node."""
+"""`swarmctl run` and related commands in a terminal, on this host and on another node."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Terminal:
         try:
             while select.select([self._terminal], (), (), 60)[0]:
                 self.shown += os.read(self._terminal, 1 << 16)
-        except OSError:  # it has ended
+        except OSError:  # it has exited
             pass
         _, status = os.waitpid(self.pid, 0)
         os.close(self._terminal)
@@ -56,7 +56,7 @@ class Terminal:
 
 @pytest.fixture
 def node(lab: TestLab) -> Iterator[TestLab]:
-    """The lab, without containers of people in the end."""
+    """The lab. Its standalone containers are removed afterwards."""
     yield lab
     for host in ("m1", "w1"):
         for name in lab.swarmctl("ps", "-aq", node=host).split():
@@ -77,7 +77,7 @@ def test_a_shell_in_a_terminal(node: TestLab) -> None:
 
     again = Terminal(*swarmctl, "attach", "--node", "w1", "shell")
     time.sleep(1)
-    with node.patient():
+    with node.long_heartbeat():
         node.kill_daemon("w1")
         again.type(b"two\n")
         node.start_daemon("w1")

@@ -177,7 +177,7 @@ async def test_exit_codes_and_signals(bench: Bench) -> None:
         assert (await bench.runtime.wait("b")).exit_code == 128 + signal.SIGKILL
 
 
-async def test_limits_are_enforced_and_running_out_of_memory_is_told(
+async def test_limits_are_enforced_and_running_out_of_memory_is_reported(
     bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "here").mkdir()
@@ -203,7 +203,7 @@ async def test_rlimits_that_the_host_refuses_do_not_stop_a_container(bench: Benc
 async def test_a_container_outlives_the_agent_that_started_it(bench: Bench) -> None:
     """A separate process creates and starts the container, and is killed. A new runtime then waits for the
     container's end."""
-    # The pause lets `touch` end by itself: the end of the script kills it.
+    # The pause lets `touch` finish: it is killed when the script exits.
     script = "while [ ! -e /tmp/stop ]; do sleep 0.05; done; sleep 0.5; echo bye; exit 3"
     settings = bench.settings("c", "sh", "-c", script)
     program = f"""
@@ -257,7 +257,7 @@ async def test_after_a_restart_of_the_host_containers_have_ended(bench: Bench) -
     assert ended.before_boot
 
 
-async def test_a_pid_of_somebody_else_is_not_touched(bench: Bench) -> None:
+async def test_a_pid_of_another_process_is_not_touched(bench: Bench) -> None:
     await bench.run(bench.settings("c", "true"))
     await bench.runtime.wait("c")
     bystander = await asyncio.create_subprocess_exec("sleep", "1000")
@@ -386,7 +386,7 @@ def version_2() -> Path | None:
 
 @pytest.mark.skipif(version_2() is None, reason="no version 2 of control groups is mounted")
 async def test_groups_of_version_2(bench: Bench) -> None:
-    """Uses only version 2 of the kernel's control groups, like a host that has no other."""
+    """Uses only cgroup v2, like a host that has no other."""
     root = version_2()
     assert root is not None
     host = cgroups.Hierarchies(unified=root)

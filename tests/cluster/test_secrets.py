@@ -45,7 +45,7 @@ def in_arguments(lab: TestLab, content: str) -> list[int]:
 def _read(pid: int, name: str) -> bytes:
     try:
         return Path(f"/proc/{pid}/{name}").read_bytes()
-    except OSError:  # the process has ended
+    except OSError:  # the process has exited
         return b""
 
 
@@ -89,7 +89,7 @@ def test_secrets_survive_a_restart_of_the_daemon_and_of_the_host(lab_with_files:
     lab = lab_with_files
     lab.swarmctl("service", "create", "--name", "web", "--constraint", "node.hostname==w1", "--secret", "key", "web")
     (task,) = lab.running("web")
-    with lab.patient():
+    with lab.long_heartbeat():
         lab.kill_daemon("w1")
         lab.start_daemon("w1")
         lab.wait_ready("w1")

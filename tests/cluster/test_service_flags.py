@@ -186,7 +186,7 @@ ELSEWHERE = {
     "container-label-rm": f"{_SPECS}::test_each_flag_of_update_changes_its_own_words",
     "log-driver": f"{_HERE}::test_output_goes_to_a_log_server_and_to_service_logs",
     "log-opt": f"{_HERE}::test_output_goes_to_a_log_server_and_to_service_logs",
-    "reserve-memory": f"{_LIFE}::test_reservations_decide_where_tasks_fit_and_the_reason_is_told",
+    "reserve-memory": f"{_LIFE}::test_reservations_decide_where_tasks_fit_and_the_reason_is_reported",
     "publish": f"{_LIFE}::test_deploy_answers_on_every_host_from_every_container",
     "publish-add": f"{_SCENARIOS}::test_publishing_another_port_gives_tasks_an_address_on_the_ingress_network",
     "publish-rm": f"{_SPECS}::test_each_flag_of_update_changes_its_own_words",

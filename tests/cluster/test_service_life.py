@@ -80,7 +80,7 @@ def test_scale_up_and_down_and_the_port_follows(lab: TestLab) -> None:
 
 
 def test_a_rolling_update_loses_no_request(lab: TestLab) -> None:
-    # Without a health check, a task gets requests as soon as its program starts, which is a little before it listens.
+    # Without a health check, a task gets requests as soon as its process starts, which is a little before it listens.
     health = (
         "--health-cmd",
         "wget -qO- http://127.0.0.1/",
@@ -118,7 +118,7 @@ def test_a_rolling_update_loses_no_request(lab: TestLab) -> None:
 
 
 def test_the_only_task_answers_until_its_successor_is_ready(lab: TestLab) -> None:
-    """A user got no answers for the whole stop grace period, here 10 s: this server ignores SIGTERM."""
+    """There must be no outage for the whole stop grace period, here 10 s: this server ignores SIGTERM."""
     create_web(lab, 1, "--env", "VERSION=1", "--stop-signal", "SIGTERM")
     eventually(lambda: lab.who("m2", PORT))
     lab.swarmctl("service", "update", "--detach", "--env-add", "VERSION=2", "web")
@@ -133,7 +133,7 @@ def test_the_only_task_answers_until_its_successor_is_ready(lab: TestLab) -> Non
     assert gap < 8
 
 
-def test_a_killed_container_is_replaced_and_its_end_is_told(lab: TestLab) -> None:
+def test_a_killed_container_is_replaced_and_its_exit_is_reported(lab: TestLab) -> None:
     create_web(lab, 2)
     victim = lab.running("web")[0]
     _, pid = lab.task_pid(victim.id)
@@ -240,7 +240,7 @@ def test_logs_of_all_tasks_are_merged_and_labelled(lab: TestLab) -> None:
     assert {found[0] for line in lines if (found := re.findall(r"talk\.(\d)", line))} == {"1", "2", "3"}
 
 
-def test_reservations_decide_where_tasks_fit_and_the_reason_is_told(lab: TestLab) -> None:
+def test_reservations_decide_where_tasks_fit_and_the_reason_is_reported(lab: TestLab) -> None:
     lab.swarmctl("service", "create", "--detach", "--name", "big", "--replicas", "1", "--reserve-memory", "900g", "web")
     reason = eventually(
         lambda: [

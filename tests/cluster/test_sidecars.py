@@ -20,7 +20,7 @@ def test_each_replica_has_a_sidecar_that_follows_it(lab: TestLab) -> None:
     assert networks(lab, "side") == networks(lab, "web")
     assert lab.resolve(lab.running("side")[0].id, "web")
     assert "container:web" in lab.swarmctl("service", "inspect", "--pretty", "side")
-    with lab.patient():
+    with lab.long_heartbeat():
         lab.kill_daemon("w1")
         lab.start_daemon("w1")
         lab.swarmctl("service", "update", "--force", "web")
@@ -29,7 +29,7 @@ def test_each_replica_has_a_sidecar_that_follows_it(lab: TestLab) -> None:
     assert "publish them with web" in lab.refused("service", "update", "--publish-add", "80", "side")[1]
 
 
-def test_a_task_waits_for_a_container_that_somebody_runs(lab: TestLab) -> None:
+def test_a_task_waits_for_a_standalone_container(lab: TestLab) -> None:
     lab.swarmctl(*CREATE, "--detach", "--name", "side", "--network", "container:vpn", "web", "sleep", "1000")
     lab.swarmctl("run", "--node", "w1", "--detach", "--name", "vpn", "web")
     try:

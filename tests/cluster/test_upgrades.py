@@ -1,4 +1,4 @@
-"""Upgrades swarms of each released version to this one, and takes them back, while a service answers."""
+"""Upgrades swarms of each released version to this one, and takes them back, while a service responds."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ KINDS = {1: ("node", "network", "service"), 3: ("node", "network", "service", "s
 KINDS[4] = KINDS[3]
 
 
-class Visitor:
+class Traffic:
     """Requests the service again and again inside the `with` block, from each host in turn."""
 
     def __init__(self, lab: TestLab) -> None:
@@ -47,7 +47,7 @@ class Visitor:
             except OSError as error:
                 self.failures.append(f"{time.strftime('%X')} {host.name}: {error}")
 
-    def __enter__(self) -> Visitor:
+    def __enter__(self) -> Traffic:
         self._thread.start()
         return self
 
@@ -191,7 +191,7 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     def change(version: Program, *names: str) -> None:
         """Restarts hosts in another version. Then all objects are there, and the swarm takes another one."""
         restart(lab, version, *names)
-        eventually(lab.managers_answer, timeout=120)
+        eventually(lab.managers_reachable, timeout=120)
         lab.wait_ready(timeout=120)
         written = f"written-{len(kept)}"
         lab.swarmctl("network", "create", "--driver", "overlay", written)
@@ -199,7 +199,7 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
         kept[f"network {written}"] = found[f"network {written}"]
         assert found == kept
 
-    with Visitor(lab) as visitor:
+    with Traffic(lab) as traffic:
         # As long as one manager is older, the level stays, and the others can go back.
         for name in others:
             change(NEW, name)
@@ -211,8 +211,8 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
         change(NEW, leader, *others)
         eventually(lambda: feature_level(lab, tmp_path) == features.SUPPORTED, timeout=60)
     assert lab.containers() == containers, [lab.tasks(name) for name in lab.services()]
-    assert visitor.answers > 100
-    assert not visitor.failures
+    assert traffic.answers > 100
+    assert not traffic.failures
     for host in lab.layout.managers:
         eventually(lambda host=host: contents(level, lab, host.name) == kept)
     assert {node["description"]["engine_version"] for node in lab.nodes().values()} == {VERSION}
@@ -226,7 +226,7 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
 
 
 def check_new_client(lab: TestLab) -> None:
-    """Commands of this version end if the managers are older, and ask them for nothing that they do not know."""
+    """Commands of this version finish if the managers are older, and request nothing that they do not know."""
     lab.swarmctl("service", "create", "--name", "once", "--restart-condition", "none", "tiny", "/bin/true")
     for option in (("--publish", "127.0.0.1:8301:80"), ("--no-new-privileges",)):
         _, said = lab.refused("service", "create", "--name", "strict", *option, "tiny")
@@ -235,7 +235,7 @@ def check_new_client(lab: TestLab) -> None:
 
 
 def check_old_client(program: Program, lab: TestLab, directory: Path) -> None:
-    """Commands of the first release end if the managers are newer. Its certificates can be revoked."""
+    """Commands of the first release finish if the managers are newer. Its certificates can be revoked."""
     policy = ("--update-monitor", "0s", "--rollback-monitor", "0s")
     program.swarmctl(lab.name, "service", "create", "--quiet", "--name", "small", *policy, "tiny")
     program.swarmctl(lab.name, "service", "update", "--quiet", "--env-add", "V=2", "small")

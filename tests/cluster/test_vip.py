@@ -198,7 +198,7 @@ async def test_only_what_changed_is_programmed() -> None:
         assert await _answers(lab, client, 1, "10.0.16.4") == ["late"]
 
 
-async def test_changes_of_virtual_ips_leave_the_same_tables_as_writing_them_anew() -> None:
+async def test_changes_of_virtual_ips_leave_the_same_tables_as_rewriting_them() -> None:
     rng = random.Random(1)
     async with laboratory(1) as lab:
         (host,) = lab.hosts

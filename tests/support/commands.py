@@ -30,7 +30,7 @@ _context.set_forkserver_preload(
         "grpc._channel",
     ]
 )
-# `start` and `join` collect the exit codes of all processes that have ended. No two threads may collect the same one.
+# `start` and `join` collect the exit codes of all processes that have exited. No two threads may collect the same one.
 _exit_codes = threading.Lock()
 
 
@@ -58,7 +58,7 @@ def swarmctl(
 
 
 def _run(words: Sequence[str], environment: Mapping[str, str], directory: Path, files: Sequence[Path]) -> None:
-    """Runs in the fork and ends it."""
+    """Runs in the fork, which then exits."""
     for number, file in enumerate(files):
         descriptor = os.open(file, os.O_RDWR)
         os.dup2(descriptor, number)

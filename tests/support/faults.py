@@ -1,7 +1,7 @@
 """Faults for the managers of a lab, as context managers. The fault lasts for the block and is always removed
 afterwards.
 
-`TestLab` has the simpler ones: a cut cable, a stopped process, a power failure. Here are one-way packet loss, invalid
+`TestLab` has the simpler ones: a cut link, a stopped process, a power failure. Here are one-way packet loss, invalid
 certificates, a full disk and a new address.
 """
 

@@ -38,8 +38,8 @@ class Inventory:
         return found
 
 
-ENDS_BY_ITSELF = "orchestrator.docker_api"
-# Of a host. They stay after the first container that somebody ran there by hand.
+EXITS_WHEN_IDLE = "orchestrator.docker_api"
+# These stay on a host after its first standalone container.
 LOCAL_TABLE, LOCAL_BRIDGE, LOCAL_CGROUP = "table ip swarm_local", " swl", "/engine"
 
 
@@ -61,7 +61,7 @@ def take(lab: str) -> Inventory:
     volumes: list[str] = []
     for host in _hosts(lab):
         found = processes(LabHost(lab, host, "", ""))
-        running += [f"{host} {name}" for name in map(_program, found.all) if name != ENDS_BY_ITSELF]
+        running += [f"{host} {name}" for name in map(_program, found.all) if name != EXITS_WHEN_IDLE]
         volumes += [f"{host} {path.name}" for path in (STATE_ROOT / lab / host / "volumes").glob("[!.]*")]
     rules = [rule for rule in rules if not rule.endswith(LOCAL_TABLE)]
     links = [link for link in links if LOCAL_BRIDGE not in link]
@@ -95,7 +95,7 @@ def _lines(command: list[str]) -> list[str]:
 
 
 def _program(pid: int) -> str:
-    """A name that stays the same after a restart: the module of a Python daemon, else the program."""
+    """A name that stays the same after a restart: the module of a Python daemon, else the binary."""
     try:
         words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
     except OSError:

@@ -1,7 +1,7 @@
 """Test processes that are controlled with lines of JSON. `LineProcess` starts one and sends requests; `serve` runs
 inside it.
 
-A request is an object with an `id`, and its answer has the same id. Answers may come in any order. A process sends the
+A request is an object with an `id`, and its response has the same id. Responses may come in any order. A process sends the
 id -1 when it is ready.
 """
 
@@ -20,12 +20,12 @@ from typing import Any
 
 ROOT = Path(__file__).parents[2]
 START_TIMEOUT = 60.0
-LINE_BYTES = 64 << 20  # of one answer, which can hold many thousands of writes
+LINE_BYTES = 64 << 20  # of one response, which can hold many thousands of writes
 READY = -1
 
 
 class ProcessEnded(Exception):
-    """The process ended before it answered."""
+    """The process exited before it responded."""
 
 
 class LineProcess:
@@ -64,7 +64,7 @@ class LineProcess:
         self._waiting.clear()
 
     async def request(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Raises ProcessEnded if the process ends before it answers, or has already ended."""
+        """Raises ProcessEnded if the process exits before it responds, or has already exited."""
         number = next(self._numbers)
         waiting = self._waiting[number] = asyncio.get_running_loop().create_future()
         assert self.process.stdin is not None

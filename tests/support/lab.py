@@ -79,7 +79,7 @@ class TestLab:
     __test__ = False
 
     def __init__(self, layout: LabLayout, *, forks: bool = True) -> None:
-        """`forks`: commands run in forks of one process, which is faster than to start the program `swarmctl`."""
+        """`forks`: commands run in forks of one process, which is faster than starting `swarmctl`."""
         self.layout = layout
         self._forks = forks
 
@@ -187,7 +187,7 @@ class TestLab:
     def nodes(self, asked: str = "") -> dict[str, dict[str, Any]]:
         return {node["description"]["hostname"]: node for node in self.json("node", "ls", node=asked)}
 
-    def managers_answer(self) -> bool:
+    def managers_reachable(self) -> bool:
         """Whether the leader reaches all managers."""
         nodes = self.nodes()
         return all(nodes[host.name].get("manager_status") in ("Leader", "Reachable") for host in self.layout.managers)
@@ -203,7 +203,7 @@ class TestLab:
     def lead(self, name: str) -> None:
         """Makes this manager the leader. It stops the current leader and pauses the other managers, so that they
         cannot win the election."""
-        for _ in range(5):
+        for _ in range(10):
             self.wait_ready()
             leader = self.leader()
             if leader == name:
@@ -214,7 +214,7 @@ class TestLab:
                         block.enter_context(self.paused(host.name, manager=True))
                 self.stop_manager(leader)
                 with contextlib.suppress(AssertionError):
-                    eventually(lambda: self.leader(name) == name, timeout=10)
+                    eventually(lambda: self.leader(name), timeout=10)  # the restarted leader may win again
         assert self.leader() == name
 
     def get(self, host: str, port: int, path: str = "/cgi-bin/whoami", timeout: float = 3.0) -> str:
@@ -227,7 +227,7 @@ class TestLab:
             return str(response.read().decode().strip())
 
     def who(self, host: str, port: int) -> str:
-        """The id of the container that answers."""
+        """The id of the container that responds."""
         found = re.match(r"container (\S+)", self.get(host, port))
         assert found is not None
         return found[1]
@@ -329,7 +329,7 @@ class TestLab:
         eventually(lambda: hosts.processes(self.host(host)).daemon != pid)
 
     @contextlib.contextmanager
-    def patient(self) -> Iterator[None]:
+    def long_heartbeat(self) -> Iterator[None]:
         """Within the block, a node may be silent for 15 s. So a restarted agent keeps its tasks on a busy machine too."""
         self.swarmctl("swarm", "update", "--dispatcher-heartbeat", "5s")
         try:
@@ -386,7 +386,7 @@ class TestLab:
         hosts.kill([pid], signal.SIGKILL)
 
     def stop_manager(self, host: str) -> None:
-        """Stops only the manager process with SIGTERM, like a planned stop, and waits until it has ended. `swarmd`
+        """Stops only the manager process with SIGTERM, like a planned stop, and waits until it has exited. `swarmd`
         starts it again."""
         pid = hosts.processes(self.host(host)).manager
         assert pid is not None
@@ -406,7 +406,7 @@ class TestLab:
             shutil.copy(BUSYBOX, context / "busybox")
             self.swarmctl("image", "build", "-t", tag, str(context), timeout=120)
 
-    def last_words(self, lines: int) -> dict[str, str]:
+    def log_tails(self, lines: int) -> dict[str, str]:
         """The last lines of all daemons' logs, by HOST/LOG."""
         logs = [log for host in self.layout.hosts for log in sorted((host.state_directory / "logs").glob("*.log"))]
         return {

@@ -57,7 +57,7 @@ class Program:
         return program
 
     def swarmctl(self, lab: str, *arguments: str, timeout: float = 90) -> str:
-        """The output of a command in a lab. Raises AssertionError if it fails or does not end."""
+        """The output of a command in a lab. Raises AssertionError if it fails, TimeoutExpired if it does not exit."""
         program = "from orchestrator.swarmctl import main; main()"
         return self._run([sys.executable, "-c", program, *arguments], timeout, SWARM_LAB=lab)
 

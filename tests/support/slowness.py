@@ -1,4 +1,4 @@
-"""Slows processes down with a control group that limits their processor time."""
+"""Slows processes down with a cgroup that limits their CPU time."""
 
 from __future__ import annotations
 
@@ -11,11 +11,10 @@ PERIOD = 100_000  # microseconds
 
 
 @contextmanager
-def slowed(name: str, pids: Iterable[int], processors: float) -> Iterator[None]:
-    """Limits `pids` and their new children to `processors` in total during the block. 0.1 means a tenth of one
-    processor."""
+def slowed(name: str, pids: Iterable[int], cpus: float) -> Iterator[None]:
+    """Limits `pids` and their new children to `cpus` in total during the block. 0.1 means a tenth of one CPU."""
     root, unified = _cpu_hierarchy()
-    group, quota = root / name, int(PERIOD * processors)
+    group, quota = root / name, int(PERIOD * cpus)
     if unified:
         (root / "cgroup.subtree_control").write_text("+cpu")
     group.mkdir()
@@ -30,7 +29,7 @@ def slowed(name: str, pids: Iterable[int], processors: float) -> Iterator[None]:
     finally:
         while members := (group / "cgroup.procs").read_text().split():
             _move(map(int, members), root)
-        time.sleep(0.1)  # wait until processes that have just ended have left the group
+        time.sleep(0.1)  # wait until processes that have just exited have left the group
         group.rmdir()
 
 
@@ -41,7 +40,7 @@ def _move(pids: Iterable[int], group: Path) -> None:
 
 
 def _cpu_hierarchy() -> tuple[Path, bool]:
-    """The path of the cpu control groups, and whether they are version 2."""
+    """The path of the cpu cgroups, and whether they are version 2."""
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     for _, place, kind, options, *_ in mounts:
         if kind == "cgroup" and "cpu" in options.split(","):

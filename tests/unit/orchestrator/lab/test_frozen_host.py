@@ -16,7 +16,7 @@ FREEZER = Path("/sys/fs/cgroup/freezer")
 
 
 @pytest.mark.skipif(not os.access(FREEZER, os.W_OK), reason="needs root and control groups of version 1")
-async def test_frozen_processes_end_too() -> None:
+async def test_frozen_processes_are_killed_too() -> None:
     host = LabHost(f"f{os.getpid()}", "w1", "worker", "")
     group = FREEZER / host.cgroup.lstrip("/") / "container"
     group.mkdir(parents=True)
@@ -25,7 +25,7 @@ async def test_frozen_processes_end_too() -> None:
         (group / "cgroup.procs").write_text(str(process.pid))
         (group / "freezer.state").write_text("FROZEN")
         eventually(lambda: (group / "freezer.state").read_text() == "FROZEN\n")
-        await hosts.pull_plug(host)
+        await hosts.power_off(host)
         assert not group.exists()
     finally:
         if group.exists():

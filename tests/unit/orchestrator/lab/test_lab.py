@@ -104,13 +104,12 @@ async def test_to_remove_a_lab_that_is_not_there_says_so(tmp_path: Path) -> None
     assert said == [words, f"{words}; there is other"]
 
 
-async def test_only_who_waits_for_another_lab_is_told_to(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_a_timeout_of_the_lock_blames_another_lab() -> None:
     """Whatever took too long while a lab was built or removed (a file server's ETIMEDOUT is a TimeoutError too) was called
     "another lab is being built or removed on this machine; try again"."""
-    monkeypatch.setattr(lab, "LOCK_TIMEOUT", 0.2)
     with pytest.raises(TimeoutError, match="the disk does not answer"):
         async with lab._exclusively():
             with pytest.raises(DeadlineExceeded, match="another lab is being built"):
-                async with lab._exclusively():
+                async with lab._exclusively(timeout=0.2):
                     pass
             raise TimeoutError(errno.ETIMEDOUT, "the disk does not answer")

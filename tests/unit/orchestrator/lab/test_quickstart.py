@@ -19,11 +19,11 @@ from swarm.host.process import Completed
 
 from orchestrator.lab import lab, quickstart
 from orchestrator.lab.layout import LabLayout, plan
-from orchestrator.lab.quickstart import Place, call, placed
+from orchestrator.lab.quickstart import Placement, call, placed
 from tests import ROOT
 
 HOSTS = {"m1": "10.0.0.1", "w1": "10.0.0.2"}
-SPREAD = {"a": Place("web.1", "m1"), "b": Place("web.2", "w1"), "c": Place("web.3", "w2")}
+SPREAD = {"a": Placement("web.1", "m1"), "b": Placement("web.2", "w1"), "c": Placement("web.3", "w2")}
 
 
 def answering(*containers: str) -> Callable[[str], str]:
@@ -42,10 +42,10 @@ def answering(*containers: str) -> Callable[[str], str]:
 class Swarm:
     """Says where containers are: one state after the other, the last for ever."""
 
-    def __init__(self, *states: dict[str, Place]) -> None:
+    def __init__(self, *states: dict[str, Placement]) -> None:
         self.states = list(states)
 
-    async def __call__(self) -> dict[str, Place]:
+    async def __call__(self) -> dict[str, Placement]:
         return self.states.pop(0) if len(self.states) > 1 else self.states[0]
 
 
@@ -56,15 +56,15 @@ async def test_answers_that_repeat_are_asked_again_until_three_nodes_have_answer
 
 
 async def test_a_container_that_was_replaced_meanwhile_does_not_count() -> None:
-    before = {"old": Place("web.3", "w2"), "a": SPREAD["a"], "b": SPREAD["b"]}
+    before = {"old": Placement("web.3", "w2"), "a": SPREAD["a"], "b": SPREAD["b"]}
     answers = await call(HOSTS, answering("old", "a", "c", "b", "gone"), Swarm(before, SPREAD))
     assert [answer.container for answer in answers] == ["a", "b", "c"]
 
 
 @pytest.mark.slow
 async def test_two_containers_on_one_node_are_one_answer_and_the_end_is_bounded() -> None:
-    crowded = {"a": Place("web.1", "m1"), "b": Place("web.2", "m1"), "c": Place("web.3", "w1")}
-    with pytest.raises(DeadlineExceeded, match=r"only containers on 2 of 3 nodes answered.*connection refused"):
+    crowded = {"a": Placement("web.1", "m1"), "b": Placement("web.2", "m1"), "c": Placement("web.3", "w1")}
+    with pytest.raises(DeadlineExceeded, match=r"only containers on 2 of 3 nodes responded.*connection refused"):
         await call(HOSTS, answering("a", "b", "c", ""), Swarm(crowded), timeout=2.0)
 
 
@@ -78,7 +78,7 @@ def test_only_tasks_that_run_and_shall_are_places() -> None:
         task("old", "running", "shutdown"),
         task("new", "preparing", "running"),
     ]
-    assert placed(tasks) == {"abcdefghijkl": Place("web.1", "m1")}
+    assert placed(tasks) == {"abcdefghijkl": Placement("web.1", "m1")}
 
 
 # ------------------------------------------------------------------------------------------------------- the second time
@@ -126,7 +126,7 @@ async def deployed(monkeypatch: pytest.MonkeyPatch, commands: Commands) -> list[
     return commands.ran
 
 
-async def test_a_service_keeps_the_replicas_that_somebody_gave_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_service_keeps_the_replicas_that_the_user_set(monkeypatch: pytest.MonkeyPatch) -> None:
     """Found by a newcomer: the second quickstart silently made three of six."""
     assert await deployed(monkeypatch, Commands(web(6))) == ["service update --image web web"]
 
@@ -138,7 +138,7 @@ async def test_too_few_replicas_for_three_nodes_are_made_three_and_that_is_said(
     assert "only 1 of 3 replicas; scaling it to 3" in capsys.readouterr().out
 
 
-async def test_replicas_that_crowd_on_few_nodes_are_placed_anew_in_their_number(
+async def test_replicas_that_crowd_on_few_nodes_are_rescheduled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     ran = await deployed(monkeypatch, Commands(web(6), nodes=2))
@@ -164,14 +164,14 @@ async def test_another_service_of_that_name_is_left_alone(
 class Labs:
     """Stands for `lab`: the first `up` fails as told."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, failure: SwarmError, holders: list[str]) -> None:
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, failure: SwarmError, hosts_with_state: list[str]) -> None:
         self.did: list[str] = []
         self.failure: SwarmError | None = failure
         layout = plan("default", 3, 2, [])
         monkeypatch.setattr(os, "geteuid", lambda: 0)
         monkeypatch.setattr(lab, "up", self.up)
         monkeypatch.setattr(lab, "down", self.down)
-        monkeypatch.setattr(lab, "holders", lambda layout: holders)
+        monkeypatch.setattr(lab, "hosts_with_state", lambda layout: hosts_with_state)
         monkeypatch.setattr(quickstart, "load", lambda name: layout)
 
     async def up(self, name: str, managers: int, workers: int, say: object) -> LabLayout:
@@ -202,7 +202,7 @@ async def test_remains_without_a_swarm_are_replaced(monkeypatch: pytest.MonkeyPa
     assert labs.did == ["up", "down", "up"]
 
 
-async def test_only_root_is_told_anything_about_a_lab(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_root_may_inspect_a_lab(monkeypatch: pytest.MonkeyPatch) -> None:
     """Another user's `./dev quickstart` beside a lab ended in a traceback (PermissionError), or said that the lab held no swarm
     any more and was built anew."""
     labs = Labs(monkeypatch, FailedPrecondition("run this as root"), [])
@@ -212,12 +212,12 @@ async def test_only_root_is_told_anything_about_a_lab(monkeypatch: pytest.Monkey
     assert labs.did == []
 
 
-def test_who_holds_a_swarm_is_who_has_a_managers_log(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_hosts_with_state_are_those_with_a_managers_log(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("orchestrator.lab.layout.STATE_ROOT", tmp_path)
     layout = plan("t", 2, 1, [])
     (layout.host("m2").state_directory / "manager" / "raft").mkdir(parents=True)
     (layout.host("w1").state_directory / "logs").mkdir(parents=True)
-    assert lab.holders(layout) == ["m2"]
+    assert lab.hosts_with_state(layout) == ["m2"]
 
 
 def test_the_link_of_a_checkout_that_is_gone_is_replaced(
@@ -318,7 +318,7 @@ def test_an_environment_that_was_not_finished_is_made_again(tmp_path: Path, good
 
 
 @pytest.mark.parametrize("moved", [True, False])
-def test_a_checkout_that_was_moved_gets_its_programs_anew(tmp_path: Path, moved: bool) -> None:
+def test_a_checkout_that_was_moved_is_installed_again(tmp_path: Path, moved: bool) -> None:
     """`./dev quickstart` ended with "`…/swarmctl` is not installed on this host; `./dev setup` installs what is needed", and
     that thought nothing was to be done."""
     shutil.copy(ROOT / "dev", tmp_path)

@@ -38,7 +38,7 @@ def _with_argument(argument: bytes) -> subprocess.Popen[bytes]:
 
 
 @pytest.mark.parametrize(("ca", "signed"), [(b"of the old swarm", 1), (b"of this swarm", 0)])
-async def test_a_new_swarm_of_the_same_hosts_signs_the_registry_anew(
+async def test_a_new_swarm_of_the_same_hosts_signs_the_registry_again(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, ca: bytes, signed: int
 ) -> None:
     """After `swarm leave --force` on every host, which `lab up` itself may ask for, `lab up` made a new swarm, whose hosts did
@@ -65,7 +65,7 @@ async def test_a_new_swarm_of_the_same_hosts_signs_the_registry_anew(
 
     monkeypatch.setattr(formation, "_settled_states", settled)
     monkeypatch.setattr(formation, "ask_managers", answer)
-    monkeypatch.setattr(hosts, "initialise", nothing)
+    monkeypatch.setattr(hosts, "initialize", nothing)
     monkeypatch.setattr(registry, "start", nothing)
     monkeypatch.setattr(registry, "stop", ended.append)
     monkeypatch.setattr(registry.process, "run", run)

@@ -1,4 +1,4 @@
-"""Looking at control groups while containers come and go; namespaces and their links, without a fork."""
+"""Listing cgroups while containers come and go; namespaces and their links, without a fork."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What containers need that people run by hand, with real conmon and OCI runtimes: standard streams, second lives, pauses,
+"""What standalone containers need, with real conmon and OCI runtimes: standard streams, restarts, pauses,
 changed limits, and parts of the host."""
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ async def test_a_container_stays_under_control_when_its_host_prefers_another_run
     await other.delete("c")
 
 
-async def test_the_end_is_known_from_the_time_when_nobody_watched(bench: Bench) -> None:
+async def test_an_exit_is_known_although_no_daemon_watched(bench: Bench) -> None:
     await bench.run(bench.settings("c", "true"))
     await bench.runtime.wait("c")
     before = time.time()
@@ -230,7 +230,7 @@ async def test_later_mounts_of_the_host_reach_a_container_that_wants_them(bench:
         call("umount", "--recursive", str(place))
 
 
-async def test_what_a_container_leaves_in_the_hosts_process_namespace_ends_with_it(bench: Bench) -> None:
+async def test_what_a_container_leaves_in_the_hosts_pid_namespace_is_killed_with_it(bench: Bench) -> None:
     settings = bench.settings("c", "sh", "-c", "sleep 4321 & exit 3")
     await bench.run(replace(settings, access=HostAccess(pid_mode="host")))
     async with asyncio.timeout(10):

@@ -1,4 +1,4 @@
-"""Two mishaps in a row on real hosts: the newest data must win. `tests/simulation/volumes` has many more histories."""
+"""Two faults in a row on real hosts: the newest data must win. `tests/simulation/volumes` has many more histories."""
 
 from __future__ import annotations
 

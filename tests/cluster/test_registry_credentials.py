@@ -1,4 +1,4 @@
-"""A registry that wants a password: what nodes do without a login, and with that of the swarm or of one service."""
+"""A registry that requires a password: what nodes do without credentials, and with those of the swarm or of one service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Networks of containers that people run by hand, in real namespaces: names, ports, isolation, and what survives."""
+"""Networks of standalone containers, in real namespaces: names, ports, isolation, and what survives."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ async def test_a_network_with_ipv6_has_names_links_and_the_same_isolation() -> N
         assert await host.call("verify", repair=False) == []
 
 
-async def test_names_resolve_in_networks_that_people_make() -> None:
+async def test_names_resolve_in_user_defined_networks() -> None:
     async with laboratory(1, swarm=False) as lab:
         (host,) = lab.hosts
         await host.call("local.start")
@@ -223,7 +223,7 @@ async def test_each_port_belongs_to_one_container_service_or_program() -> None:
         await lab.apply()
         assert (await host.call("port_conflicts")) == {("tcp", 8080): "container web"}
         assert (await lab.ask(lab.outside, host.address, 8080))[0] == "web"
-        # Swarm and people's containers reach each other through published ports only.
+        # Tasks and standalone containers reach each other through published ports only.
         path = host.namespace_of(container_id("web"))
         assert (await lab.ask(path, host.address, 443))[0] == "proxy"
         assert (await lab.ask(lab.inside(task), host.address, 8080))[0] == "web"

@@ -27,7 +27,10 @@ def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: T
     assert remote("exec", "web", "/etc/hosts").returncode == 126
 
     command = [SWARMCTL, "exec", "-i", "web", "sh", "-c", "while read line; do echo got $line; done; exit 5"]
-    with lab.patient(), subprocess.Popen(command, env=away, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
+    with (
+        lab.long_heartbeat(),
+        subprocess.Popen(command, env=away, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell,
+    ):
         assert shell.stdin is not None and shell.stdout is not None
         shell.stdin.write(b"one\n")
         shell.stdin.flush()
@@ -44,15 +47,17 @@ def test_a_remote_administrator_is_inside_a_task_while_its_agent_restarts(lab: T
 def test_the_first_command_after_a_short_outage_reaches_its_task(lab: TestLab) -> None:
     lab.swarmctl("service", "create", "--name", "web", "--constraint", "node.hostname==w1", "web")
     assert lab.swarmctl("exec", "web", "echo", "before", node="m2") == "before\n"
-    with lab.patient():
+    with lab.long_heartbeat():
         lab.cut("w1")
-        time.sleep(GIVEN_UP_AFTER + 3 * QUIET)  # the agent's kernel drops idle connections, and nobody hears of it
+        time.sleep(
+            GIVEN_UP_AFTER + 3 * QUIET
+        )  # the agent's kernel drops idle connections, and the managers do not notice
         lab.heal("w1")
         eventually(lambda: lab.swarmctl("exec", "web", "true", node="m3") == "")  # the network is back
         assert lab.swarmctl("exec", "web", "echo", "after", node="m2") == "after\n"
 
 
-def test_who_attaches_to_a_task_sees_it_print_and_ends_it(lab: TestLab) -> None:
+def test_attach_shows_the_output_of_a_task_and_forwards_signals(lab: TestLab) -> None:
     script = "trap 'echo over; exit 3' TERM; while :; do echo on; sleep 0.1; done"
     lab.swarmctl("service", "create", "--name", "talker", "--restart-condition", "none", "web", "sh", "-c", script)
     command = [SWARMCTL, "--lab", lab.name, "attach", "talker"]

@@ -1,4 +1,4 @@
-"""The files of containers that people run by hand, with real overlays and buildah: they outlive restarts, and become images."""
+"""The files of standalone containers, with real overlays and buildah: they outlive restarts, and become images."""
 
 from __future__ import annotations
 
