@@ -1,7 +1,7 @@
 """The standard streams of a container's own command, through its monitor, for `agent.exec.holder`.
 
-Others may be attached too, and the container goes on without us. But while we do not read, the monitor and the container wait
-for us. So a client that reads nothing for `patience` seconds loses its place.
+Others may be attached too, and the container keeps running without us. But while we do not read, the monitor and the
+container wait for us. So a client that reads nothing for `stall_timeout` seconds is disconnected.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ from swarm.rpc.conversation import MAX_CONTENT, Frame
 class Attached:
     """See `holder.Command`, which has the same interface. `pid` is the container's first process."""
 
-    outlives_us = True
-    patience = attaching.STALL_TIMEOUT
+    outlives_holder = True
+    stall_timeout = attaching.STALL_TIMEOUT
 
     def __init__(self, connection: socket.socket, control: str, pid: int, *, stdin: bool, terminal: bool) -> None:
         connection.setblocking(False)
         self._connection = connection
         self._control = control
         self._process: int | None = None
-        with contextlib.suppress(OSError):  # it has ended already
+        with contextlib.suppress(OSError):  # it has exited already
             self._process = os.pidfd_open(pid)
         self.ended, self._ending = os.pipe()  # the first is readable when the second is closed
         self.outputs = {connection.fileno(): talk.OUTPUT}
         self.stdin = connection.fileno() if stdin else None
         self.terminal = terminal
-        self.complaint = ""
+        self.error_text = ""
 
     def exit_code(self) -> int | None:
         """The node's `Wait` knows the container's exit code."""
-        return 1 if self.complaint else 0
+        return 1 if self.error_text else 0
 
     def read(self, _: int) -> list[Frame]:
         output = attaching.Output()
@@ -47,12 +47,12 @@ class Attached:
         return [Frame(talk.OUTPUT if stream == 1 else talk.ERROR_OUTPUT, bytes(data)) for stream, data in output]
 
     def leave(self) -> None:
-        """Gives up, because nobody reads the output. Does nothing if the output has ended."""
+        """Disconnects, because the client does not read the output. Does nothing if the output has ended."""
         if not self.outputs:
             return
-        self.complaint = (
-            f"nobody read the container's output for {self.patience:g} s, so it goes on without this client; "
-            "`swarmctl attach` comes back"
+        self.error_text = (
+            f"this client did not read the container's output for {self.stall_timeout:g} s and was disconnected; "
+            "`swarmctl attach` reconnects"
         )
         self._end()
 
@@ -68,7 +68,7 @@ class Attached:
             return self._connection.send(data[: attaching.INPUT_BYTES])
         except BlockingIOError:
             return 0
-        except OSError:  # the container has ended, which `read` notices
+        except OSError:  # the container has exited, which `read` notices
             self.stdin = None
             return len(data)
 
@@ -79,7 +79,7 @@ class Attached:
 
     def resize(self, rows: int, columns: int) -> None:
         if self.terminal:
-            with contextlib.suppress(OSError):  # it has ended
+            with contextlib.suppress(OSError):  # it has exited
                 attaching.resize(self._control, rows, columns)
 
     def signal(self, number: int) -> None:

@@ -17,14 +17,14 @@ from pathlib import Path
 from agent.host import processes
 from agent.logs import reading
 
-# The agent removes the container, and the exit code with it, soon after the end. So we look often.
-EXIT_CODE_LOOKS = 5000
-EXIT_CODE_PAUSE = 0.002  # seconds
+# The agent removes the container, and the exit code with it, soon after it exits. So we poll often.
+EXIT_CODE_POLLS = 5000
+EXIT_CODE_POLL_PERIOD = 0.002  # seconds
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 
 
 async def follow(pid: int, log: Path, exit_code: Path) -> int:
-    """Prints the container's output until it ends. Returns its exit code."""
+    """Prints the container's output until it exits. Returns its exit code."""
     ended = asyncio.Event()
     with processes.Handle(pid, os.pidfd_open(pid)) as container:
         for number in _SIGNALS:
@@ -40,10 +40,10 @@ async def _until_recorded(container: processes.Handle, exit_code: Path, ended: a
     """Returns the exit code when the monitor has recorded it. The monitor writes all output first."""
     await container.ended()
     try:
-        for _ in range(EXIT_CODE_LOOKS):
+        for _ in range(EXIT_CODE_POLLS):
             if exit_code.exists() and (text := exit_code.read_text().strip()):
                 return int(text) & 0xFF
-            await asyncio.sleep(EXIT_CODE_PAUSE)
+            await asyncio.sleep(EXIT_CODE_POLL_PERIOD)
         return 128 + signal.SIGKILL
     finally:
         ended.set()

@@ -12,11 +12,11 @@ from agent.runtime.interface import Program
 _SHELL = ("sh", "-c", 'cd /proc/1/root; command -v bash >/dev/null && exec bash || exec "${SHELL:-sh}"')
 
 # The command needs a /proc that fits its process namespace. A separate mount namespace keeps the host's /proc unchanged.
-_AMONG = 'mount -t proc proc /proc && exec "$@"'
+_SHARED_PIDS = 'mount -t proc proc /proc && exec "$@"'
 
-# /proc/1 is the task's first process here as well, so that nobody who looks for the task's files finds those of the host. The
+# /proc/1 is the task's first process here as well, so that a user who looks for the task's files does not find the host's. The
 # shell stays the first process of the namespace, because the kernel ignores most signals to that one.
-_APART = """
+_OWN_PIDS = """
 exec 3</proc/"$1" && mount -t proc proc /proc && mount --no-canonicalize --bind /proc/self/fd/3 /proc/1 || exit
 exec 3<&-
 shift
@@ -39,5 +39,5 @@ def debugger(pid: int, arguments: tuple[str, ...], *, apart: bool) -> Program:
     enter = ("nsenter", f"--target={pid}", "--net", "--ipc", "--uts")
     if apart:
         own = ("unshare", "--mount", "--pid", "--fork", "--kill-child")
-        return Program((*enter, *own, "sh", "-c", _APART, NOTICE, str(pid), *command))
-    return Program((*enter, "--pid", "unshare", "--mount", "sh", "-c", _AMONG, "sh", *command))
+        return Program((*enter, *own, "sh", "-c", _OWN_PIDS, NOTICE, str(pid), *command))
+    return Program((*enter, "--pid", "unshare", "--mount", "sh", "-c", _SHARED_PIDS, "sh", *command))

@@ -18,8 +18,8 @@ from swarm.v1 import containers_pb2 as containers
 from agent.runtime.interface import BindMount, Program, TmpfsMount, own_program
 
 _PIECE = 1 << 18
-_FIRST_ANSWER = 60.0  # seconds
-_LAST_ANSWER = 600.0  # after everything was sent
+_STATUS_TIMEOUT = 60.0  # seconds
+_WRITE_TIMEOUT = 600.0  # after everything was sent
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ async def read(
     """Yields the status of a file, then a tar archive of it, unless `pipe` gets that. Raises NotFound, InvalidArgument."""
     async with _running(copier(view, "status" if only_status else "read", path, pipe=pipe)) as process:
         assert process.stdout is not None
-        found = await _answer(process.stdout)
+        found = await _response(process.stdout)
         status = containers.FileStatus(
             name=as_text(found["name"]),
             size=found["size"],
@@ -104,18 +104,18 @@ async def write(
             process.stdin.close()
         except (BrokenPipeError, ConnectionResetError):
             pass  # it says why
-        await _answer(process.stdout, None if pipe else _LAST_ANSWER)  # with a pipe, the caller has the deadline
+        await _response(process.stdout, None if pipe else _WRITE_TIMEOUT)  # with a pipe, the caller has the deadline
 
 
-async def _answer(stream: asyncio.StreamReader, timeout: float | None = _FIRST_ANSWER) -> dict[str, Any]:
+async def _response(stream: asyncio.StreamReader, timeout: float | None = _STATUS_TIMEOUT) -> dict[str, Any]:
     async with asyncio.timeout(timeout):
         line = await stream.readline()
     if not line:
         raise InternalError("the container's files cannot be reached")
-    answer: dict[str, Any] = json.loads(line)
-    if "error" in answer:
-        raise kind_named(answer["error"])(answer["message"])
-    return answer
+    response: dict[str, Any] = json.loads(line)
+    if "error" in response:
+        raise kind_named(response["error"])(response["message"])
+    return response
 
 
 @asynccontextmanager

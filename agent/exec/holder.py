@@ -38,8 +38,8 @@ from agent.exec.orders import LISTENER, MONITOR, Orders
 
 RECONNECT_TIMEOUT = 60.0  # seconds without a connection after which the command gets SIGHUP
 START_TIMEOUT = 60.0  # seconds for the OCI runtime
-AFTER_EXIT = 0.5  # seconds without output after the command's exit; background processes may keep its output open
-MAX_COMPLAINT = 4096  # bytes of the runtime's error message
+DRAIN_TIMEOUT = 0.5  # seconds without output after the command's exit; background processes may keep its output open
+MAX_ERROR_BYTES = 4096  # bytes of the runtime's error message
 CANNOT_RUN, NOT_FOUND = 126, 127  # exit codes
 _PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
 
@@ -51,13 +51,13 @@ class CannotStart(Exception):
 class Command:
     """The running command: its process, its input and its outputs."""
 
-    outlives_us = False
-    patience = float("inf")  # seconds that it may have to wait for the client to read its output
-    complaint = ""  # for the client, with the exit code
+    outlives_holder = False
+    stall_timeout = float("inf")  # seconds that it may have to wait for the client to read its output
+    error_text = ""  # for the client, with the exit code
 
     def __init__(self, pid: int, stdin: int | None, outputs: dict[int, bytes], *, terminal: bool) -> None:
         self.pid = pid
-        self.ended = os.pidfd_open(pid)  # readable when it has ended
+        self.ended = os.pidfd_open(pid)  # readable when it has exited
         self.stdin = stdin
         self.outputs = outputs  # descriptor → kind of frame
         self.terminal = terminal
@@ -91,7 +91,7 @@ class Command:
         return [Frame(kind, data)]
 
     def leave(self) -> None:
-        """Gives up after `patience`."""
+        """Gives up after `stall_timeout`."""
 
     def write(self, data: bytes) -> int:
         """Writes to the command's input. Returns how many bytes were consumed; all of them if the input is closed."""
@@ -101,7 +101,7 @@ class Command:
             return os.write(self.stdin, data)
         except BlockingIOError:
             return 0
-        except OSError:  # the command has ended or closed its standard input
+        except OSError:  # the command has exited or closed its standard input
             self.close_input()
             return len(data)
 
@@ -121,33 +121,35 @@ class Command:
 
 
 class Holder:
-    """Connects one command with its client until the command has ended and the client knows its exit code."""
+    """Connects one command with its client until the command has exited and the client knows its exit code."""
 
     def __init__(self, listener: socket.socket, command: Command | Attached) -> None:
         self._listener = listener
         self._command = command
-        self._talk = Conversation()
+        self._conversation = Conversation()
         self._connection: socket.socket | None = None
         self._lost_at = time.monotonic()
         self._input: deque[bytes | None] = deque()  # None: end of input
         self._exit_code: int | None = None
         self._quiet_since = 0.0  # when output was last read, or last held back
         self._had_room_at = time.monotonic()  # for output
-        self._told = False
-        self._alone = False  # the client detached, and the command runs on without it
+        self._exit_code_sent = False
+        self._detached = False  # the client detached, and the command runs on without it
         self._hung_up = False
 
     def run(self) -> None:
         while not self._is_over():
             self._step()
-            self._tell_exit()
+            self._send_exit_code()
         if self._exit_code is None:
             self._command.signal(signal.SIGHUP)  # as if a terminal closed, even if the command has none
 
     def _is_over(self) -> bool:
-        if self._alone:
-            return self._exit_code is not None or (self._command.outlives_us and not self._talk.has_outgoing)
-        if self._told and self._talk.settled:
+        if self._detached:
+            return self._exit_code is not None or (
+                self._command.outlives_holder and not self._conversation.has_outgoing
+            )
+        if self._exit_code_sent and self._conversation.settled:
             return True
         return self._hung_up or (self._connection is None and time.monotonic() - self._lost_at > RECONNECT_TIMEOUT)
 
@@ -157,25 +159,27 @@ class Holder:
         writers: list[int] = []
         if connection is not None:
             readers.append(connection.fileno())
-            if self._talk.has_outgoing:
+            if self._conversation.has_outgoing:
                 writers.append(connection.fileno())
         if self._exit_code is None:
             readers.append(command.ended)
-        reads_output = self._talk.room or self._alone
+        reads_output = self._conversation.room or self._detached
         if reads_output:
             readers += command.outputs
             self._had_room_at = time.monotonic()
-        elif time.monotonic() - self._had_room_at > command.patience:
+        elif time.monotonic() - self._had_room_at > command.stall_timeout:
             command.leave()
         if self._input and command.stdin is not None:
             writers.append(command.stdin)
-        readable, writable, _ = select.select(readers, writers, (), AFTER_EXIT if self._exit_code is not None else 5.0)
+        readable, writable, _ = select.select(
+            readers, writers, (), DRAIN_TIMEOUT if self._exit_code is not None else 5.0
+        )
         if command.ended in readable:
             self._exit_code = command.exit_code()
         if command.ended in readable or not reads_output:
             self._quiet_since = time.monotonic()
         for descriptor in [one for one in readable if one in command.outputs]:
-            self._pass_on(descriptor)
+            self._forward_output(descriptor)
         if connection is not None and connection.fileno() in writable:
             self._send(connection)
         if connection is not None and connection is self._connection and connection.fileno() in readable:
@@ -184,19 +188,19 @@ class Holder:
             self._accept()
         self._feed()
 
-    def _pass_on(self, descriptor: int) -> None:
+    def _forward_output(self, descriptor: int) -> None:
         for frame in self._command.read(descriptor):
             self._quiet_since = time.monotonic()
-            if not self._alone:
-                self._talk.say(*frame)
+            if not self._detached:
+                self._conversation.say(*frame)
 
-    def _tell_exit(self) -> None:
+    def _send_exit_code(self) -> None:
         """Sends the exit code when all output was read, or after a pause if background processes keep it open."""
-        if self._exit_code is None or self._told:
+        if self._exit_code is None or self._exit_code_sent:
             return
-        if not self._command.outputs or time.monotonic() - self._quiet_since >= AFTER_EXIT:
-            self._talk.say(talk.EXIT, bytes([self._exit_code & 0xFF]) + self._command.complaint.encode())
-            self._told = True
+        if not self._command.outputs or time.monotonic() - self._quiet_since >= DRAIN_TIMEOUT:
+            self._conversation.say(talk.EXIT, bytes([self._exit_code & 0xFF]) + self._command.error_text.encode())
+            self._exit_code_sent = True
 
     # ------------------------------------------------------------------------------------------------------ connections
 
@@ -206,7 +210,7 @@ class Holder:
             self._connection.close()
         self._connection, _ = self._listener.accept()
         self._connection.setblocking(False)
-        self._talk.connected()
+        self._conversation.connected()
 
     def _lose(self) -> None:
         if self._connection is not None:
@@ -215,7 +219,7 @@ class Holder:
 
     def _send(self, connection: socket.socket) -> None:
         try:
-            self._talk.sent(connection.send(self._talk.outgoing))
+            self._conversation.sent(connection.send(self._conversation.outgoing))
         except BlockingIOError:
             return
         except OSError:
@@ -224,7 +228,7 @@ class Holder:
     def _receive(self, connection: socket.socket) -> None:
         try:
             data = connection.recv(4 * MAX_CONTENT)
-            frames = self._talk.hear(data)
+            frames = self._conversation.hear(data)
         except BlockingIOError:
             return
         except (OSError, BrokenConversation):
@@ -232,9 +236,9 @@ class Holder:
         if not data:
             self._lose()
         for frame in frames:
-            self._obey(frame)
+            self._handle_frame(frame)
 
-    def _obey(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         command = self._command
         if frame.kind == talk.INPUT:
             self._input.append(frame.content)
@@ -247,10 +251,10 @@ class Holder:
         elif frame.kind == talk.SIGNAL and self._exit_code is None:
             command.signal(frame.content[0])
         elif frame.kind == talk.DETACH:
-            self._alone = True
+            self._detached = True
         elif frame.kind == talk.HANG_UP:
             self._hung_up = True
-        self._talk.done()
+        self._conversation.done()
 
     def _feed(self) -> None:
         """Writes as much queued input as the command accepts."""
@@ -267,7 +271,7 @@ class Holder:
                     self._input[0] = data[taken:]
                     return
             self._input.popleft()
-            self._talk.done()
+            self._conversation.done()
 
 
 # ------------------------------------------------------------------------------------------------------------------- start
@@ -291,8 +295,8 @@ def start(orders: Orders) -> Command | Attached:
         return _start_with_console(orders)
     (stdin, outputs), theirs = _pipes(orders.stdin)
     runtime = _spawn(orders.command, theirs)
-    complaints = next(one for one, kind in outputs.items() if kind == talk.ERROR_OUTPUT)
-    return Command(_left_by(runtime, orders, complaints), stdin, outputs, terminal=False)
+    stderr = next(one for one, kind in outputs.items() if kind == talk.ERROR_OUTPUT)
+    return Command(_await_runtime(runtime, orders, stderr), stdin, outputs, terminal=False)
 
 
 def _start_here(orders: Orders) -> Command:
@@ -317,7 +321,7 @@ def _start_with_console(orders: Orders) -> Command:
         reading, writing = os.pipe()
         nothing = os.open(os.devnull, os.O_RDWR)
         runtime = _spawn(orders.command, (nothing, writing, writing))
-        pid = _left_by(runtime, orders, reading)
+        pid = _await_runtime(runtime, orders, reading)
         connection, _ = console.accept()
         with connection:
             _, (terminal,), _, _ = socket.recv_fds(connection, 4096, 1)
@@ -347,7 +351,7 @@ def _spawn(command: list[str], descriptors: tuple[int, int, int]) -> int:
             os.close(descriptor)
 
 
-def _left_by(runtime: int, orders: Orders, complaints: int) -> int:
+def _await_runtime(runtime: int, orders: Orders, stderr: int) -> int:
     """Waits until the OCI runtime exits. Returns the pid of the process that it started. Raises CannotStart."""
     ended = os.pidfd_open(runtime)
     if not select.select([ended], (), (), START_TIMEOUT)[0]:
@@ -358,15 +362,15 @@ def _left_by(runtime: int, orders: Orders, complaints: int) -> int:
         from agent.host.processes import kill_descendants  # slow to import
 
         kill_descendants(os.getpid())  # a killed runtime may have started the command already
-        said = os.read(complaints, MAX_COMPLAINT) if select.select([complaints], (), (), 0)[0] else b""
+        said = os.read(stderr, MAX_ERROR_BYTES) if select.select([stderr], (), (), 0)[0] else b""
         silent = f"the OCI runtime ended with status {status}, or took more than {START_TIMEOUT:g} s"
         raise CannotStart(said.decode(errors="replace") or silent)
     with open(orders.pid) as file:  # noqa: PTH123 – pathlib takes longer to import than all the rest
         return int(file.read())
 
 
-def tell_failure(listener: socket.socket, complaint: str) -> socket.socket:
-    """Tells the first client why the command could not start. Returns the connection.
+def report_failure(listener: socket.socket, error_text: str) -> socket.socket:
+    """Reports to the first client why the command could not start. Returns the connection.
 
     The exit codes are those of Docker and of shells.
     """
@@ -374,7 +378,7 @@ def tell_failure(listener: socket.socket, complaint: str) -> socket.socket:
 
     from agent.runtime.monitor import explain
 
-    error = explain(complaint, "the command cannot be executed")
+    error = explain(error_text, "the command cannot be executed")
     conversation = Conversation()
     conversation.say(
         talk.EXIT, bytes([NOT_FOUND if isinstance(error, CommandNotFound) else CANNOT_RUN]) + str(error).encode()
@@ -406,7 +410,7 @@ def main() -> None:
         try:
             command = start(orders)
         except CannotStart as error:
-            _connection = tell_failure(listener, str(error))
+            _connection = report_failure(listener, str(error))
         else:
             holder = Holder(listener, command)
             holder.run()

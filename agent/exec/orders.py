@@ -1,4 +1,4 @@
-"""What the agent hands to a `holder`."""
+"""The configuration that the agent passes to a `holder`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ MONITOR = 4  # that of the connection with a container's monitor
 
 
 class Orders(NamedTuple):
-    """What to start. The paths of all files of this holder begin with `place`. The holder removes them when it ends."""
+    """What to start. The paths of all files of this holder begin with `place`. The holder removes them when it exits."""
 
     place: str
     command: list[str]

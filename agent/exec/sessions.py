@@ -2,7 +2,7 @@
 
 Each command is a session with its own `holder` process. The client chooses the session's id. A client that reconnects
 with the same id gets the same command, even after the agent restarted. The holder removes the session's files in RUN/x
-when it ends.
+when it exits.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ DIRECTORY = "x"  # below the run directory; short, because a socket's path is li
 
 
 class Sessions:
-    """The sessions of this node. `place` moves a new process out of the agent's control group."""
+    """The sessions of this node. `place` moves a new process out of the agent's cgroup."""
 
     def __init__(self, run_directory: Path, place: Callable[[int], None]) -> None:
         self._directory = run_directory / DIRECTORY
@@ -52,7 +52,7 @@ class Sessions:
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Starts a program in a new session and connects to it.
 
-        If the program cannot run, the holder tells the client why. Raises InvalidArgument if the id is malformed or
+        If the program cannot run, the holder reports why. Raises InvalidArgument if the id is malformed or
         already in use, and ResourceExhausted if no process can be started.
         """
         orders = self._orders(session_id, stdin, terminal)._replace(
@@ -60,7 +60,7 @@ class Sessions:
         )
         if program.process is not None:
             orders = orders._replace(command=_runtime_command(program, orders))
-        return await self._begin(orders, process=program.process)
+        return await self._start_session(orders, process=program.process)
 
     async def attend(
         self,
@@ -75,7 +75,7 @@ class Sessions:
         """Makes a session of a connection with a container's monitor. Raises what `begin` raises."""
         orders = self._orders(session_id, stdin, terminal)
         orders = orders._replace(control=str(control), first_process=first_process)
-        return await self._begin(orders, monitor)
+        return await self._start_session(orders, monitor)
 
     def _orders(self, session_id: str, stdin: bool, terminal: Terminal | None) -> Orders:
         size = terminal or Terminal(24, 80)
@@ -89,7 +89,7 @@ class Sessions:
             columns=size.columns,
         )
 
-    async def _begin(
+    async def _start_session(
         self, orders: Orders, monitor: socket.socket | None = None, process: Mapping[str, Any] | None = None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         session_id = Path(orders.place).name

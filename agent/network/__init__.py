@@ -1,0 +1,11 @@
+"""The data plane: connects containers to overlay and bridge networks.
+
+`interface` is its contract, and `plane` implements it. `layout`, `wiring` and the plans are pure. The directories are:
+
+* `overlay`, `bridge`: the swarm's networks, and those of this host's standalone containers
+* `container`, `host`: what is programmed in a container's namespace, and in the host's
+* `dns`: the resolver
+* `kernel`: namespaces, netlink and nftables
+
+Of the agent it may import only `agent.host`.
+"""

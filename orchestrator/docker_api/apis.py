@@ -15,7 +15,7 @@ from orchestrator.docker_api.swarm import logs as service_logs
 from orchestrator.docker_api.swarm import networks as overlays
 
 # Clients keep connections, and may repeat the body of a request in its query. An image can take long to arrive.
-LIMITS = Limits(connections=1000, head_bytes=1 << 20, patience=60.0, answer=None, idle=600.0)
+LIMITS = Limits(connections=1000, head_bytes=1 << 20, client_timeout=60.0, response=None, idle=600.0)
 
 _COMMON_ROUTES = (system.routes, services.routes, service_logs.routes, nodes.routes, cluster.routes, files.routes)
 _NODE_ROUTES = (

@@ -10,8 +10,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from swarm.errors import Conflict, FailedPrecondition, NotFound, SwarmError
-from swarm.http.connection import RawStream
-from swarm.http.messages import Document
+from swarm.http.messages import Document, RawStream
 from swarm.identity.authorization import Action, allowed
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1.containers_pb2 import LocalContainer

@@ -24,8 +24,7 @@ from swarm.errors import (
     Unauthenticated,
     Unavailable,
 )
-from swarm.http.connection import RawStream
-from swarm.http.messages import Document, HttpError, Request
+from swarm.http.messages import Document, HttpError, RawStream, Request
 from swarm.identity.authorization import Action, authorize
 
 from orchestrator.docker_api.call import NEWEST, OLDEST, Call, version_text

@@ -123,7 +123,7 @@ class TlsListener:
                 return replace(error_response_for(error), headers={"Connection": "close"})
             admitted.set()
             acting.set(peer)
-            return await self._server.answer(request)
+            return await self._server.handler(request)
 
         async def watch() -> None:
             await admitted.wait()  # a client that is refused from the start gets a response with the reason

@@ -7,7 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from swarm.rpc.keepalive import GIVEN_UP_AFTER, QUIET
+from swarm.rpc.keepalive import DEAD_PEER_TIMEOUT, PROBE_INTERVAL
 
 from tests.support.lab import SWARMCTL, TestLab, eventually
 
@@ -50,7 +50,7 @@ def test_the_first_command_after_a_short_outage_reaches_its_task(lab: TestLab) -
     with lab.long_heartbeat():
         lab.cut("w1")
         time.sleep(
-            GIVEN_UP_AFTER + 3 * QUIET
+            DEAD_PEER_TIMEOUT + 3 * PROBE_INTERVAL
         )  # the agent's kernel drops idle connections, and the managers do not notice
         lab.heal("w1")
         eventually(lambda: lab.swarmctl("exec", "web", "true", node="m3") == "")  # the network is back

@@ -1,0 +1,4 @@
+"""A container's network namespace: its interfaces, routes and nftables rules.
+
+It may import `host`, `dns` and `kernel`.
+"""

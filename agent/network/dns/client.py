@@ -19,15 +19,15 @@ from agent.host import processes
 from agent.network.dns.protocol import PID, STATE, VERSION, Message, read_message, socket_path, write_message
 from agent.network.dns.records import Record
 
-START_SECONDS = 20.0
-REPLY_SECONDS = 10.0
+START_TIMEOUT = 20.0
+REPLY_TIMEOUT = 10.0
 STREAM_LIMIT = 1 << 20
 
 log = logging.getLogger(__name__)
 
 
 class ResolverClient:
-    """The connection to one resolver. Methods may run concurrently; their messages are sent in turn."""
+    """The connection to one resolver. Methods may run concurrently; their messages are sent one at a time."""
 
     def __init__(self, run_dir: Path, log_path: Path, resolv_conf: Path) -> None:
         self._run_dir = run_dir
@@ -58,12 +58,12 @@ class ResolverClient:
             self._networks_known = True
             async with self._lock:
                 await self._ask(self._everything())
-        await self._tell()
+        await self._sync()
 
     async def set_local_networks(self, networks: Mapping[str, Record]) -> None:
-        """Sets the names in the networks of this host alone. `set_networks` does not touch them."""
+        """Sets the names in this host's bridge networks. `set_networks` does not touch them."""
         self._local_networks = dict(networks)
-        await self._tell()
+        await self._sync()
 
     async def set_container(self, container_id: str, container: Message | None) -> None:
         """Sets or, with None, removes a container.
@@ -76,13 +76,13 @@ class ResolverClient:
             self._failed.pop(container_id, None)
         else:
             self._wanted_containers[container_id] = container
-        await self._tell()
+        await self._sync()
         if container_id in self._failed and container is not None:
             raise Unavailable(f"the resolver cannot answer in the container: {self._failed[container_id]}")
 
     async def asked(self) -> set[str]:
         """The large services that containers asked for. This waits, so it has its own connection. Raises OSError."""
-        async with asyncio.timeout(REPLY_SECONDS):
+        async with asyncio.timeout(REPLY_TIMEOUT):
             reader, writer = await asyncio.open_unix_connection(socket_path(self._run_dir), limit=STREAM_LIMIT)
             with contextlib.closing(writer):
                 await write_message(writer, {"op": "asked"})
@@ -92,7 +92,7 @@ class ResolverClient:
         return set(reply["services"])
 
     async def ended(self) -> None:
-        """Waits until the resolver ends. Returns at once if there is none."""
+        """Waits until the resolver exits. Returns at once if there is none."""
         process = _find(self._run_dir)
         if process is not None:
             with process:
@@ -102,9 +102,9 @@ class ResolverClient:
         """Makes sure that the resolver runs and has the current state."""
         async with self._lock:
             await self._ask({"op": "ping"})
-        await self._tell()
+        await self._sync()
 
-    async def _tell(self) -> None:
+    async def _sync(self) -> None:
         async with self._lock:
             networks = _changes(self._networks, {**self._wanted_networks, **self._local_networks})
             containers = _changes(self._containers, self._wanted_containers)
@@ -114,9 +114,9 @@ class ResolverClient:
             reply = await self._ask({"op": "update", "networks": networks, "containers": containers})
             if reply.get("restarted"):
                 return  # the new connection sent everything
-            self._told(networks, containers, reply)
+            self._record_sent(networks, containers, reply)
 
-    def _told(
+    def _record_sent(
         self, networks: Mapping[str, Record | None], containers: Mapping[str, Message | None], reply: Message
     ) -> None:
         """Records what was sent, because the wanted state may have changed since."""
@@ -144,7 +144,7 @@ class ResolverClient:
             raise ConnectionError("not connected")
         reader, writer = self._connection
         try:
-            async with asyncio.timeout(REPLY_SECONDS):
+            async with asyncio.timeout(REPLY_TIMEOUT):
                 await write_message(writer, message)
                 reply = await read_message(reader)
         except BaseException:
@@ -178,7 +178,7 @@ class ResolverClient:
         except (OSError, ValueError) as error:
             raise Unavailable(f"the resolver of {self._run_dir} does not answer: {error}") from error
         self._networks, self._containers = {}, {}
-        self._told(everything.get("networks", {}), everything["containers"], reply)
+        self._record_sent(everything.get("networks", {}), everything["containers"], reply)
 
     def _everything(self) -> Message:
         return {
@@ -189,7 +189,7 @@ class ResolverClient:
         }
 
     async def _open(self) -> None:
-        async with asyncio.timeout(REPLY_SECONDS):
+        async with asyncio.timeout(REPLY_TIMEOUT):
             self._connection = await asyncio.open_unix_connection(socket_path(self._run_dir), limit=STREAM_LIMIT)
 
     def _disconnect(self) -> None:
@@ -198,34 +198,34 @@ class ResolverClient:
             self._connection = None
 
     async def _launch(self) -> None:
-        """Starts the process and waits until it is ready. It keeps running when the agent ends."""
-        await self._end()
+        """Starts the process and waits until it is ready. It keeps running when the agent exits."""
+        await self._terminate()
         self._run_dir.mkdir(parents=True, exist_ok=True)
         arguments = [
             *python("-m", "agent.network.resolver"),
             *("--run-dir", str(self._run_dir.absolute()), "--resolv-conf", str(self._resolv_conf.absolute())),
         ]
         try:
-            (await processes.start(arguments, self._log_path, timeout=START_SECONDS)).close()
+            (await processes.start(arguments, self._log_path, timeout=START_TIMEOUT)).close()
         except SwarmError as error:
             raise Unavailable(f"the resolver did not start: {error}; see {self._log_path}") from error
 
-    async def _end(self) -> None:
-        """Ends a resolver that uses the run directory but does not answer. Finds it by its pid file."""
+    async def _terminate(self) -> None:
+        """Stops a resolver that uses the run directory but does not answer. Finds it by its pid file."""
         process = _find(self._run_dir)
         if process is not None:
             with process:
-                await process.terminate(REPLY_SECONDS)
+                await process.terminate(REPLY_TIMEOUT)
 
     async def stop(self, *, remove: bool) -> None:
-        """Disconnects from the resolver. With `remove`, ends it and removes its files."""
+        """Disconnects from the resolver. With `remove`, stops it and removes its files."""
         async with self._lock:
             if remove:
                 with contextlib.suppress(OSError, ValueError):
                     if self._connection is None:
                         await self._open()
                     await self._exchange({"op": "stop"})
-                await self._end()
+                await self._terminate()
                 for name in (STATE, PID, socket_path(self._run_dir).name):
                     (self._run_dir / name).unlink(missing_ok=True)
             self._disconnect()
@@ -250,9 +250,9 @@ def _find(run_dir: Path) -> processes.Handle | None:
     return processes.find(processes.read_pid(run_dir / PID), ours)
 
 
-def _changes(told: Mapping[str, Message], wanted: Mapping[str, Message]) -> dict[str, Message | None]:
-    changed: dict[str, Message | None] = {key: value for key, value in wanted.items() if told.get(key) != value}
-    changed.update((key, None) for key in told if key not in wanted)
+def _changes(sent: Mapping[str, Message], wanted: Mapping[str, Message]) -> dict[str, Message | None]:
+    changed: dict[str, Message | None] = {key: value for key, value in wanted.items() if sent.get(key) != value}
+    changed.update((key, None) for key in sent if key not in wanted)
     return changed
 
 

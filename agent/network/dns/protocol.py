@@ -2,7 +2,7 @@
 
 A request is {"op": "ping" | "update" | "stop"}. An update carries `networks` and `containers` by id; null removes an
 entry. If `complete` names one of the two, the update replaces all its entries. Repeating an update changes nothing.
-The request {"op": "asked"} returns the large `services` that containers asked for (resolver_demand).
+The request {"op": "asked"} returns the large `services` that containers asked for (`demand`).
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Each host runs one resolver as a separate process, so that names resolve while t
 container's namespace to open the resolver's sockets there. The host's name servers are asked from the host. Those that
 the user names are asked from the container's namespace, because their addresses have their meaning there.
 
-The agent sends the list of containers and the names of their networks over a Unix socket (resolver_wire). The resolver
+The agent sends the list of containers and the names of their networks over a Unix socket (`protocol`). The resolver
 saves them to disk and loads them when it restarts. Keep the imports few: this process runs on every host all the time.
 
 Only `swarmd` starts it, with pairs of an option and its value:
@@ -26,6 +26,7 @@ import os
 import random
 import signal
 import socket
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -54,16 +55,34 @@ from agent.network.dns.responses import (
     searches,
 )
 from agent.network.dns.sockets import Clients
-from agent.network.dns.upstream import HostResolvers, OpenSocket, forward, is_asked_from_host, read_dns, write_dns
+from agent.network.dns.upstream import (
+    TIMEOUT,
+    HostResolvers,
+    OpenSocket,
+    forward,
+    is_asked_from_host,
+    read_dns,
+    write_dns,
+)
 from agent.network.kernel.namespaces import NamespaceThreads
 
-MAX_OUTSTANDING = 1000  # concurrent questions to upstream servers
-MAX_CONTAINER_OUTSTANDING = 100  # the same for one container, so that it cannot block the others
-MAX_CONTAINER_STREAMS = 50  # TCP connections of one container
-IDLE_SECONDS = 10.0  # before an idle TCP client is disconnected
 BACKLOG = 100
 
 log = logging.getLogger("swarm.resolver")
+
+
+@dataclass(frozen=True)
+class Limits:
+    """Times are in seconds."""
+
+    outstanding: int = 1000  # concurrent queries to upstream servers
+    container_outstanding: int = 100  # the same for one container, so that it cannot block the others
+    container_streams: int = 50  # TCP connections of one container
+    idle_timeout: float = 10.0  # of a TCP client
+    upstream_timeout: float = TIMEOUT  # for each server
+    demand_timeout: float = 2.0  # for the endpoints of a large service; clients retry a query after 2.5 s or more
+    demand_period: float = 0.5  # for which the agent's request `asked` waits
+    accept_delay: float = 1.0  # before a listener tries again if the host lacks descriptors or memory
 
 
 class Container:
@@ -73,6 +92,7 @@ class Container:
         self, resolver: Resolver, description: Message, datagrams: socket.socket, stream: socket.socket
     ) -> None:
         self._resolver = resolver
+        self._limits = resolver.limits
         self.description = description
         self._datagrams = datagrams
         self._outstanding = 0
@@ -88,7 +108,7 @@ class Container:
             listener.close()
 
     async def _answer_datagram(self, query: bytes, client: Any) -> None:
-        may_wait = self._outstanding < MAX_CONTAINER_OUTSTANDING
+        may_wait = self._outstanding < self._limits.container_outstanding
         reply = self._resolver.answer(self.description, query, stream=False, may_wait=may_wait)
         if reply is None:
             reply = await self._ask_upstream(query)
@@ -97,7 +117,10 @@ class Container:
                 self._datagrams.sendto(reply, client)
 
     async def _ask_upstream(self, query: bytes) -> bytes:
-        if self._outstanding >= MAX_CONTAINER_OUTSTANDING or self._resolver.outstanding >= MAX_OUTSTANDING:
+        if (
+            self._outstanding >= self._limits.container_outstanding
+            or self._resolver.outstanding >= self._limits.outstanding
+        ):
             return failure(query)
         self._outstanding += 1
         self._resolver.outstanding += 1
@@ -108,12 +131,12 @@ class Container:
             self._resolver.outstanding -= 1
 
     async def _answer_stream(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._streams >= MAX_CONTAINER_STREAMS:
+        if self._streams >= self._limits.container_streams:
             return
         self._streams += 1
         try:
             while True:
-                async with asyncio.timeout(IDLE_SECONDS):
+                async with asyncio.timeout(self._limits.idle_timeout):
                     query = await read_dns(reader)
                 reply = self._resolver.answer(self.description, query, stream=True)
                 if reply is None:
@@ -158,10 +181,11 @@ class Resolver:
     # `loop.run` on a thread and `loop.stop` afterwards. Remove this when upgrades from that level end.
     loop = SimpleNamespace(run=lambda: None, stop=lambda: None)
 
-    def __init__(self, run_dir: Path, resolv_conf: Path, rng: random.Random) -> None:
-        self.clients = Clients()
-        self.stopping = asyncio.Event()  # the process should end
-        self.outstanding = 0  # questions over UDP that wait for `upstream`
+    def __init__(self, run_dir: Path, resolv_conf: Path, rng: random.Random, limits: Limits = Limits()) -> None:
+        self.limits = limits
+        self.clients = Clients(limits.accept_delay)
+        self.stopping = asyncio.Event()  # the process should exit
+        self.outstanding = 0  # UDP queries that wait for `upstream`
         self._run_dir = run_dir
         self._rng = rng
         self._threads = NamespaceThreads(1)
@@ -169,7 +193,7 @@ class Resolver:
         self._networks: dict[str, NetworkNames] = {}
         self._described: dict[str, Message] = {}  # networks as the agent sent them
         self._containers: dict[str, Container] = {}
-        self._demand = Demand()
+        self._demand = Demand(limits.demand_timeout, limits.demand_period)
 
     # ----------------------------------------------------------------------------------------------------- answers
 
@@ -188,7 +212,7 @@ class Resolver:
         )
 
     async def upstream(self, container: Message, query: bytes, *, stream: bool) -> bytes:
-        """The reply to a question that waits for a large service or for an upstream server."""
+        """The reply to a query that waits for a large service or for an upstream server."""
         await self._demand.wait(large_services(query, *self._scope(container)))
         reply = self.answer(container, query, stream=stream, may_wait=False)
         if reply is not None:
@@ -219,9 +243,10 @@ class Resolver:
 
         named = tuple(server for server in container.get("nameservers", ()) if server != RESOLVER_ADDRESS)
         if named:
-            return await forward(query, named, stream=stream, opener=opener)
+            return await forward(query, named, stream=stream, opener=opener, timeout=self.limits.upstream_timeout)
         # Without this check, DNS would be a way out of internal networks.
-        return await forward(query, self._host.servers() if container.get("outside", True) else (), stream=stream)
+        servers = self._host.servers() if container.get("outside", True) else ()
+        return await forward(query, servers, stream=stream, timeout=self.limits.upstream_timeout)
 
     # ----------------------------------------------------------------------------------------------------- updates
 
@@ -278,7 +303,7 @@ class Resolver:
             temporary.write_text(json.dumps(state))
             temporary.replace(path)
         except OSError as error:  # the resolver still answers, and the next update saves again
-            log.warning("what there is to answer cannot be kept: %s", error)
+            log.warning("the resolver's state cannot be saved: %s", error)
 
     def restore(self) -> None:
         """Loads the state that an earlier process saved.
@@ -291,12 +316,12 @@ class Resolver:
         except FileNotFoundError:
             return
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            log.warning("what an earlier resolver kept cannot be understood: %r", error)
+            log.warning("the saved state of an earlier resolver is invalid: %r", error)
             return
         for container_id, reason in failed.items():
             log.info("container %s is not served: %s", container_id, reason)
 
-    # ----------------------------------------------------------------------------------------------------- conversation
+    # ------------------------------------------------------------------------------------------------------- the agent
 
     async def converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serves one connection from the agent."""
@@ -317,7 +342,7 @@ class Resolver:
             log.warning("the agent's connection ended: %s", error)
 
     def close(self) -> None:
-        """Ends all connections and sockets."""
+        """Closes all connections and sockets."""
         while self._containers:
             self._containers.popitem()[1].close()
         self.clients.cancel()

@@ -13,7 +13,6 @@ import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any
 
-PAUSE_SECONDS = 1.0  # before a listener tries again if the host lacks descriptors or memory
 DATAGRAM_BYTES = 65535  # the largest datagram
 
 ServeStream = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -25,9 +24,9 @@ log = logging.getLogger("swarm.resolver")
 class Listener:
     """Calls `accept` whenever the socket is readable: once in each turn of the loop, so that no client starves the others."""
 
-    def __init__(self, sock: socket.socket, accept: Callable[[], object]) -> None:
+    def __init__(self, sock: socket.socket, accept: Callable[[], object], retry_delay: float) -> None:
         sock.setblocking(False)
-        self._socket, self._accept = sock, accept
+        self._socket, self._accept, self._retry_delay = sock, accept, retry_delay
         self._loop = asyncio.get_running_loop()
         self._listen()
 
@@ -48,13 +47,14 @@ class Listener:
         except OSError as error:
             log.warning("a client must wait: %s", error)
             self._loop.remove_reader(self._socket)
-            self._loop.call_later(PAUSE_SECONDS, self._listen)
+            self._loop.call_later(self._retry_delay, self._listen)
 
 
 class Clients:
-    """Runs one task for each connection or datagram. A task that fails is logged, and the others go on."""
+    """Runs one task for each connection or datagram. A task that fails is logged, and the others continue."""
 
-    def __init__(self) -> None:
+    def __init__(self, retry_delay: float) -> None:
+        self._retry_delay = retry_delay
         self._tasks: set[asyncio.Task[None]] = set()
 
     def serve_connections(self, sock: socket.socket, serve: ServeStream) -> Listener:
@@ -69,11 +69,11 @@ class Clients:
             # A task that is cancelled before its first step cannot close the socket itself.
             self._start(serve_one(client)).add_done_callback(lambda _: client.close())
 
-        return Listener(sock, accept)
+        return Listener(sock, accept, self._retry_delay)
 
     def serve_datagrams(self, sock: socket.socket, serve: ServeDatagram) -> Listener:
         """`serve` gets the datagram and its sender's address."""
-        return Listener(sock, lambda: self._start(serve(*sock.recvfrom(DATAGRAM_BYTES))))
+        return Listener(sock, lambda: self._start(serve(*sock.recvfrom(DATAGRAM_BYTES))), self._retry_delay)
 
     def cancel(self) -> None:
         for task in self._tasks:

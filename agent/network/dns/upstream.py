@@ -1,6 +1,6 @@
-"""Forwards questions that no network answers to the host's DNS servers, or to those that the service sets.
+"""Forwards queries that no network answers to the host's DNS servers, or to those that the service sets.
 
-Questions and answers pass unchanged, so that EDNS and other extensions work. A question that came over TCP is forwarded
+Queries and replies pass unchanged, so that EDNS and other extensions work. A query that came over TCP is forwarded
 over TCP, or over UDP if TCP fails.
 """
 
@@ -17,7 +17,7 @@ from typing import Any
 from agent.network.dns.protocol import RESOLVER_ADDRESS
 from agent.network.dns.sockets import DATAGRAM_BYTES, streams
 
-TIMEOUT_SECONDS = 2.0  # for each server
+TIMEOUT = 2.0  # seconds for each server
 MAX_SERVERS = 3
 _FAILED = {2, 4, 5}  # SERVFAIL, NOTIMP, REFUSED: this server cannot answer, but the next one may
 
@@ -78,6 +78,7 @@ async def forward(
     *,
     stream: bool,
     port: int = 53,
+    timeout: float = TIMEOUT,
     opener: Callable[[str], OpenSocket] = lambda _: socket.socket,
 ) -> bytes | None:
     """Returns the first useful answer. If all servers fail, returns the first failure; None if none answers.
@@ -87,7 +88,8 @@ async def forward(
     for server in servers[:MAX_SERVERS]:
         for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM) if stream else (socket.SOCK_DGRAM,):
             try:
-                reply = await _ask(query, server, port, kind, opener(server))
+                async with asyncio.timeout(timeout):
+                    reply = await _ask(query, server, port, kind, opener(server))
             except (OSError, EOFError):  # TimeoutError is an OSError
                 continue
             if reply[:2] != query[:2]:
@@ -102,22 +104,21 @@ async def forward(
 async def _ask(query: bytes, server: str, port: int, kind: socket.SocketKind, open_socket: OpenSocket) -> bytes:
     # With a string in place of bytes, Python would load its tables for international names.
     family, _, _, _, address = socket.getaddrinfo(server.encode(), port, type=kind, flags=socket.AI_NUMERICHOST)[0]
-    # Use a new socket for each question, so that an attacker must guess the source port too.
+    # Use a new socket for each query, so that an attacker must guess the source port too.
     with open_socket(family, kind) as asking:
         asking.setblocking(False)
         loop = asyncio.get_running_loop()
-        async with asyncio.timeout(TIMEOUT_SECONDS):
-            await loop.sock_connect(asking, address)
-            if kind == socket.SOCK_STREAM:
-                async with streams(asking) as (reader, writer):
-                    await write_dns(writer, query)
-                    return await read_dns(reader)
-            await loop.sock_sendall(asking, query)
-            while True:
-                reply = await loop.sock_recv(asking, DATAGRAM_BYTES)
-                if reply[:2] == query[:2]:
-                    return reply
-                await asyncio.sleep(0)  # else a flood of wrong answers would block the loop and the timeout
+        await loop.sock_connect(asking, address)
+        if kind == socket.SOCK_STREAM:
+            async with streams(asking) as (reader, writer):
+                await write_dns(writer, query)
+                return await read_dns(reader)
+        await loop.sock_sendall(asking, query)
+        while True:
+            reply = await loop.sock_recv(asking, DATAGRAM_BYTES)
+            if reply[:2] == query[:2]:
+                return reply
+            await asyncio.sleep(0)  # else a flood of wrong answers would block the loop and the timeout
 
 
 async def read_dns(reader: asyncio.StreamReader) -> bytes:

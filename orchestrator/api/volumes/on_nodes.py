@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, SwarmError
 from swarm.feature_levels import level_of_node
-from swarm.host.restic import LOOK_TIMEOUT
+from swarm.host.restic import METADATA_TIMEOUT
 from swarm.names import and_more, is_volume_name, some_of
 from swarm.rpc.streams import first_of, relayed
 from swarm.specs.fields import label_matches
@@ -161,7 +161,7 @@ class NodeVolumes:
         volume = backed_up(snapshot, request.volume)
         node = find_node(snapshot, request.node or (own_id if is_lost(snapshot, volume) else volume.home.node_id))
         place = repository(snapshot, volume.spec.backups, volume.spec.name)
-        return await call_agent(node, lambda node: self._agent(node).ListBackups(place, timeout=LOOK_TIMEOUT))
+        return await call_agent(node, lambda node: self._agent(node).ListBackups(place, timeout=METADATA_TIMEOUT))
 
     async def _holder(self, snapshot: Snapshot, start: control_pb2.VolumeTransfer.Start) -> types_pb2.Node:
         """The node that the caller named, or the only one that has the volume. Raises NotFound, InvalidArgument."""

@@ -7,8 +7,7 @@ from functools import cache
 from typing import TYPE_CHECKING
 
 from swarm.errors import InvalidArgument
-from swarm.http.connection import RawStream
-from swarm.http.messages import Document
+from swarm.http.messages import Document, RawStream
 
 from orchestrator.docker.parts import parsing
 from orchestrator.docker_api.buildkit import ID_HEADER

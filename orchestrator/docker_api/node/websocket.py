@@ -6,8 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from swarm.errors import InvalidArgument
-from swarm.http.connection import RawStream
-from swarm.http.messages import Document, Request
+from swarm.http.messages import Document, RawStream, Request
 from wsproto import events
 from wsproto.connection import Connection, ConnectionState, ConnectionType
 from wsproto.frame_protocol import CloseReason

@@ -1,1 +1,4 @@
-"""Access to the host that our programs run on: subprocesses, signals, memory, metrics."""
+"""What both sides need of their host: subprocesses, logging, memory, tar archives, restic, conmon's socket.
+
+It may import `swarm.errors`, `swarm.specs` and other plain modules, but not `rpc` or `http`.
+"""

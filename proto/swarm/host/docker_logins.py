@@ -1,10 +1,10 @@
-"""Finds logins for registries where Docker keeps them: in a configuration file, or in a program that the file names.
+"""Finds registry credentials where Docker keeps them: in a configuration file, or in a credential helper that the file names.
 
 `config.json` of Docker and `auth.json` of podman have the same format:
 
-* `auths` has the logins themselves, by registry. Docker Hub is `https://index.docker.io/v1/`, and old files have URLs.
-* `credHelpers` names a program for single registries, and `credsStore` one for all others. If there is such a program, it
-  alone knows the login. It is called `docker-credential-NAME get` with the registry on its stdin.
+* `auths` has the credentials themselves, by registry. Docker Hub is `https://index.docker.io/v1/`, and old files have URLs.
+* `credHelpers` names a helper for single registries, and `credsStore` one for all others. If there is a helper, `auths`
+  is ignored. It is called `docker-credential-NAME get` with the registry on its stdin.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from swarm.host.process import run
 from swarm.specs.registries import PUBLIC_REGISTRY, registry_name
 from swarm.v1.types_pb2 import LoginSpec
 
-PUBLIC_SERVER = "https://index.docker.io/v1/"  # Docker's name of Docker Hub in logins
-IDENTITY_TOKEN = "<token>"  # the user name of a login whose password is an identity token
-HELPER_TIMEOUT = 60.0  # seconds; somebody may have to unlock the store
-_NO_LOGIN = "credentials not found in native keychain"  # said by all programs that follow Docker's protocol
+PUBLIC_SERVER = "https://index.docker.io/v1/"  # Docker's name of Docker Hub in credentials
+IDENTITY_TOKEN = "<token>"  # the user name of credentials whose password is an identity token
+HELPER_TIMEOUT = 60.0  # seconds; the user may have to unlock the store
+_NO_LOGIN = "credentials not found in native keychain"  # printed by all credential helpers
 
 
 def docker_config(home: Path | None = None) -> Path:
@@ -45,11 +45,11 @@ def read_config(path: Path) -> dict[str, Any]:
     return content if isinstance(content, dict) else {}
 
 
-async def login_from(config: Mapping[str, Any], registry: str) -> LoginSpec | None:
-    """The login for `registry` (`registry_name`). None if there is none. Raises SwarmError if a program does not give it."""
+async def login_from(config: Mapping[str, Any], registry: str, *, timeout: float = HELPER_TIMEOUT) -> LoginSpec | None:
+    """The credentials for `registry` (`registry_name`), or None. Raises SwarmError if a credential helper fails."""
     helper = _entry(config.get("credHelpers"), registry) or config.get("credsStore")
     if helper:
-        return await _from_helper(f"docker-credential-{helper}", registry)
+        return await _from_helper(f"docker-credential-{helper}", registry, timeout)
     return decoded(registry, _entry(config.get("auths"), registry))
 
 
@@ -63,12 +63,12 @@ def _entry(table: Any, registry: str) -> Any:
 
 
 def server_of(registry: str) -> str:
-    """The name that Docker gives a registry in its logins."""
+    """The name that Docker gives a registry in its credentials."""
     return PUBLIC_SERVER if registry == PUBLIC_REGISTRY else registry
 
 
 def decoded(registry: str, entry: Any) -> LoginSpec | None:
-    """The login in an entry of `auths`, or in Docker's `X-Registry-Auth`. None if it has none or is malformed."""
+    """The credentials in an entry of `auths`, or in Docker's `X-Registry-Auth`. None if it has none or is malformed."""
     if not isinstance(entry, dict):
         return None
     fields = {name: value for name, value in entry.items() if isinstance(value, str) and value}
@@ -85,7 +85,7 @@ def decoded(registry: str, entry: Any) -> LoginSpec | None:
 
 
 def encoded(login: LoginSpec) -> dict[str, str]:
-    """The entry of `auths` for a login."""
+    """The entry of `auths` for these credentials."""
     if login.username == IDENTITY_TOKEN:
         return {"auth": _base64(f"{IDENTITY_TOKEN}:"), "identitytoken": login.password}
     return {"auth": _base64(f"{login.username}:{login.password}")}
@@ -95,10 +95,10 @@ def _base64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-async def _from_helper(program: str, registry: str) -> LoginSpec | None:
+async def _from_helper(program: str, registry: str, timeout: float) -> LoginSpec | None:
     subject = f"the login for {registry} cannot be read"
     try:
-        done = await run([program, "get"], stdin=server_of(registry).encode(), timeout=HELPER_TIMEOUT, check=False)
+        done = await run([program, "get"], stdin=server_of(registry).encode(), timeout=timeout, check=False)
     except FailedPrecondition:
         raise FailedPrecondition(
             f"{subject}: Docker's configuration names the program `{program}`, which is not installed"

@@ -1,7 +1,7 @@
-"""Runs operations in a separate process that ends after its answer.
+"""Runs operations in a separate process that exits after its response.
 
 A module that offers operations runs as `python -m MODULE OPERATION`. It reads one JSON object from standard input, and
-writes the answer or the error as JSON to standard output. Secrets pass only through these pipes, never through
+writes the result or the error as JSON to standard output. Secrets pass only through these pipes, never through
 arguments or files.
 """
 
@@ -22,36 +22,36 @@ Values = Mapping[str, Any]  # values that JSON can hold
 Operations = Mapping[str, Callable[[Values], Values]]
 
 
-async def call(module: str, operation: str, values: Values, *, timeout: float | None = None) -> Values:
+async def call(module: str, operation: str, values: Values, *, timeout: float = TIMEOUT) -> Values:
     """Runs one operation. Raises its error, or InternalError or DeadlineExceeded if the process fails."""
     from swarm.host.process import run  # imported here because the other process does not need asyncio
 
     completed = await run(
         python("-m", module, operation),
         stdin=json.dumps(values).encode(),
-        timeout=TIMEOUT if timeout is None else timeout,
+        timeout=timeout,
     )
     try:
-        answer = json.loads(completed.stdout)
+        response = json.loads(completed.stdout)
     except ValueError as error:
         raise InternalError(f"{operation}: its process did not answer in JSON") from error
-    if not isinstance(answer, dict):
+    if not isinstance(response, dict):
         raise InternalError(f"{operation}: its process answered something else than an object")
-    if "error" in answer:
-        raise kind_named(answer["error"])(answer["message"])
-    return answer
+    if "error" in response:
+        raise kind_named(response["error"])(response["message"])
+    return response
 
 
-def serve(operations: Operations, operation: str, requests: IO[bytes], answers: IO[bytes]) -> None:
-    """Runs one operation. A SwarmError goes to the caller. Any other exception is a bug and ends the process with a
+def serve(operations: Operations, operation: str, requests: IO[bytes], responses: IO[bytes]) -> None:
+    """Runs one operation. A SwarmError goes to the caller. Any other exception is a bug and stops the process with a
     traceback."""
-    answer: Values
+    response: Values
     try:
-        answer = operations[operation](json.loads(requests.read(MAX_INPUT_BYTES)))
+        response = operations[operation](json.loads(requests.read(MAX_INPUT_BYTES)))
     except SwarmError as error:
-        answer = {"error": error.kind, "message": str(error)}
-    answers.write(json.dumps(answer).encode())
-    answers.flush()
+        response = {"error": error.kind, "message": str(error)}
+    responses.write(json.dumps(response).encode())
+    responses.flush()
 
 
 def main(operations: Operations) -> None:

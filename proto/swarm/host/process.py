@@ -1,4 +1,4 @@
-"""The one place that runs subprocesses to their end.
+"""The one place that runs subprocesses to completion.
 
 Every run has a deadline, takes its arguments as a list (no shell) and collects the output. If the deadline passes or
 the caller is cancelled, the whole process group is killed.
@@ -22,7 +22,7 @@ MAX_ERROR_OUTPUT = 600
 
 @dataclass(frozen=True)
 class Completed:
-    """The result of a program that ended by itself."""
+    """The result of a process that exited by itself."""
 
     arguments: tuple[str, ...]
     exit_code: int
@@ -41,7 +41,7 @@ class Completed:
 
 
 class CommandFailed(InternalError):
-    """A program ended with an exit code other than 0."""
+    """A process exited with a code other than 0."""
 
     def __init__(self, completed: Completed) -> None:
         super().__init__(
@@ -68,7 +68,7 @@ async def run(
     network_namespace: Path | None = None,
     pass_fds: Sequence[int] = (),
 ) -> Completed:
-    """Runs a program to its end.
+    """Runs a process to completion.
 
     `env` is added to our own environment. `network_namespace` is a path like /run/netns/NAME; only the network changes,
     not the mounts. Raises CommandFailed if `check` is set and the exit code is not 0, FailedPrecondition if the program

@@ -25,9 +25,9 @@ from swarm.v1.control_pb2 import Backup, BackupRepository
 
 log = logging.getLogger(__name__)
 
-LOOK_TIMEOUT = 120.0  # seconds for commands that move no data
+METADATA_TIMEOUT = 120.0  # seconds for commands that move no data
 DATA_TIMEOUT = 24 * 3600.0
-MAX_COMPLAINT = 300  # characters
+MAX_ERROR_LENGTH = 300  # characters
 # What a directory, an sftp server and S3 answer if the file is not there. Any other error says nothing about that.
 _NO_REPOSITORY = re.compile(
     rb"unable to open config file: .*(no such file or directory|file does not exist|specified (key|bucket) does not exist)"
@@ -129,7 +129,7 @@ class Restic:
         return f"{target.rstrip('/')}/{self._path}"
 
     async def _run(
-        self, *words: str, check: bool = True, cwd: Path | None = None, timeout: float = LOOK_TIMEOUT
+        self, *words: str, check: bool = True, cwd: Path | None = None, timeout: float = METADATA_TIMEOUT
     ) -> Completed:
         target, variables = self._plan.target, self._credentials.variables
         if target.startswith("/"):
@@ -164,7 +164,7 @@ class Restic:
                 reason = f"{reason}; the first: {skipped[0].removeprefix('ignoring error for ')}"
             elif any(_LOCKED in line for line in lines):
                 reason += "; the lock of a host that was lost expires after 30 minutes"
-            raise FailedPrecondition(f"{self._plan.target}: {reason[:MAX_COMPLAINT]}")
+            raise FailedPrecondition(f"{self._plan.target}: {reason[:MAX_ERROR_LENGTH]}")
 
 
 def _snapshot_id(done: Completed) -> str:

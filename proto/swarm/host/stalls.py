@@ -1,6 +1,6 @@
 """Reports on stderr if a daemon's event loop stalls, and shows what its tasks wait for.
 
-The event loop sets a time stamp every second. If it is older than `LONGEST` seconds, a watchdog thread writes the
+The event loop sets a time stamp every second. If it is older than a threshold, a watchdog thread writes the
 stacks of all threads, once per stall. Reading the stacks needs Python's global lock. So if a native call holds the
 lock, the report comes when the call returns. (`faulthandler` needs no lock, but sometimes crashes a busy process.) A
 process that was stopped with SIGSTOP may also be reported.
@@ -20,39 +20,40 @@ import traceback
 from collections.abc import Iterator
 from typing import Any
 
-LONGEST = 5.0  # seconds; a manager that stalls for a whole election timeout is useless
-_PERIOD = 1.0  # seconds between two time stamps
+STALL_THRESHOLD = 5.0  # seconds; a manager that stalls for a whole election timeout is useless
+_BEATS = 5  # time stamps within the threshold
 
 
 class _Watchdog(threading.Thread):
-    def __init__(self) -> None:
+    def __init__(self, threshold: float) -> None:
         super().__init__(name="watchdog", daemon=True)
-        self.beaten = time.monotonic()
+        self._threshold, self.period = threshold, threshold / _BEATS
+        self.last_beat = time.monotonic()
         self._stopped = threading.Event()
 
     def run(self) -> None:
         reported = 0.0  # time stamp of the stall that was reported last
-        while not self._stopped.wait(_PERIOD):
-            beaten = self.beaten
-            if beaten != reported and time.monotonic() - beaten > LONGEST:
-                reported = beaten
-                print(_stacks(), file=sys.stderr, flush=True)  # noqa: T201
+        while not self._stopped.wait(self.period):
+            last_beat = self.last_beat
+            if last_beat != reported and time.monotonic() - last_beat > self._threshold:
+                reported = last_beat
+                print(_stacks(self._threshold), file=sys.stderr, flush=True)  # noqa: T201
 
     def stop(self) -> None:
         self._stopped.set()
-        self.join(_PERIOD)  # with a timeout, because a full pipe can block the thread
+        self.join(self.period)  # with a timeout, because a full pipe can block the thread
 
 
 @contextlib.contextmanager
-def reported(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+def reported(loop: asyncio.AbstractEventLoop, threshold: float = STALL_THRESHOLD) -> Iterator[None]:
     """Watches `loop`, the running loop of the main thread, until the context ends."""
-    watchdog = _Watchdog()
+    watchdog = _Watchdog(threshold)
     timer: asyncio.TimerHandle
 
     def beat() -> None:
         nonlocal timer
-        watchdog.beaten = time.monotonic()
-        timer = loop.call_later(_PERIOD, beat)
+        watchdog.last_beat = time.monotonic()
+        timer = loop.call_later(watchdog.period, beat)
 
     beat()
     watchdog.start()
@@ -65,10 +66,10 @@ def reported(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
         watchdog.stop()
 
 
-def _stacks() -> str:
+def _stacks(threshold: float) -> str:
     """The stacks of all threads but the calling one."""
     names = {thread.ident: thread.name for thread in threading.enumerate()}
-    lines = [f"The event loop stands still for more than {LONGEST:g} s.\n"]
+    lines = [f"The event loop stands still for more than {threshold:g} s.\n"]
     for ident, frame in sys._current_frames().items():
         if ident != threading.get_ident():
             lines += [f"Thread {names.get(ident, ident)} (most recent call last):\n", *traceback.format_stack(frame)]

@@ -1,11 +1,11 @@
-"""Unpacks tar archives that others made, and writes nothing outside of the target directory.
+"""Unpacks tar archives from untrusted sources, and writes nothing outside of the target directory.
 
 Every path is opened one directory at a time, beginning at the target. Symbolic links on the way are followed only while
 they lead to places below the target. So neither links in the archive nor links that another program makes meanwhile lead
 outside. The links themselves stay as they are, because in a copy of `/etc` they belong to the container's `/`.
 
-Only files, directories and links are unpacked. A device would give access to this host's hardware, and programs wait for
-ever when they open a named pipe.
+Only files, directories and links are unpacked. A device would give access to this host's hardware, and programs block
+forever when they open a named pipe.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Owner = tuple[int, int]  # uid and gid
 
 # Permissions that a file may bring along.
 PLAIN = 0o755  # like `cp` with an ordinary umask
-SHARED = 0o1777  # for containers, whose programs may rely on directories for everybody
+SHARED = 0o1777  # for containers, whose programs may rely on world-writable directories
 EXACT = 0o7777  # for containers, if the owners are kept too
 _SET_ID = stat.S_ISUID | stat.S_ISGID
 

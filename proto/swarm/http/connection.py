@@ -1,6 +1,6 @@
 """One connection of an HTTP/1 client.
 
-h11 reads and writes the protocol, and knows whose turn it is. This module moves the bytes. Bodies are passed on as they
+h11 reads and writes the protocol, and tracks its state. This module moves the bytes. Bodies are passed on as they
 arrive, in both directions, and a side that reads slowly slows down the other.
 """
 
@@ -21,45 +21,16 @@ from urllib.parse import parse_qsl, unquote
 
 import h11
 
-from swarm.http.messages import PIECE, Document, HttpError, Limits, Pairs, Request, plain, sent
+from swarm.http.messages import PIECE, Document, HttpError, Limits, Pairs, RawStream, Request, plain, sent
 from swarm.rpc.cancellation import cancelled
 
 log = logging.getLogger(__name__)
 
-SHORT = 64 << 10  # bytes of a body that is read before the request is answered
-MAX_SKIPPED = 1 << 20  # bytes of a body that nobody wanted; for longer ones, the connection is closed
+MAX_BUFFERED_BODY = 64 << 10  # bytes of a body that is read before the request is answered
+MAX_SKIPPED = 1 << 20  # bytes of a body that the handler did not read; for longer ones, the connection is closed
 MAX_PARAMETERS = 10_000  # of a query
-HEAD_READ_DELAY = 1.0  # seconds for a client to read the head of an answer whose end it could not find otherwise
-HANG_UP_PERIOD = 1.0  # seconds between two looks whether a client is gone
-
-
-class RawStream:
-    """A connection that carries raw bytes in both directions. Each side can end its own direction first."""
-
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, begun: bytes = b"") -> None:
-        """`begun`: the first bytes, which were read with the request."""
-        self._reader, self._writer, self._begun = reader, writer, begun
-
-    async def read(self) -> bytes:
-        """The next bytes. Empty when the client has ended its direction."""
-        if self._begun:
-            begun, self._begun = self._begun, b""
-            return begun
-        try:
-            return await self._reader.read(PIECE)
-        except OSError:
-            return b""
-
-    async def write(self, data: bytes) -> None:
-        """Waits while the client reads slowly. Raises OSError if it is gone."""
-        self._writer.write(data)
-        await self._writer.drain()
-
-    def end(self) -> None:
-        """Ends our direction, if the connection can do that (TLS cannot)."""
-        with suppress(OSError, RuntimeError):
-            if self._writer.can_write_eof():
-                self._writer.write_eof()
+HEAD_READ_DELAY = 1.0  # seconds for a client to read the head of a response whose end it could not find otherwise
+HANG_UP_PERIOD = 1.0  # seconds between checks whether a client has disconnected
 
 
 class Connection:
@@ -67,25 +38,25 @@ class Connection:
         self,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
-        answer: Callable[[Request], Awaitable[Document]],
+        handler: Callable[[Request], Awaitable[Document]],
         limits: Limits,
     ) -> None:
         self._reader, self._writer = reader, writer
-        self._answer = answer
+        self._handle = handler
         self._limits = limits
         self._wire = h11.Connection(h11.SERVER, max_incomplete_event_size=limits.head_bytes)
         self._received = asyncio.Event()  # the whole request
-        self.is_kept = False  # nothing happens until the client sends another request
+        self.is_idle = False  # nothing happens until the client sends another request
 
     async def serve(self) -> None:
         """Answers requests until a side closes the connection. Raises OSError or TimeoutError if the client is too slow
         or gone."""
-        patience = self._limits.patience
+        timeout = self._limits.client_timeout
         while True:
             try:
-                async with asyncio.timeout(patience):
+                async with asyncio.timeout(timeout):
                     head = await self._event()
-                self.is_kept = False
+                self.is_idle = False
                 if not isinstance(head, h11.Request):
                     return  # the client closed the connection
                 if head.target.count(b"&") > MAX_PARAMETERS:
@@ -96,7 +67,7 @@ class Connection:
                 return
             if not await self._serve(await self._request(head)):
                 return
-            patience, self.is_kept = self._limits.idle, True
+            timeout, self.is_idle = self._limits.idle, True
             self._wire.start_next_cycle()
             self._received.clear()
 
@@ -111,9 +82,10 @@ class Connection:
         if document.takeover is not None:
             await self._hand_over(document, document.takeover)
             return False
+        body_withheld = self._wire.they_are_waiting_for_100_continue  # h11 forgets this when we respond
         await self._send(document, request.method)
         with suppress(h11.RemoteProtocolError):
-            if self._wire.their_state is h11.SEND_BODY and not self._wire.they_are_waiting_for_100_continue:
+            if self._wire.their_state is h11.SEND_BODY and not body_withheld:
                 await self._skip_body()
         if self._wire.our_state is h11.DONE and self._wire.their_state is h11.DONE:
             return True
@@ -134,8 +106,8 @@ class Connection:
         path, _, query = head.target.decode("ascii").partition("?")
         headers = Pairs((name.decode("ascii"), value.decode("latin-1")) for name, value in head.headers)
         body = self._body()
-        if "transfer-encoding" not in headers and int(headers.get("content-length", "0")) <= SHORT:
-            async with asyncio.timeout(self._limits.patience):
+        if "transfer-encoding" not in headers and int(headers.get("content-length", "0")) <= MAX_BUFFERED_BODY:
+            async with asyncio.timeout(self._limits.client_timeout):
                 body = sent(b"".join([part async for part in body]))
         return Request(head.method.decode("ascii"), unquote(path), Pairs(parse_qsl(query)), headers, body)
 
@@ -159,19 +131,19 @@ class Connection:
                 yield b"".join(chunks)
 
     async def _skip_body(self) -> None:
-        """Reads the rest of a short body, so that the connection can go on."""
+        """Reads the rest of a short body, so that the connection can be reused."""
         left = MAX_SKIPPED
-        async with asyncio.timeout(self._limits.patience):
+        async with asyncio.timeout(self._limits.client_timeout):
             while left > 0 and isinstance(event := await self._event(), h11.Data):
                 left -= len(event.data)
 
-    # -------------------------------------------------------------------------------------------------------- answers
+    # ------------------------------------------------------------------------------------------------------ responses
 
     async def _document(self, request: Request) -> Document:
-        seconds = self._limits.answer
+        seconds = self._limits.response
         try:
             async with asyncio.timeout(seconds) as limit:
-                return await self._answer(request)
+                return await self._handle(request)
         except HttpError as error:
             return plain(error.status, str(error))
         except TimeoutError:
@@ -192,7 +164,7 @@ class Connection:
         if isinstance(body, bytes):
             content = self._wire.send(h11.Data(data=body)) or b"" if method != "HEAD" and body else b""
             self._writer.write(start + content + (self._wire.send(h11.EndOfMessage()) or b""))
-            async with asyncio.timeout(self._limits.patience):
+            async with asyncio.timeout(self._limits.client_timeout):
                 await self._writer.drain()
             return
         self._writer.write(start)
@@ -231,7 +203,7 @@ class Connection:
     # --------------------------------------------------------------------------------------- what the client does meanwhile
 
     async def _while_connected(self, work: Coroutine[Any, Any, None], gone: Coroutine[Any, Any, None]) -> None:
-        """Cancels `work` when `gone` returns. Without this, an answer that has nothing to send would never end."""
+        """Cancels `work` when `gone` returns. Without this, a response that has nothing to send would never end."""
         working, leaving = asyncio.create_task(work), asyncio.create_task(gone)
         try:
             await asyncio.wait((working, leaving), return_when=asyncio.FIRST_COMPLETED)
@@ -254,7 +226,7 @@ class Connection:
         """Returns when the client has closed both directions. It may have ended only its own."""
         poll = select.poll()
         poll.register(self._writer.get_extra_info("socket").fileno(), 0)
-        while not poll.poll(0):  # noqa: ASYNC110 – asyncio does not tell
+        while not poll.poll(0):  # noqa: ASYNC110 – asyncio has no event for it
             await asyncio.sleep(HANG_UP_PERIOD)
 
     async def _head_taken(self) -> None:
@@ -271,9 +243,9 @@ class Connection:
 
     async def _closed(self) -> None:
         """Waits until the client closes the connection too. If we closed it while the client still sends, the client
-        would report an error and could lose the answer."""
+        would report an error and could lose the response."""
         with suppress(OSError, TimeoutError):
-            async with asyncio.timeout(self._limits.patience):
+            async with asyncio.timeout(self._limits.client_timeout):
                 if self._writer.can_write_eof():
                     self._writer.write_eof()
                 while await self._reader.read(PIECE):

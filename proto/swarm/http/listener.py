@@ -37,7 +37,7 @@ class HttpListener:
         check_reach(address, token_file)
         self._tls = None if is_loopback(self._host) else tls
         self._token = _read_token(token_file) if token_file is not None and self._tls is not None else None
-        self._server = HttpServer(self._answer)
+        self._server = HttpServer(self._handle)
         self._context: ssl.SSLContext | None = None  # with the certificate that was written at `_certificate_written`
         self._certificate_written = 0
 
@@ -76,8 +76,8 @@ class HttpListener:
     async def stop(self) -> None:
         await self._server.stop()
 
-    async def _answer(self, request: Request) -> Document:
-        if self._token is not None and not self._knows_token(request):
+    async def _handle(self, request: Request) -> Document:
+        if self._token is not None and not self._has_token(request):
             return plain("401 Unauthorized", "a bearer token is needed", **{"WWW-Authenticate": "Bearer"})
         if request.method not in ("GET", "HEAD"):
             return plain("405 Method Not Allowed", "only GET")
@@ -86,7 +86,7 @@ class HttpListener:
             return plain("404 Not Found", f"there is {', '.join(self._pages)}")
         return await page(request.query)
 
-    def _knows_token(self, request: Request) -> bool:
+    def _has_token(self, request: Request) -> bool:
         assert self._token is not None
         return hmac.compare_digest(request.headers.get("authorization", "").encode(), b"Bearer " + self._token)
 

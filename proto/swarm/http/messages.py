@@ -1,23 +1,24 @@
-"""Requests and answers of our HTTP servers."""
+"""Requests and responses of our HTTP servers."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from swarm.http.connection import RawStream
+    import asyncio
 
 MAX_BODY_BYTES = 64 << 10
 PIECE = 256 << 10  # bytes that are read at once
 
 
 class HttpError(Exception):
-    """A request that the server refuses, with the status of the answer. `str(error)` is the sentence for the client."""
+    """A request that the server refuses, with the status of the response. `str(error)` is the message for the client."""
 
-    def __init__(self, status: str, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, status: str, message: str) -> None:
+        super().__init__(message)
         self.status = status
 
 
@@ -57,14 +58,43 @@ class Request:
         return bytes(found)
 
 
-Takeover = Callable[["RawStream"], Awaitable[None]]
+class RawStream:
+    """A connection that carries raw bytes in both directions. Each side can end its own direction first."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, begun: bytes = b"") -> None:
+        """`begun`: the first bytes, which were read with the request."""
+        self._reader, self._writer, self._begun = reader, writer, begun
+
+    async def read(self) -> bytes:
+        """The next bytes. Empty when the client has ended its direction."""
+        if self._begun:
+            begun, self._begun = self._begun, b""
+            return begun
+        try:
+            return await self._reader.read(PIECE)
+        except OSError:
+            return b""
+
+    async def write(self, data: bytes) -> None:
+        """Waits while the client reads slowly. Raises OSError if it is gone."""
+        self._writer.write(data)
+        await self._writer.drain()
+
+    def end(self) -> None:
+        """Ends our direction, if the connection can do that (TLS cannot)."""
+        with suppress(OSError, RuntimeError):
+            if self._writer.can_write_eof():
+                self._writer.write_eof()
+
+
+Takeover = Callable[[RawStream], Awaitable[None]]
 
 
 @dataclass(frozen=True)
 class Document:
-    """An answer. The parts of a body that is a generator are sent as they come, without a time limit.
+    """A response. The parts of a body that is a generator are sent as they come, without a time limit.
 
-    With `takeover` the answer has no body. The connection then carries raw bytes in both directions until `takeover`
+    With `takeover` the response has no body. The connection then carries raw bytes in both directions until `takeover`
     returns, or until the client is gone."""
 
     body: bytes | AsyncGenerator[bytes, None]
@@ -74,9 +104,9 @@ class Document:
     takeover: Takeover | None = None
 
 
-def plain(status: str, sentence: str, **headers: str) -> Document:
-    """A short answer in plain text."""
-    return Document(f"{sentence}\n".encode(), "text/plain; charset=utf-8", status, headers)
+def plain(status: str, message: str, **headers: str) -> Document:
+    """A short response in plain text."""
+    return Document(f"{message}\n".encode(), "text/plain; charset=utf-8", status, headers)
 
 
 @dataclass(frozen=True)
@@ -85,9 +115,9 @@ class Limits:
 
     connections: int = 16
     head_bytes: int = 16 << 10  # of a request line and its headers
-    patience: float = 5.0  # for a client to send the head of a request, and to take a short answer
-    answer: float | None = 5.0  # until an answer begins; the request's body must arrive in this time too
-    idle: float = 0.0  # until the next request on the same connection; 0: each answer closes it
+    client_timeout: float = 5.0  # for a client to send the head of a request, and to read a short response
+    response: float | None = 5.0  # until a response begins; the request's body must arrive in this time too
+    idle: float = 0.0  # until the next request on the same connection; 0: each response closes it
 
 
 DEFAULT = Limits()

@@ -22,17 +22,17 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-Answer = Callable[[Request], Awaitable[Document]]
+Handler = Callable[[Request], Awaitable[Document]]
 
-LOOK_AGAIN = 5.0  # seconds between two looks whether connections have ended
+POLL_PERIOD = 5.0  # seconds between checks whether all connections are closed
 BACKLOG = 1024  # clients that may wait until they are accepted
 
 
 class HttpServer:
-    """Passes each request to `answer`."""
+    """Passes each request to `handler`."""
 
-    def __init__(self, answer: Answer, limits: Limits = DEFAULT) -> None:
-        self.answer = answer
+    def __init__(self, handler: Handler, limits: Limits = DEFAULT) -> None:
+        self.handler = handler
         self._limits = limits
         self._server: asyncio.Server | None = None
         self.connections = 0  # that are being served
@@ -73,27 +73,27 @@ class HttpServer:
         return int(self._server.sockets[0].getsockname()[1])
 
     async def stop(self) -> None:
-        """Accepts no more connections. Requests that are under way go on."""
+        """Accepts no more connections. Requests in progress continue."""
         if self._server is not None:
             self._server.close()
         for task, connection in self._tasks.items():
-            if connection.is_kept and task is not None:
+            if connection.is_idle and task is not None:
                 task.cancel()
 
     async def unused(self, seconds: float) -> None:
         """Waits until there has been no connection for so long."""
         self._used_at = time.monotonic()
         while (left := self._used_at + seconds - time.monotonic()) > 0 or self.connections:  # noqa: ASYNC110
-            await asyncio.sleep(max(left, min(seconds, LOOK_AGAIN)))
+            await asyncio.sleep(max(left, min(seconds, POLL_PERIOD)))
 
     async def serve(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, answer: Answer | None = None
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, handler: Handler | None = None
     ) -> None:
-        """Answers the requests of one connection, until a side closes it. `answer`: another one than for the others."""
+        """Answers the requests of one connection, until a side closes it. `handler` overrides the server's."""
         from swarm.http.connection import Connection  # many daemons are never asked for their metrics
 
         here = asyncio.current_task()
-        self._tasks[here] = connection = Connection(reader, writer, answer or self.answer, self._limits)
+        self._tasks[here] = connection = Connection(reader, writer, handler or self.handler, self._limits)
         try:
             if self.connections >= self._limits.connections:
                 await connection.refuse(HttpError("503 Service Unavailable", "too many connections"))
@@ -107,9 +107,9 @@ class HttpServer:
         except (TimeoutError, OSError):
             pass  # the client is too slow, or gone
         except asyncio.CancelledError:
-            pass  # the program ends; asyncio would print a traceback
+            pass  # the process exits; asyncio would print a traceback
         except SwarmError as error:
-            log.warning("an answer was cut off: %s", error)
+            log.warning("a response was interrupted: %s", error)
         except Exception:
             log.exception("an HTTP request failed unexpectedly")
         finally:

@@ -1,1 +1,4 @@
-"""How our programs call each other: gRPC channels and servers, their limits, retries and cancellation."""
+"""gRPC between our processes: channels, servers, limits, retries, cancellation and streams.
+
+It may import the rest of `swarm` except `http`.
+"""

@@ -11,11 +11,12 @@ import contextlib
 from collections.abc import Iterator
 
 SHORT = 0.2  # seconds; work does not yield to older calls
-GAP = 0.001  # seconds in which a call that has just arrived shows up
+ARRIVAL_DELAY = 0.001  # seconds in which a call that has just arrived shows up
 
 
 class CallPriority:
-    def __init__(self) -> None:
+    def __init__(self, short: float = SHORT) -> None:
+        self._short = short
         self._calls: dict[asyncio.Future[None], float] = {}  # the end of each call, and until when it counts
 
     @contextlib.contextmanager
@@ -23,7 +24,7 @@ class CallPriority:
         """Wraps the handling of one call."""
         loop = asyncio.get_running_loop()
         end: asyncio.Future[None] = loop.create_future()
-        self._calls[end] = loop.time() + SHORT
+        self._calls[end] = loop.time() + self._short
         try:
             yield
         finally:
@@ -32,7 +33,7 @@ class CallPriority:
 
     async def yield_to_calls(self) -> None:
         """Waits for the short calls that are being served. It ignores later ones, so no flood of calls stops the work."""
-        await asyncio.sleep(GAP)
+        await asyncio.sleep(ARRIVAL_DELAY)
         now = asyncio.get_running_loop().time()
         if short := {end: until for end, until in self._calls.items() if until > now}:
             await asyncio.wait(short, timeout=max(short.values()) - now)

@@ -5,8 +5,8 @@
 * grpc.aio loses a cancellation while it opens a stream, for example to a host that does not answer. The first read then
   fails as if the call had broken.
 
-A loop that retries after errors would then run for ever. So each of these loops calls `raise_if_cancelled` after an
-error. `cancelled` cancels a task again until it ends.
+A loop that retries after errors would then run forever. So each of these loops calls `raise_if_cancelled` after an
+error. `cancelled` cancels a task again until it is done.
 """
 
 from __future__ import annotations

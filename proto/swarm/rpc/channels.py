@@ -26,7 +26,7 @@ _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.keepalive_time_ms", 2000),
     ("grpc.keepalive_timeout_ms", 1500),
     # Servers drop a connection when its client is out of reach for a moment (`keepalive`). Without pings an idle client
-    # would not hear of that, and its next call would fail.
+    # would not notice that, and its next call would fail.
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", 50),
@@ -65,7 +65,7 @@ def _target(address: str) -> str:
 
 
 def open_session_channel(address: str, tls: TlsMaterial, expected_name: str, ping: float) -> grpc.aio.Channel:
-    """Like `open_channel`, for the session of an agent. It pings every `ping` seconds, and waits as long for the answer."""
+    """Like `open_channel`, for the session of an agent. It pings every `ping` seconds, and waits as long for the response."""
     pings = dict.fromkeys(("grpc.keepalive_time_ms", "grpc.http2.ping_timeout_ms"), round(1000 * ping))
     return open_channel(address, tls, expected_name, _FOR_SESSIONS | pings)
 

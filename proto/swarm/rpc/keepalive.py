@@ -1,6 +1,6 @@
 """Lets the kernel find out when the host at the other end of a connection is gone.
 
-TCP's own probes cost a server no processor time in user space, and the other kernel answers them even if its process gets none.
+TCP's own probes cost a server no CPU time in user space, and the other kernel answers them even if its process gets none.
 gRPC has no option for them. But accepted connections inherit them from the socket that listens.
 """
 
@@ -11,8 +11,10 @@ import os
 import socket
 from pathlib import Path
 
-QUIET = 1  # seconds without a packet before each probe
-GIVEN_UP_AFTER = 2.5  # seconds without an answer; the kernel ends the connection instead of sending its third probe
+PROBE_INTERVAL = 1  # seconds without a packet before each probe
+DEAD_PEER_TIMEOUT = (
+    2.5  # seconds without a response; the kernel closes the connection instead of sending its third probe
+)
 
 
 def probe_callers(port: int) -> int:
@@ -27,8 +29,8 @@ def probe_callers(port: int) -> int:
                     continue
                 if each.getsockname()[1] == port:
                     each.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, QUIET)
-                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, QUIET)
-                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * GIVEN_UP_AFTER))
+                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_INTERVAL)
+                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_INTERVAL)
+                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * DEAD_PEER_TIMEOUT))
                     found += 1
     return found

@@ -1,7 +1,7 @@
-"""Tells a slow process on another host from a dead one: tries to open a TCP connection to it.
+"""Distinguishes a slow process on another host from a dead one, by opening a TCP connection to it.
 
-The kernel accepts connections for a process that listens, even if the process itself gets no processor time. So a silent
-process whose port accepts is only slow. If its host has died or was cut off, nothing answers. If its process has ended,
+The kernel accepts connections for a process that listens, even if the process itself gets no CPU time. So a silent
+process whose port accepts is only slow. If its host has died or was cut off, nothing answers. If its process has exited,
 the kernel refuses.
 """
 
@@ -18,7 +18,7 @@ _REPEAT = 0.25  # seconds between two attempts
 
 
 class Probe:
-    """Attempts to connect to one address. Never blocks: each call begins an attempt, or looks at the running one."""
+    """Attempts to connect to one address. Never blocks: each call starts an attempt, or polls the running one."""
 
     def __init__(self, address: str, clock: Callable[[], float]) -> None:
         self._address = address
@@ -26,14 +26,14 @@ class Probe:
         self._began = float("-inf")
         self._connection: socket.socket | None = None
         self._lives: bool | None = None
-        self.refused = False  # whether the last answer came from a host that lives, but where nothing listens
+        self.refused = False  # whether the host of the last attempt was up, but nothing listened
 
-    def lives(self, patience: float) -> bool | None:
+    def lives(self, timeout: float) -> bool | None:
         """Whether a process listens there; None if that is not known yet.
 
-        No answer within `patience` seconds means no. An answer holds until the next attempt has one.
+        No response within `timeout` seconds means no. A result holds until the next attempt has one.
         """
-        now, period = self._clock(), max(_REPEAT, patience)
+        now, period = self._clock(), max(_REPEAT, timeout)
         if now - self._began >= 2 * period:  # left from an earlier silence
             self.close()
             self._lives = None
@@ -43,7 +43,7 @@ class Probe:
             return self._lives
         poll = select.poll()
         poll.register(self._connection, select.POLLOUT)
-        if poll.poll(0) or now - self._began >= patience:
+        if poll.poll(0) or now - self._began >= timeout:
             self._lives = _is_connected(self._connection)
             self.refused = self._connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNREFUSED
             self.close()

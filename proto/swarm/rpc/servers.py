@@ -8,7 +8,7 @@ not see (`swarm.identity.redaction`), and turns a `SwarmError` into a gRPC statu
 certificate expires or is revoked.
 
 The interceptor checks callers before it reads their request, which must arrive within REQUEST_TIMEOUT. Each worker, each
-person and each anonymous address has a limited number of concurrent calls. So a caller that leaves thousands of calls
+user and each anonymous address has a limited number of concurrent calls. So a caller that leaves thousands of calls
 unfinished does not block the others. nftables limits the connections of each address (`agent.network.host.rules`).
 """
 
@@ -69,10 +69,11 @@ FORWARDED_PEER_KEY = "swarm-forwarded-peer"
 FORWARDED_SERIAL_KEY = "swarm-forwarded-serial"
 FORWARDED_TIMES_KEY = "swarm-forwarded-times"
 
+HANDSHAKE_TIMEOUT = 20.0  # seconds for TLS
 REQUEST_TIMEOUT = 20.0  # seconds for the one request of a call to arrive
-CALLS_OF_ONE = 64  # concurrent calls from one worker or one anonymous address
-CALLS_OF_PERSON = 512  # concurrent calls with certificates of one name; a team or its CI may share one
-CALLS_OF_STRANGERS = 512  # concurrent calls from all anonymous addresses together
+MAX_CALLS_PER_PEER = 64  # concurrent calls from one worker or one anonymous address
+MAX_CALLS_PER_USER = 512  # concurrent calls with certificates of one name; a team or its CI may share one
+MAX_ANONYMOUS_CALLS = 512  # concurrent calls from all anonymous addresses together
 
 _OPTIONS = {
     "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
@@ -82,17 +83,16 @@ _OPTIONS = {
     "grpc.keepalive_timeout_ms": 1500,
     "grpc.http2.min_ping_interval_without_data_ms": 500,
     "grpc.http2.max_ping_strikes": 0,
-    "grpc.server_handshake_timeout_ms": 20_000,
-    "grpc.http2.bdp_probe": 0,  # it would answer most heartbeats with a ping
+    "grpc.http2.bdp_probe": 0,  # it would follow most heartbeats with a ping
     "grpc.http2.lookahead_bytes": MAX_MESSAGE_BYTES,  # that may be on their way in one call
     "grpc.enable_channelz": 0,
     "grpc.tsi.max_frame_size": 2048,  # of TLS; saves 20 kB for each connection
 }
-_OPTIONS_FOR_STRANGERS = {
+_ANONYMOUS_OPTIONS = {
     **_OPTIONS,
     "grpc.max_receive_message_length": 32 << 10,  # enough for a certificate signing request
     "grpc.http2.lookahead_bytes": 64 << 10,
-    "grpc.max_concurrent_streams": CALLS_OF_ONE,  # per connection
+    "grpc.max_concurrent_streams": MAX_CALLS_PER_PEER,  # per connection
     "grpc.max_allowed_incoming_connections": 1_000,
     "grpc.max_connection_idle_ms": 10_000,
 }
@@ -136,7 +136,7 @@ def caller_address(context: grpc.aio.ServicerContext[Any, Any]) -> str:
 class RpcServer:
     """A gRPC server. Add services and listeners, then start it.
 
-    `is_revoked` tells whether a peer with a valid certificate is no longer a member. `is_demoted` tells whether a peer
+    `is_revoked` returns whether a peer with a valid certificate is no longer a member. `is_demoted` returns whether a peer
     with a manager certificate is only a worker now. Unary calls register with `call_priority`.
     """
 
@@ -147,10 +147,15 @@ class RpcServer:
         is_revoked: Callable[[Peer], bool] = lambda _: False,
         is_demoted: Callable[[Peer], bool] = lambda _: False,
         call_priority: CallPriority | None = None,
+        check_period: float = REVOCATION_CHECK_PERIOD,
+        handshake_timeout: float = HANDSHAKE_TIMEOUT,
     ) -> None:
-        self._guard = _Guard(anonymous, is_revoked, is_demoted, call_priority or CallPriority())
-        options = _OPTIONS_FOR_STRANGERS if anonymous else _OPTIONS
-        self._server = grpc.aio.server(interceptors=[self._guard], options=list(options.items()))
+        self._interceptor = _Interceptor(
+            anonymous, is_revoked, is_demoted, call_priority or CallPriority(), check_period
+        )
+        options = dict(_ANONYMOUS_OPTIONS if anonymous else _OPTIONS)
+        options["grpc.server_handshake_timeout_ms"] = round(1000 * handshake_timeout)
+        self._server = grpc.aio.server(interceptors=[self._interceptor], options=list(options.items()))
         self._sockets: list[Path] = []
 
     @property
@@ -164,7 +169,7 @@ class RpcServer:
 
         Returns the bound port. Raises InternalError if the address is taken.
         """
-        anonymous = self._guard.anonymous
+        anonymous = self._interceptor.anonymous
         certificates = ServerCertificates(source, with_clients=not anonymous)
         credentials = grpc.dynamic_ssl_server_credentials(
             certificates.configuration(),
@@ -210,7 +215,7 @@ class RpcServer:
             path.unlink(missing_ok=True)
 
 
-class _Guard(grpc.aio.ServerInterceptor):
+class _Interceptor(grpc.aio.ServerInterceptor):
     """Checks the caller and converts errors, around every handler."""
 
     def __init__(
@@ -219,13 +224,15 @@ class _Guard(grpc.aio.ServerInterceptor):
         is_revoked: Callable[[Peer], bool],
         is_demoted: Callable[[Peer], bool],
         call_priority: CallPriority,
+        check_period: float,
     ) -> None:
+        self._check_period = check_period
         self._call_priority = call_priority
         self.anonymous = anonymous
         self._is_revoked = is_revoked
         self._is_demoted = is_demoted
-        self._slots = Slots(CALLS_OF_ONE, CALLS_OF_STRANGERS if anonymous else float("inf"))
-        self._slots_of_people = Slots(CALLS_OF_PERSON)
+        self._slots = Slots(MAX_CALLS_PER_PEER, MAX_ANONYMOUS_CALLS if anonymous else float("inf"))
+        self._user_slots = Slots(MAX_CALLS_PER_USER)
 
     async def intercept_service(
         self,
@@ -250,10 +257,10 @@ class _Guard(grpc.aio.ServerInterceptor):
     def _admit(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> tuple[Peer, ...]:
         """Admits the caller of `method`, or raises. Returns the peers that must stay members during the call. First
         comes the direct caller, then the original caller if a manager forwarded the call."""
-        caller = self._as_it_is(self._identify(context))
+        caller = self._with_current_role(self._identify(context))
         forwarded = self._forwarded_peer(caller, context)
         peers = (caller,) if forwarded is None else (caller, forwarded)
-        self._still_welcome(peers)
+        self._check_members(peers)
         authorize(peers[-1], method)
         _peer.set(peers[-1])
         _forwarded.set(forwarded is not None)
@@ -275,35 +282,35 @@ class _Guard(grpc.aio.ServerInterceptor):
         if caller.role is Role.WORKER:
             return self._slots.hold(f"node {caller.name}")
         if caller.is_user:
-            return self._slots_of_people.hold(f"{caller.role.name.lower()} {caller.name!r}")
+            return self._user_slots.hold(f"{caller.role.name.lower()} {caller.name!r}")
         return contextlib.nullcontext()
 
-    def _as_it_is(self, peer: Peer) -> Peer:
+    def _with_current_role(self, peer: Peer) -> Peer:
         """Treats a demoted manager as a worker, whatever its certificate says."""
         return replace(peer, role=Role.WORKER) if peer.role is Role.MANAGER and self._is_demoted(peer) else peer
 
     @staticmethod
     def _forwarded_peer(caller: Peer, context: grpc.aio.ServicerContext[Any, Any]) -> Peer | None:
-        said = {
+        metadata = {
             key: value.decode() if isinstance(value, bytes) else value
             for key, value in context.invocation_metadata() or ()
             if key in (FORWARDED_PEER_KEY, FORWARDED_SERIAL_KEY, FORWARDED_TIMES_KEY)
         }
-        if FORWARDED_PEER_KEY not in said:
+        if FORWARDED_PEER_KEY not in metadata:
             return None
         if not allowed(caller, Action.ACT_AS_MANAGER):
             raise ManagerDemoted(f"{caller.name!r} is no manager and may not speak for others; ask another manager")
-        role, _, name = said[FORWARDED_PEER_KEY].partition(" ")
+        role, _, name = metadata[FORWARDED_PEER_KEY].partition(" ")
         try:
             known = Role(role)
         except ValueError as error:
             raise Unauthenticated(f"manager {caller.name!r} forwards for the unknown role {role!r}") from error
-        issued_at, expires_at = said.get(FORWARDED_TIMES_KEY, f"{caller.issued_at} {caller.expires_at}").split()
+        issued_at, expires_at = metadata.get(FORWARDED_TIMES_KEY, f"{caller.issued_at} {caller.expires_at}").split()
         return replace(
             caller,
             name=unquote(name),
             role=known,
-            serial=said.get(FORWARDED_SERIAL_KEY, ""),
+            serial=metadata.get(FORWARDED_SERIAL_KEY, ""),
             issued_at=float(issued_at),
             expires_at=float(expires_at),
         )
@@ -316,13 +323,13 @@ class _Guard(grpc.aio.ServerInterceptor):
 
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
-            async with _Fence(method, context):
+            async with _ErrorHandler(method, context):
                 with self._admitted(method, context) as peers, self._call_priority.serving():
                     if handler.request_streaming:
-                        answer = await handler.stream_unary(requests, context)
+                        response = await handler.stream_unary(requests, context)
                     else:
-                        answer = await handler.unary_unary(await first_request(requests), context)
-                    return redacted(peers[-1], method, answer)
+                        response = await handler.unary_unary(await first_request(requests), context)
+                    return redacted(peers[-1], method, response)
 
         return serve
 
@@ -330,54 +337,54 @@ class _Guard(grpc.aio.ServerInterceptor):
         async def serve(
             requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]
         ) -> AsyncIterator[Any]:
-            async with _Fence(method, context):
+            async with _ErrorHandler(method, context):
                 with self._admitted(method, context) as peers:
                     if handler.request_streaming:
-                        answers = handler.stream_stream(requests, context)
+                        responses = handler.stream_stream(requests, context)
                     else:
-                        answers = handler.unary_stream(await first_request(requests), context)
-                    async with contextlib.aclosing(self._while_welcome(method, peers, answers)) as welcome:
-                        async for answer in welcome:
-                            yield redacted(peers[-1], method, answer)
+                        responses = handler.unary_stream(await first_request(requests), context)
+                    async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:
+                        async for response in checked:
+                            yield redacted(peers[-1], method, response)
 
         return serve
 
     def _writing(self, method: str, handler: Any) -> Any:
         """For a handler that calls `context.write` itself. It needs no second task and no timer, so thousands can run.
 
-        It gets a third argument, which it must call for each message: that raises if the caller is no longer welcome."""
+        It gets a third argument, which it must call for each message: that raises if the caller has lost its access."""
 
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> None:
-            async with _Fence(method, context):
+            async with _ErrorHandler(method, context):
                 with self._admitted(method, context) as peers:
-                    authorize(peers[-1], Action.SEE_SENSITIVE)  # its answers do not pass `redacted`
-                    await handler.stream_stream(requests, context, lambda: self._still_allowed(method, peers))
+                    authorize(peers[-1], Action.SEE_SENSITIVE)  # its responses do not pass `redacted`
+                    await handler.stream_stream(requests, context, lambda: self._check_allowed(method, peers))
 
         return serve
 
-    async def _while_welcome(
-        self, method: str, peers: tuple[Peer, ...], answers: AsyncIterator[Any]
+    async def _while_allowed(
+        self, method: str, peers: tuple[Peer, ...], responses: AsyncIterator[Any]
     ) -> AsyncGenerator[Any, None]:
-        """Yields `answers` until they end. Raises if a caller's certificate expires or is revoked, or if the caller
+        """Yields `responses` until they end. Raises if a caller's certificate expires or is revoked, or if the caller
         loses its role."""
-        async with Pumped(answers) as pumped:
+        async with Pumped(responses) as pumped:
             while True:
                 try:
-                    async with asyncio.timeout(REVOCATION_CHECK_PERIOD) as period:
-                        answer = await anext(pumped)
+                    async with asyncio.timeout(self._check_period) as period:
+                        response = await anext(pumped)
                 except StopAsyncIteration:
                     return
                 except TimeoutError:
                     if not period.expired():
                         raise  # the timeout came from the handler
-                    self._still_allowed(method, peers)
+                    self._check_allowed(method, peers)
                 else:
-                    self._still_allowed(method, peers)
-                    yield answer
+                    self._check_allowed(method, peers)
+                    yield response
 
-    def _still_allowed(self, method: str, peers: tuple[Peer, ...]) -> None:
-        self._still_welcome(peers)
-        caller = self._as_it_is(peers[0])
+    def _check_allowed(self, method: str, peers: tuple[Peer, ...]) -> None:
+        self._check_members(peers)
+        caller = self._with_current_role(peers[0])
         if caller is not peers[0]:
             if len(peers) > 1:
                 raise ManagerDemoted(
@@ -385,7 +392,7 @@ class _Guard(grpc.aio.ServerInterceptor):
                 )
             authorize(caller, method)
 
-    def _still_welcome(self, peers: tuple[Peer, ...]) -> None:
+    def _check_members(self, peers: tuple[Peer, ...]) -> None:
         for peer in peers:
             check_not_expired(peer, time.time())
             if self._is_revoked(peer):
@@ -404,8 +411,8 @@ async def first_request(requests: AsyncIterator[Any]) -> Any:
 
 
 @dataclass
-class _Fence:
-    """Ends a call whose handler fails. The caller gets a sentence, and the log the traceback of an unexpected error."""
+class _ErrorHandler:
+    """Ends a call whose handler fails. The caller gets a message, and the log the traceback of an unexpected error."""
 
     method: str
     context: grpc.aio.ServicerContext[Any, Any]

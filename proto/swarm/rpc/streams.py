@@ -52,8 +52,8 @@ class Pumped(Generic[T]):
                 await self._wanted.wait()
         except asyncio.CancelledError:
             raise_if_cancelled()  # cancelled by `close`; otherwise a call inside was cancelled, so report it
-            error = Unavailable("the answers were cut off; repeat to go on")
-        except Exception as failure:  # noqa: BLE001 – raised again by who takes the values
+            error = Unavailable("the stream was interrupted; try again")
+        except Exception as failure:  # noqa: BLE001 – raised again in the consumer
             error = failure
         finally:
             closing = getattr(values, "aclose", None)

@@ -1,4 +1,4 @@
-"""The session of somebody who is attached to a container's own command. A socket of this test is the container's monitor."""
+"""The session of a client that is attached to a container's own command. A socket of this test is the container's monitor."""
 
 from __future__ import annotations
 
@@ -82,13 +82,13 @@ async def test_the_size_of_the_terminal_goes_to_the_monitor(tmp_path: Path) -> N
     os.close(control)
 
 
-def test_a_client_that_reads_nothing_loses_its_place() -> None:
+def test_a_client_that_reads_nothing_is_disconnected() -> None:
     ours, monitor = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     attached = Attached(ours, "", 0, stdin=True, terminal=False)
     attached.leave()
     attached.leave()  # the holder repeats it until the client reads again
     assert monitor.recv(99) == b"", "the monitor does not wait for us any more"
-    assert attached.exit_code() == 1 and "goes on without this client" in attached.complaint
+    assert attached.exit_code() == 1 and "was disconnected" in attached.error_text
     assert not attached.outputs and attached.write(b"x") == 1
     os.close(attached.ended)
     monitor.close()

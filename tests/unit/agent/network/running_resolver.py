@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
-from agent.network.dns.server import Container, Resolver
+from agent.network.dns.server import Container, Limits, Resolver
 from agent.network.dns.sockets import Listener, ServeStream
 
 T = TypeVar("T")
@@ -22,8 +22,8 @@ TEST_TIMEOUT = 30.0  # seconds until a test gives up
 class LocalResolver(Resolver):
     """A resolver with its own asyncio loop. Prepare it with `call`, then use it inside `running`."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory, directory / "resolv.conf", random.Random(1))
+    def __init__(self, directory: Path, limits: Limits) -> None:
+        super().__init__(directory, directory / "resolv.conf", random.Random(1), limits)
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._listeners: list[Listener] = []
 

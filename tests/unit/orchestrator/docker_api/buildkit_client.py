@@ -25,7 +25,7 @@ from swarm.buildkit.session_pb2_grpc import (
     add_AuthServicer_to_server,
     add_FileSyncServicer_to_server,
 )
-from swarm.http.connection import RawStream
+from swarm.http.messages import RawStream
 from swarm.rpc.cancellation import cancelled
 
 from orchestrator.docker_api.buildkit import tunnels

@@ -12,8 +12,7 @@ from typing import Any
 
 import pytest
 from swarm.errors import Unavailable
-from swarm.http.connection import RawStream
-from swarm.http.messages import Document
+from swarm.http.messages import Document, RawStream
 from swarm.http.server import HttpServer
 from swarm.identity.peers import Role, TlsFiles
 from swarm.v1 import types_pb2 as types

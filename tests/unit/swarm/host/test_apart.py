@@ -72,7 +72,6 @@ async def test_a_process_that_fails_is_an_error(
     interpreter.write_text(program)
     interpreter.chmod(0o755)
     monkeypatch.setattr(sys, "executable", str(interpreter))
-    if raised is DeadlineExceeded:
-        monkeypatch.setattr(operations, "TIMEOUT", 1.0)
+    timeout = 1.0 if raised is DeadlineExceeded else operations.TIMEOUT
     with pytest.raises(raised):
-        await call("new-key", common_name="n1")
+        await operations.call("swarm.host.apart", "new-key", {"common_name": "n1"}, timeout=timeout)

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
-from swarm.host import docker_logins
 from swarm.host.docker_logins import encoded, login_from, read_config
 from swarm.specs.registries import registry_name, registry_of
 from swarm.v1.types_pb2 import LoginSpec
@@ -135,10 +134,9 @@ async def test_a_program_that_fails_is_named(programs: Path, script: str, senten
         await login_from({"credsStore": "x"}, "r.example")
 
 
-async def test_a_program_that_is_missing_or_hangs_is_named(programs: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_program_that_is_missing_or_hangs_is_named(programs: Path) -> None:
     with pytest.raises(FailedPrecondition, match=r"names the program `docker-credential-none`, which is not installed"):
         await login_from({"credsStore": "none"}, "r.example")
-    monkeypatch.setattr(docker_logins, "HELPER_TIMEOUT", 0.2)
     helper(programs, "x", "sleep 60")
     with pytest.raises(DeadlineExceeded, match=r"r\.example cannot be read: `docker-credential-x` did not end within"):
-        await login_from({"credsStore": "x"}, "r.example")
+        await login_from({"credsStore": "x"}, "r.example", timeout=0.2)

@@ -13,9 +13,8 @@ PROGRAM = """
 import asyncio, sys, time, types
 from swarm.host import stalls
 
-now = 0.0  # goes on while this thread runs only: a host without processor time is no loop that stands still
+now = 0.0  # advances only while this thread runs: a host without CPU time is not a stall
 stalls.time = types.SimpleNamespace(monotonic=lambda: now)
-stalls.LONGEST, stalls._PERIOD = 0.5, 0.1
 
 def stand_still(seconds):
     global now
@@ -26,7 +25,7 @@ def stand_still(seconds):
 
 async def main():
     global now
-    with stalls.reported(asyncio.get_running_loop()):
+    with stalls.reported(asyncio.get_running_loop(), threshold=0.5):
         while now < 1.0:
             await asyncio.sleep(0.01)
             now += 0.01
@@ -56,14 +55,13 @@ BUSY = """
 import asyncio, sys, time
 from swarm.host import stalls
 
-stalls.LONGEST, stalls._PERIOD = 0.0005, 0.0001
 sys.setswitchinterval(0.0001)
 
 def work(size):
     yield from ([k for k in range(number % 7)] for number in range(size))
 
 async def main():
-    with stalls.reported(asyncio.get_running_loop()):
+    with stalls.reported(asyncio.get_running_loop(), threshold=0.0005):
         for _ in range(600):
             await asyncio.sleep(0.001)
             end = time.monotonic() + 0.002
@@ -106,7 +104,7 @@ asyncio.run(main())
 """
 
 
-def test_who_asks_is_told_where_each_task_waits() -> None:
+def test_sigusr1_prints_where_each_task_waits() -> None:
     words = [sys.executable, "-c", WAITING]
     told = subprocess.run(words, capture_output=True, text=True, timeout=60, check=True).stderr
     lines = [line.strip().split(" (")[0] for line in told.splitlines()]

@@ -10,8 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from swarm.http.connection import RawStream
-from swarm.http.messages import DEFAULT, MAX_BODY_BYTES, Document, Limits, Pairs, Request
+from swarm.http.messages import DEFAULT, MAX_BODY_BYTES, Document, Limits, Pairs, RawStream, Request
 from swarm.http.server import HttpServer
 
 from tests.unit.swarm.http.test_listener import ask
@@ -51,7 +50,7 @@ async def test_a_slow_answer_is_reported() -> None:
         await asyncio.sleep(60)
         raise AssertionError("too late")
 
-    async with serving(answer, Limits(answer=0.01)) as port:
+    async with serving(answer, Limits(response=0.01)) as port:
         assert (await ask(port, GET)).startswith(b"HTTP/1.1 504 ")
 
 
@@ -99,7 +98,7 @@ async def test_a_refused_upload_is_not_sent() -> None:
     async def refuse(_: Request) -> Document:
         return Document(b"no", status="403 Forbidden")
 
-    async with serving(refuse, KEPT) as port:
+    async with serving(refuse, Limits(client_timeout=3600.0, idle=3600.0)) as port:  # it must not wait for the body
         answer = await ask(port, POST + b"Content-Length: 9999999\r\nExpect: 100-continue\r\n\r\n")
         assert answer.startswith(b"HTTP/1.1 403 ") and answer.endswith(b"no")
 

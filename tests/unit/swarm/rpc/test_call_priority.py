@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
 from swarm.rpc import call_priority
 from swarm.rpc.call_priority import CallPriority
 
@@ -14,14 +13,13 @@ async def call(priority: CallPriority, ended: asyncio.Event) -> None:
         await ended.wait()
 
 
-async def test_work_waits_for_a_call_but_not_for_those_that_came_later(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(call_priority, "SHORT", 3600.0)
-    priority, first, later = CallPriority(), asyncio.Event(), asyncio.Event()
+async def test_work_waits_for_a_call_but_not_for_those_that_came_later() -> None:
+    priority, first, later = CallPriority(short=3600.0), asyncio.Event(), asyncio.Event()
     async with asyncio.TaskGroup() as group:
         group.create_task(call(priority, first))
         work = group.create_task(priority.yield_to_calls())
         for _ in range(5):
-            await asyncio.sleep(call_priority.GAP)
+            await asyncio.sleep(call_priority.ARRIVAL_DELAY)
         assert not work.done()
         group.create_task(call(priority, later))
         first.set()

@@ -90,9 +90,16 @@ async def serving(
     anonymous: bool = False,
     is_revoked: Callable[[Peer], bool] = lambda _: False,
     is_demoted: Callable[[Peer], bool] = lambda _: False,
+    handshake_timeout: float = servers.HANDSHAKE_TIMEOUT,
 ) -> AsyncIterator[tuple[str, _Control]]:
     control = _Control()
-    server = RpcServer(anonymous=anonymous, is_revoked=is_revoked, is_demoted=is_demoted)
+    server = RpcServer(
+        anonymous=anonymous,
+        is_revoked=is_revoked,
+        is_demoted=is_demoted,
+        check_period=0.05,
+        handshake_timeout=handshake_timeout,
+    )
     add_ControlServicer_to_server(control, server.server)
     add_EnrolmentServicer_to_server(_Enrolment(), server.server)
     add_CertificatesServicer_to_server(_Certificates(), server.server)
@@ -236,7 +243,6 @@ async def _end_of_stream(address: str, tls: TlsMaterial) -> SwarmError:
 async def test_a_stream_ends_when_the_certificate_expires(
     authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(servers, "REVOCATION_CHECK_PERIOD", 0.05)
     tls = authority.node("m1")
     async with serving(lambda: tls) as (address, control):
         ending = asyncio.create_task(_end_of_stream(address, authority.node("m2")))
@@ -248,10 +254,7 @@ async def test_a_stream_ends_when_the_certificate_expires(
         await asyncio.wait_for(control.stream_ended.wait(), CALL_TIMEOUT)
 
 
-async def test_a_stream_ends_when_its_caller_is_removed(
-    authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(servers, "REVOCATION_CHECK_PERIOD", 0.05)
+async def test_a_stream_ends_when_its_caller_is_removed(authority: TestAuthority) -> None:
     tls = authority.node("m1")
     removed: set[str] = set()
     async with serving(lambda: tls, is_revoked=lambda peer: peer.name in removed) as (address, control):
@@ -262,10 +265,7 @@ async def test_a_stream_ends_when_its_caller_is_removed(
         await asyncio.wait_for(control.stream_ended.wait(), CALL_TIMEOUT)
 
 
-async def test_a_demoted_manager_has_the_rights_of_a_worker(
-    authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(servers, "REVOCATION_CHECK_PERIOD", 0.05)
+async def test_a_demoted_manager_has_the_rights_of_a_worker(authority: TestAuthority) -> None:
     tls = authority.node("m1")
     demoted: set[str] = set()
     async with serving(lambda: tls, is_demoted=lambda peer: peer.name in demoted) as (address, control):
@@ -377,12 +377,12 @@ async def test_a_stranger_who_leaves_calls_unfinished_gets_few_and_not_for_long(
         ]
         with monkeypatch.context() as patched:
             patched.setattr(servers, "REQUEST_TIMEOUT", 0.5)
-            calls = await unfinished(channels[0], method, servers.CALLS_OF_ONE)
+            calls = await unfinished(channels[0], method, servers.MAX_CALLS_PER_PEER)
             async with asyncio.timeout(CALL_TIMEOUT):
                 assert {await call.code() for call in calls} == {grpc.StatusCode.DEADLINE_EXCEEDED}
-        calls = [call for each in channels for call in await unfinished(each, method, servers.CALLS_OF_ONE)]
+        calls = [call for each in channels for call in await unfinished(each, method, servers.MAX_CALLS_PER_PEER)]
         ended = asyncio.as_completed([call.code() for call in calls], timeout=CALL_TIMEOUT)
-        refused = [await next(ended) for _ in range(servers.CALLS_OF_ONE)]
+        refused = [await next(ended) for _ in range(servers.MAX_CALLS_PER_PEER)]
         assert set(refused) == {grpc.StatusCode.UNAVAILABLE}
 
 
@@ -393,9 +393,9 @@ async def test_a_node_that_leaves_calls_unfinished_keeps_out_nobody_else(authori
         open_channel(address, authority.node("w1", WORKER), "swarm-manager") as flooding,
         open_channel(address, authority.node("w2", WORKER), "swarm-manager") as other,
     ):
-        calls = await unfinished(flooding, "/swarm.v1.Certificates/Renew", 2 * servers.CALLS_OF_ONE)
+        calls = await unfinished(flooding, "/swarm.v1.Certificates/Renew", 2 * servers.MAX_CALLS_PER_PEER)
         ended = asyncio.as_completed([call.code() for call in calls], timeout=CALL_TIMEOUT)
-        refused = [await next(ended) for _ in range(servers.CALLS_OF_ONE)]
+        refused = [await next(ended) for _ in range(servers.MAX_CALLS_PER_PEER)]
         assert set(refused) == {grpc.StatusCode.UNAVAILABLE}
         answer = await CertificatesStub(other).Renew(enrolment_pb2.RenewRequest(), timeout=CALL_TIMEOUT)
         assert answer.certificate_pem == b"w2"
@@ -408,7 +408,7 @@ async def test_a_viewer_who_opens_calls_without_end_keeps_out_nobody_else(author
         serving(lambda: tls) as (address, _),
         open_channel(address, authority.person("Vic", Role.VIEWER), "swarm-manager") as flooding,
     ):
-        calls = await unfinished(flooding, "/swarm.v1.Control/WatchService", servers.CALLS_OF_PERSON + 3)
+        calls = await unfinished(flooding, "/swarm.v1.Control/WatchService", servers.MAX_CALLS_PER_USER + 3)
         ended = asyncio.as_completed([call.code() for call in calls], timeout=CALL_TIMEOUT)
         assert {await next(ended) for _ in range(3)} == {grpc.StatusCode.UNAVAILABLE}
         assert (await info(address, authority.person("Ann", Role.VIEWER))).leader_id
@@ -428,14 +428,9 @@ async def test_a_stranger_sends_small_messages_only(authority: TestAuthority) ->
 
 
 @pytest.mark.parametrize("anonymous", [True, False])
-async def test_a_connection_without_a_tls_handshake_ends(
-    authority: TestAuthority, monkeypatch: pytest.MonkeyPatch, anonymous: bool
-) -> None:
-    timeout = "grpc.server_handshake_timeout_ms"
-    for options in (servers._OPTIONS, servers._OPTIONS_FOR_STRANGERS):
-        monkeypatch.setitem(options, timeout, options[timeout] // 40)
+async def test_a_connection_without_a_tls_handshake_ends(authority: TestAuthority, anonymous: bool) -> None:
     tls = authority.node("m1")
-    async with serving(lambda: tls, anonymous=anonymous) as (address, _):
+    async with serving(lambda: tls, anonymous=anonymous, handshake_timeout=0.5) as (address, _):
         reader, writer = await asyncio.open_connection(*address.split(":"))
         async with asyncio.timeout(CALL_TIMEOUT):
             assert await reader.read() == b""

@@ -78,14 +78,14 @@ async def test_a_resolver_that_swarmd_cannot_talk_to_for_lack_of_descriptors_goe
     async def opened() -> None:
         refusing(number)()
 
-    monkeypatch.setattr(client, "_end", end)
+    monkeypatch.setattr(client, "_terminate", end)
     monkeypatch.setattr(client, "_open", opened)
     with pytest.raises(Unavailable, match=os.strerror(number)):
         await client.start({})
     assert ended == []
 
 
-async def test_a_resolver_that_cannot_be_started_is_told_in_a_sentence(
+async def test_a_resolver_that_cannot_be_started_gives_one_sentence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A task failed because "the node daemon failed unexpectedly"."""
@@ -144,7 +144,7 @@ class SlowResolver:
         return {"ok": True}
 
 
-async def test_what_changes_while_the_resolver_is_told_is_told_it_as_well(
+async def test_what_changes_during_an_update_reaches_the_resolver_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The resolver had died and was being told everything as a task began: the task resolved no name as long as it ran. And one
@@ -199,7 +199,7 @@ async def test_questions_are_no_way_out_of_internal_networks(tmp_path: Path, mon
     resolver.close()
 
 
-async def test_a_task_that_is_given_up_while_the_resolver_is_told_is_taken_back(
+async def test_a_task_that_is_cancelled_during_an_update_is_removed_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A service was removed while a task of it was being attached: the resolver went on serving the task, and so kept its

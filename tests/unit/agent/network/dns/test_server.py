@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 from dnslib import QTYPE, RCODE, RR, DNSRecord
 
-from agent.network.dns import demand, sockets
 from agent.network.dns import server as module
 from agent.network.dns import upstream as resolver_upstream
 from agent.network.dns.protocol import encoded
@@ -27,8 +26,15 @@ TCP = socket.SOCK_STREAM
 
 
 @pytest.fixture
-def resolver(tmp_path: Path) -> Iterator[LocalResolver]:
-    with contextlib.closing(LocalResolver(tmp_path)) as made:
+def limits() -> dict[str, Any]:
+    """The limits that a test changes."""
+    return {}
+
+
+@pytest.fixture
+def resolver(tmp_path: Path, limits: dict[str, Any]) -> Iterator[LocalResolver]:
+    chosen = module.Limits(**{"upstream_timeout": TEST_TIMEOUT, **limits})
+    with contextlib.closing(LocalResolver(tmp_path, chosen)) as made:
         made.update({"networks": {"n": NETWORK}})
         yield made
 
@@ -41,7 +47,6 @@ def upstream(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[socket
         server.bind(("127.0.0.1", 0))
         server.settimeout(TEST_TIMEOUT)
         monkeypatch.setattr(module, "forward", partial(resolver_upstream.forward, port=server.getsockname()[1]))
-        monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", TEST_TIMEOUT)
         yield server
 
 
@@ -132,18 +137,15 @@ def test_questions_over_tcp_may_come_in_pieces_and_together(resolver: LocalResol
         assert slow.recv(1) == b""
 
 
-def test_an_idle_client_is_disconnected(resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "IDLE_SECONDS", 0.01)
+@pytest.mark.parametrize("limits", [{"idle_timeout": 0.01}])
+def test_an_idle_client_is_disconnected(resolver: LocalResolver) -> None:
     container = LocalContainer(resolver)
     with resolver.running(), container.client(TCP) as client:
         assert client.recv(1) == b""
 
 
-def test_a_container_has_a_limited_number_of_connections(
-    resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(module, "MAX_CONTAINER_STREAMS", 1)
-    monkeypatch.setattr(module, "IDLE_SECONDS", 2 * TEST_TIMEOUT)
+@pytest.mark.parametrize("limits", [{"container_streams": 1, "idle_timeout": 2 * TEST_TIMEOUT}])
+def test_a_container_has_a_limited_number_of_connections(resolver: LocalResolver) -> None:
     container = LocalContainer(resolver)
     with resolver.running(), container.client(TCP) as first, container.client(TCP) as second:
         assert second.recv(1) == b""
@@ -154,11 +156,10 @@ def test_a_container_has_a_limited_number_of_connections(
             assert addresses(third) == {"10.0.16.2"}
 
 
-@pytest.mark.parametrize("limit", ["MAX_OUTSTANDING", "MAX_CONTAINER_OUTSTANDING"])
+@pytest.mark.parametrize("limits", [{"outstanding": 1}, {"container_outstanding": 1}])
 def test_questions_beyond_the_limit_fail_and_own_names_still_resolve(
-    limit: str, resolver: LocalResolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
+    resolver: LocalResolver, upstream: socket.socket
 ) -> None:
-    monkeypatch.setattr(module, limit, 1)
     container = LocalContainer(resolver, outside=True)
     with resolver.running(), container.client() as client:
         for _ in range(2):  # an answer makes room again
@@ -171,10 +172,8 @@ def test_questions_beyond_the_limit_fail_and_own_names_still_resolve(
             assert (str(reply.q.qname), reply.header.rcode) == ("first.example.", RCODE.NOERROR)
 
 
-def test_a_silent_server_gives_a_failure(
-    resolver: LocalResolver, upstream: socket.socket, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", 0.01)
+@pytest.mark.parametrize("limits", [{"upstream_timeout": 0.01}])
+def test_a_silent_server_gives_a_failure(resolver: LocalResolver, upstream: socket.socket) -> None:
     container = LocalContainer(resolver, outside=True)
     with resolver.running(), container.client() as client:
         client.send(question("example.org"))
@@ -203,12 +202,16 @@ def test_an_answer_for_a_container_that_is_gone_is_dropped(
     assert caplog.text == ""
 
 
-@pytest.mark.parametrize("whole", [True, False])
+@pytest.mark.parametrize(
+    ("whole", "limits"),
+    [
+        (whole, {"demand_period": TEST_TIMEOUT, "demand_timeout": TEST_TIMEOUT if whole else 0.01})
+        for whole in (True, False)
+    ],
+)
 def test_a_question_about_a_large_service_waits_for_its_tasks_but_not_for_ever(
-    whole: bool, resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch
+    whole: bool, resolver: LocalResolver
 ) -> None:
-    monkeypatch.setattr(demand, "PERIOD", TEST_TIMEOUT)
-    monkeypatch.setattr(demand, "WAIT_TIMEOUT", TEST_TIMEOUT if whole else 0.01)
     resolver.update({"networks": {"n": LARGE}})
     container = LocalContainer(resolver)
     with resolver.connect(resolver.converse) as agent, resolver.running(), container.client() as client:
@@ -236,10 +239,8 @@ def test_a_question_that_crashes_its_task_does_not_end_the_listener(
     assert "ZeroDivisionError" in caplog.text
 
 
-def test_a_client_waits_while_the_resolver_lacks_descriptors(
-    resolver: LocalResolver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sockets, "PAUSE_SECONDS", 0.01)
+@pytest.mark.parametrize("limits", [{"accept_delay": 0.01}])
+def test_a_client_waits_while_the_resolver_lacks_descriptors(resolver: LocalResolver) -> None:
     errors = [OSError(errno.EMFILE, "Too many open files")]
 
     class Listener(socket.socket):
@@ -270,16 +271,15 @@ def test_the_agent_gets_an_answer_to_its_stop(resolver: LocalResolver) -> None:
     assert resolver.stopping.is_set()
 
 
-async def test_wrong_answers_without_a_pause_do_not_outlast_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_wrong_answers_without_a_pause_do_not_outlast_the_timeout() -> None:
     class Flooded(socket.socket):
         def recv(self, *_: int) -> bytes:
             return b"\xff\xff"
 
-    monkeypatch.setattr(resolver_upstream, "TIMEOUT_SECONDS", 0.01)
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
         port = server.getsockname()[1]
         reply = await resolver_upstream.forward(
-            bytes(12), ("127.0.0.1",), stream=False, port=port, opener=lambda _: Flooded
+            bytes(12), ("127.0.0.1",), stream=False, port=port, timeout=0.01, opener=lambda _: Flooded
         )
     assert reply is None
