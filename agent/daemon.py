@@ -38,7 +38,7 @@ from agent.host import mounting
 from agent.host.layout import Directories, Owner
 from agent.images.interface import ImageStore, StoredImage
 from agent.metrics import AgentMetrics
-from agent.network.bridge.networks import LocalNetworks
+from agent.network.bridge.networks import StandaloneNetworks
 from agent.network.plane import LinuxDataPlane
 from agent.node import children
 from agent.node.docker_socket import DockerSocket
@@ -89,7 +89,7 @@ class Daemon:
         volumes = VolumeStore(directories)
         freezer = Freezer(runtime, options.run / "frozen")
         events = EventFeed(clock)
-        networks = LocalNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
+        networks = StandaloneNetworks(directories.local_networks, data_plane, clock, random.Random(rng.getrandbits(64)))
         by_owner: dict[Owner, Networks] = {Owner.TASK: data_plane, Owner.STANDALONE: networks}
         self._engine = Engine(Backends(runtime, images, volumes, by_owner, directories, events, clock, rng))
         self._may_serve = asyncio.Event()

@@ -1,7 +1,7 @@
 """The contract between the agent and the data plane.
 
-The agent passes one immutable `NetworkView` of all networks on this node and attaches containers to them. A view is a
-pure function of the node's assignments, and applying it twice changes nothing. The kernel's tables and the resolver
+The agent passes one immutable `NetworkView` of all networks on this node and attaches containers to them. Applying a
+view twice changes nothing. The kernel's tables and the resolver
 hold everything that traffic needs, so traffic continues while the agent is down.
 """
 
@@ -11,42 +11,13 @@ from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from swarm.specs.ports import PortKey
-from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-if TYPE_CHECKING:
-    from agent.network.attachments import SwarmAttachments
-
-
-@dataclass(frozen=True)
-class OverlayView:
-    """One network as this node must set it up. The protobuf messages are shared: never modify them."""
-
-    network: types.Network
-    endpoints: tuple[dispatcher.Endpoint, ...]
-    services: tuple[dispatcher.ServiceEndpoint, ...]
-    large: tuple[dispatcher.LargeService, ...] = ()  # `endpoints` may have only samples of these services
-
-
-@dataclass(frozen=True)
-class NetworkView:
-    index: int  # index of the assignments behind this view
-    node_id: str
-    node_number: int
-    address: str  # this node's address, the local end of its tunnels
-    peers: tuple[dispatcher.NodePeer, ...]
-    overlays: tuple[OverlayView, ...]
-    # Ports that tasks on this node publish in host mode.
-    host_ports: tuple[HostPort, ...] = ()
-
-
-@dataclass(frozen=True)
-class HostPort:
-    task_id: str
-    port: types.PortConfig
+from agent.network.attachments import SwarmAttachments
+from agent.network.view import NetworkView
 
 
 @dataclass(frozen=True)
@@ -62,7 +33,7 @@ class ContainerNetwork:
 class DataPlane(Protocol):
     @property
     def attachments(self) -> SwarmAttachments:
-        """What containers that people run by hand ask of the swarm's networks."""
+        """The requests of standalone containers for addresses on the swarm's networks."""
         ...
 
     async def start(self) -> None:
@@ -72,7 +43,7 @@ class DataPlane(Protocol):
         ...
 
     async def apply(self, view: NetworkView) -> None:
-        """Applies the view to the kernel and the resolver. Returns when the view is in force.
+        """Applies the view to the kernel and the resolver. Returns when it is programmed.
 
         Only the newest view counts; older ones may be skipped. Raises SwarmError; the next call retries the failed
         part.
@@ -115,7 +86,7 @@ class DataPlane(Protocol):
         ...
 
     async def attached(self) -> set[str]:
-        """Returns the ids of the attached tasks. Leaves out the containers that people run by hand."""
+        """Returns the ids of the attached tasks. Leaves out standalone containers."""
         ...
 
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:
@@ -130,9 +101,9 @@ class DataPlane(Protocol):
         ...
 
     async def verify(self, *, repair: bool) -> list[str]:
-        """Compares the kernel with the view in force, and returns a sentence for each difference.
+        """Compares the kernel with the applied view, and returns a sentence for each difference.
 
-        With `repair`, programs everything anew. Raises SwarmError.
+        With `repair`, programs everything again. Raises SwarmError.
         """
         ...
 
@@ -145,10 +116,10 @@ class DataPlane(Protocol):
         ...
 
     async def clear(self) -> None:
-        """Removes everything of the swarm that this node left. Containers that people run by hand keep their local
-        networks. After that, another membership can begin."""
+        """Removes everything of the swarm that this node left. Standalone containers keep their bridge networks. After
+        that, another membership can begin."""
         ...
 
     async def stop(self) -> None:
-        """Stops managing the data plane because the agent ends; traffic continues."""
+        """Stops managing the data plane because the agent exits; traffic continues."""
         ...

@@ -1,8 +1,8 @@
 """Names and numbers of our kernel objects. They are the same on every host and after every start.
 
-We recognise our interfaces by their alias: never change or remove one that is not `ours`. Containers that people run by
-hand, and their networks, have an alias and a table of their own. So leaving a swarm does not touch them, nor does an
-older release to which the host goes back.
+We recognise our interfaces by their alias: never change or remove one that is not `ours`. Standalone containers and their
+networks have an alias and a table of their own. So leaving a swarm does not touch them, nor does an older release to
+which the host goes back.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ import hashlib
 from agent.host.layout import Owner
 
 ALIAS = "swarm:"
-LOCAL_ALIAS = "swarm-local:"
+STANDALONE_ALIAS = "swarm-local:"
 BRIDGE_PREFIX = "sw"
-LOCAL_BRIDGE_PREFIX = "swl"
+STANDALONE_BRIDGE_PREFIX = "swl"
 BUILD_BRIDGE_PREFIX = "swbuild"
 TABLE = "swarm"  # nftables, in the host's and in the containers' namespaces
-LOCAL_TABLE = "swarm_local"  # in the host's namespace
+STANDALONE_TABLE = "swarm_local"  # in the host's namespace
 FORWARDING_TABLE = "swarm_forwarding"  # the same
 
 VXLAN_OVERHEAD = 50  # bytes: IPv4 20, UDP 8, VXLAN 8, inner Ethernet 14 (the outer one does not count)
@@ -59,12 +59,12 @@ def overlay_alias(network_id: str) -> str:
     return f"{ALIAS}network {network_id}"
 
 
-def local_bridge_name(network_id: str) -> str:
-    return f"{LOCAL_BRIDGE_PREFIX}{network_id[:12]}"
+def standalone_bridge_name(network_id: str) -> str:
+    return f"{STANDALONE_BRIDGE_PREFIX}{network_id[:12]}"
 
 
-def local_network_alias(network_id: str) -> str:
-    return f"{LOCAL_ALIAS}network {network_id}"
+def standalone_network_alias(network_id: str) -> str:
+    return f"{STANDALONE_ALIAS}network {network_id}"
 
 
 def subject(container_id: str, owner: Owner) -> str:
@@ -73,22 +73,22 @@ def subject(container_id: str, owner: Owner) -> str:
 
 
 def port_alias(container_id: str, owner: Owner) -> str:
-    return f"{ALIAS}task {container_id}" if owner is Owner.TASK else f"{LOCAL_ALIAS}container {container_id}"
+    return f"{ALIAS}task {container_id}" if owner is Owner.TASK else f"{STANDALONE_ALIAS}container {container_id}"
 
 
 def is_port(alias: str) -> bool:
     """Whether this is the alias of a container's interface."""
-    return alias.startswith((f"{ALIAS}task ", f"{LOCAL_ALIAS}container "))
+    return alias.startswith((f"{ALIAS}task ", f"{STANDALONE_ALIAS}container "))
 
 
-def is_of_swarm(alias: str) -> bool:
-    """Whether the interface belongs to a task or a network of the swarm. Others are those of image builds and of people."""
+def belongs_to_swarm(alias: str) -> bool:
+    """Whether the interface belongs to a task or a network of the swarm. Others belong to builds and standalone containers."""
     return alias.startswith((overlay_alias(""), f"{ALIAS}task "))
 
 
 def ours(alias: str) -> bool:
     """Whether the interface with this alias is one of ours."""
-    return alias.startswith((ALIAS, LOCAL_ALIAS))
+    return alias.startswith((ALIAS, STANDALONE_ALIAS))
 
 
 def node_mark(number: int) -> int:

@@ -7,7 +7,7 @@ neighbour entry (IP address to MAC).
 
 A network with large services is different, because the host must answer endpoints that it does not know. Every address
 that is not on this host has a neighbour entry, since MACs follow from addresses. The tunnel device learns the tunnel
-ends from arriving packets. If an endpoint leaves the view, its entry stays as a learned one, so open connections go on.
+ends from arriving packets. If an endpoint leaves the view, its entry stays as a learned one, so open connections continue.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from functools import lru_cache
 from swarm import names
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from agent.network.interface import NetworkView, OverlayView
 from agent.network.layout import bridge_name, tunnel_mtu
+from agent.network.view import NetworkView, OverlayView
 
 LEARNED = "learned"  # in place of a tunnel end: the MAC is behind the tunnel device, which learns where
 

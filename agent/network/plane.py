@@ -1,13 +1,13 @@
 """The data plane of a Linux host: applies the plans of the pure modules to the kernel and the resolver.
 
-`apply` puts one view in force at a time. It updates the overlay devices, the host's table, the containers' tables and
-last the resolver, so that no name resolves to an unreachable address. `swarm_plane` programs the host's part.
+`apply` programs one view at a time. It updates the overlay devices, the host's table, the containers' tables and
+last the resolver, so that no name resolves to an unreachable address. `overlay.plane` programs the host's part.
 
 `attach` builds containers in parallel from the newest view. If a newer view arrives during the build, `attach` updates
 the container's tables before it returns.
 
-The plane lives as long as the agent. A membership brings views, and `clear` removes all that came from them. The
-networks and containers that people make by hand are not part of any view: `local_plane` adds what they need.
+The plane lives as long as the agent. A membership brings views, and `clear` removes all that came from them. Standalone
+containers and their networks are not part of any view: `bridge.plane` adds what they need.
 """
 
 from __future__ import annotations
@@ -29,32 +29,32 @@ from swarm.v1.containers_pb2 import LocalEndpoint
 
 from agent.host.layout import Owner
 from agent.network.attachments import SwarmAttachments
-from agent.network.bridge import devices as local_kernel
-from agent.network.bridge.plane import LocalPlane
-from agent.network.bridge_plan import LocalBridge
-from agent.network.container import interfaces as task_kernel
+from agent.network.bridge import devices as bridge_devices
+from agent.network.bridge.plane import BridgePlane
+from agent.network.container import interfaces as container_devices
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Rules
-from agent.network.container.sandboxes import Containers, as_swarm_error
+from agent.network.container.sandboxes import Sandboxes, as_swarm_error
 from agent.network.dns.client import ResolverClient
 from agent.network.dns.records import hosts_file, network_records, resolv_conf, searched_by_resolver
 from agent.network.host import devices, verification
 from agent.network.host.forwarding import IPV4, Forwarding
 from agent.network.host.rules import publishers
-from agent.network.interface import ContainerNetwork, NetworkView
-from agent.network.kernel import conntrack as connections
+from agent.network.interface import ContainerNetwork
+from agent.network.kernel import conntrack
 from agent.network.kernel.namespaces import NamespaceThreads
 from agent.network.kernel.netlink import NetlinkSocket
 from agent.network.kernel.nft import NftContexts
 from agent.network.kernel.ruleset import Table, removal
-from agent.network.layout import DEFAULT_MTU, TABLE, is_of_swarm, subject
+from agent.network.layout import DEFAULT_MTU, TABLE, belongs_to_swarm, subject
 from agent.network.overlay import traffic
-from agent.network.overlay.plane import SwarmPlane
+from agent.network.overlay.plane import OverlayPlane
 from agent.network.overlay_plan import Overlay
-from agent.network.wiring import Networks, OpenPort, Wiring, connect, wire
+from agent.network.view import NetworkView
+from agent.network.wiring import BridgeNetwork, Networks, OpenPort, Wiring, connect, wire
 
 HOST_RESOLV_CONF = Path("/etc/resolv.conf")
-RESOLVER_PAUSE_SECONDS = 2.0  # between attempts to restart the resolver
+RESOLVER_RESTART_DELAY = 2.0  # between attempts to restart the resolver
 
 log = logging.getLogger(__name__)
 
@@ -67,23 +67,23 @@ class LinuxDataPlane:
         self._threads = NamespaceThreads()
         self._tools = Tools(self._threads, NftContexts())
         self._resolver = ResolverClient(run_dir, state_dir / "logs" / "resolver.log", resolv_conf_path)
-        self._containers = Containers(run_dir, self._tools)
-        self.attachments = SwarmAttachments(self._containers.local_wirings)
+        self._containers = Sandboxes(run_dir, self._tools)
+        self.attachments = SwarmAttachments(self._containers.standalone_wirings)
         self._forwarding = Forwarding(run_dir, self._tools.contexts)
-        self.local = LocalPlane(self._tools, self._containers, self._resolver, self._forwarding)
+        self.bridges = BridgePlane(self._tools, self._containers, self._resolver, self._forwarding)
         self._applying = asyncio.Lock()
-        self._shaping = asyncio.Lock()  # held while bridges change: no container may choose one then
+        self._changing_bridges = asyncio.Lock()  # held while bridges change: no container may choose one then
         self._starting = asyncio.Lock()
         self._watch: asyncio.Task[None] | None = None
         self._forget_views()
 
     def _forget_views(self) -> None:
-        """Everything that follows from the views of a membership begins anew."""
-        self._swarm = SwarmPlane(self._tools, self._containers, self.local)
+        """Resets all state that came from the views of a membership."""
+        self._overlay_plane = OverlayPlane(self._tools, self._containers, self.bridges)
         self._view: NetworkView | None = None
-        self._in_force: NetworkView | None = None
+        self._applied: NetworkView | None = None
 
-    # ------------------------------------------------------------------------------------------------------ life
+    # --------------------------------------------------------------------------------------------------life cycle
 
     async def start(self) -> None:
         """Adopts the containers of an earlier process, removes unfinished ones and starts the resolver.
@@ -123,8 +123,8 @@ class LinuxDataPlane:
                     await self._threads.run(self._forwarding.release)
 
     async def _leave_overlays(self) -> None:
-        """Only the containers of people stay, and only in local networks."""
-        for task_id in self._containers.attached.keys() - self._containers.local_wirings().keys():
+        """Only standalone containers stay, and only in bridge networks."""
+        for task_id in self._containers.attached.keys() - self._containers.standalone_wirings().keys():
             del self._containers.attached[task_id]
             await self._resolver.set_container(task_id, None)
         if not self._containers.attached:
@@ -132,7 +132,7 @@ class LinuxDataPlane:
             await self._resolver.stop(remove=True)
             return
         await self._resolver.set_networks({})
-        for container_id, wiring in self._containers.local_wirings().items():
+        for container_id, wiring in self._containers.standalone_wirings().items():
             if any(interface.vni for interface in wiring.interfaces):
                 await self._containers.rewire(container_id, lambda one: one.without(lambda each: bool(each.vni)))
 
@@ -141,14 +141,14 @@ class LinuxDataPlane:
         with contextlib.ExitStack() as steps:
             steps.callback(self._containers.tasks.remove)
             steps.callback(_remove_links)
-            steps.callback(task_kernel.program_host, self._tools, removal(traffic.usage_table(())))
-            steps.callback(task_kernel.program_host, self._tools, removal(Table("ip", TABLE)))  # runs first
+            steps.callback(container_devices.program_host, self._tools, removal(traffic.usage_table(())))
+            steps.callback(container_devices.program_host, self._tools, removal(Table("ip", TABLE)))  # runs first
 
     async def stop(self) -> None:
         """See `DataPlane`."""
         await self._stop_watching()
         try:
-            with as_swarm_error("the resolver cannot be left"):
+            with as_swarm_error("the connection to the resolver cannot be closed"):
                 await self._resolver.stop(remove=False)
         finally:
             await asyncio.to_thread(self._tools.contexts.close)
@@ -169,32 +169,32 @@ class LinuxDataPlane:
                     await self._resolver.refresh()
             except SwarmError as error:
                 log.warning("%s", error)
-            await asyncio.sleep(RESOLVER_PAUSE_SECONDS)
+            await asyncio.sleep(RESOLVER_RESTART_DELAY)
 
     # ------------------------------------------------------------------------------------------------------ views
 
     async def apply(self, view: NetworkView) -> None:
-        """Puts the view in force. If several calls wait, only the newest view is applied; then all calls return."""
+        """Applies the view. If several calls wait, only the newest view is applied; then all calls return."""
         self._view = view
         await self._apply_newest()
 
     async def _apply_newest(self) -> None:
         async with self._applying:
             newest = self._view
-            if newest is None or newest is self._in_force:
+            if newest is None or newest is self._applied:
                 return
-            self._in_force = None
+            self._applied = None
             with as_swarm_error("the networks of this host cannot be programmed"):
-                await self._put_in_force(newest)
-            self._in_force = newest
+                await self._program_view(newest)
+            self._applied = newest
 
-    async def _put_in_force(self, view: NetworkView) -> None:
-        async with self._shaping:
-            await self._swarm.program_overlays(view)
-        self._swarm.balance(view)
-        await self._swarm.program_host_table(view)
+    async def _program_view(self, view: NetworkView) -> None:
+        async with self._changing_bridges:
+            await self._overlay_plane.program_overlays(view)
+        self._overlay_plane.balance(view)
+        await self._overlay_plane.program_host_table(view)
         errors = await self._containers.program(list(self._containers.attached), self._rules_of)
-        await self._swarm.forget_flows()
+        await self._overlay_plane.flush_flows()
         await self._resolver.set_networks(network_records(view))
         if errors:
             raise errors[0]
@@ -205,19 +205,19 @@ class LinuxDataPlane:
             used = await self._resolver.asked()
             async with self._applying:
                 if self._view is not None:
-                    used |= await self._swarm.called_services(self._view)
+                    used |= await self._overlay_plane.called_services(self._view)
         return used
 
     async def port_conflicts(self, ports: Collection[PortKey] | None = None) -> dict[PortKey, str]:
         """See `DataPlane`."""
         async with self._applying:
             with as_swarm_error("the ports that programs of this host use cannot be listed"):
-                self._swarm.claims.containers = self.local.ports()
+                self._overlay_plane.claims.containers = self.bridges.ports()
                 if ports is not None:
-                    return await self._threads.run(self._swarm.claims.find_conflicts, ports)
-                if self._view is not None and self._swarm.claims.conflicts:  # a program may have ended
-                    await self._swarm.program_host_table(self._view)
-                return dict(self._swarm.claims.conflicts)
+                    return await self._threads.run(self._overlay_plane.claims.find_conflicts, ports)
+                if self._view is not None and self._overlay_plane.claims.conflicts:  # a process may have exited
+                    await self._overlay_plane.program_host_table(self._view)
+                return dict(self._overlay_plane.claims.conflicts)
 
     async def _refresh_host_ports(self, task_id: str) -> None:
         """Updates the host's table after the task came or went, if it publishes ports in host mode."""
@@ -225,19 +225,19 @@ class LinuxDataPlane:
             view = self._view
             if view is not None and any(port.task_id == task_id for port in view.host_ports):
                 with as_swarm_error("the published ports of this host cannot be programmed"):
-                    await self._swarm.program_host_table(view)
+                    await self._overlay_plane.program_host_table(view)
 
     async def _program_task(self, task_id: str) -> None:
         for error in await self._containers.program([task_id], self._rules_of):
             raise error
 
     def _rules_of(self, wiring: Wiring) -> Rules:
-        return self._swarm.rules_of(wiring)
+        return self._overlay_plane.rules_of(wiring)
 
     async def silenced_programs(self) -> dict[PortKey, str]:
         """See `DataPlane`."""
         async with self._applying:
-            return await self._threads.run(self._swarm.claims.find_silenced)
+            return await self._threads.run(self._overlay_plane.claims.find_silenced)
 
     async def verify(self, *, repair: bool) -> list[str]:
         """See `DataPlane`."""
@@ -246,11 +246,11 @@ class LinuxDataPlane:
             if found and repair:
                 await self._threads.run(self._prepare)
                 async with self._applying:
-                    self._in_force = None
-                    self._swarm.forget_kernel()
+                    self._applied = None
+                    self._overlay_plane.forget_kernel()
                     for attached in self._containers.attached.values():
                         attached.rules = None
-                await self.local.repair()
+                await self.bridges.repair()
                 await self._apply_newest()
                 await self._threads.run(verification.connect_ports, self._containers.interfaces())
         return found
@@ -258,10 +258,10 @@ class LinuxDataPlane:
     async def _differences(self) -> list[str]:
         async with self._applying:
             found = await self._threads.run(lambda: [*self._forwarding.differences(), *verification.wrong_sysctls()])
-            found += await self._swarm.differences()
-            found += await self.local.differences()
+            found += await self._overlay_plane.differences()
+            found += await self.bridges.differences()
         interfaces = self._containers.interfaces()
-        found += await self._threads.run(lambda: list(verification.loose_ports(interfaces)))
+        found += await self._threads.run(lambda: list(verification.disconnected_ports(interfaces)))
         return found + await self._containers.changed_tables()
 
     # ------------------------------------------------------------------------------------------------------ containers
@@ -290,12 +290,12 @@ class LinuxDataPlane:
             if task_id in self._containers.building:
                 raise FailedPrecondition(f"{subject(task_id, owner)} is being attached already")
             nameservers = tuple(dns.nameservers) if dns is not None else ()
-            await self.local.provide({attachment.network_id for attachment in attachments})
-            async with self._shaping:
+            await self.bridges.provide({attachment.network_id for attachment in attachments})
+            async with self._changing_bridges:
                 wiring = wire(
                     task_id,
                     attachments,
-                    {**self._swarm.overlays, **self.local.networks},
+                    {**self._overlay_plane.overlays, **self.bridges.networks},
                     hostname=hostname,
                     stack=stack,
                     nameservers=nameservers,
@@ -342,29 +342,29 @@ class LinuxDataPlane:
         if wiring := await self._containers.detach(task_id, forget):
             await self._refresh_host(wiring)
 
-    # ------------------------------------------------------------------------------------------------------ of people
+    # -------------------------------------------------------------------------------------------------standalone
 
-    async def resume_local(self, networks: Iterable[LocalBridge]) -> dict[str, Wiring]:
-        """See `EnginePlane`, as for the methods below."""
-        self.local.networks.update({network.network_id: network for network in networks})
-        if any(self._containers.local.records.glob("*")):
+    async def restore_bridge_networks(self, networks: Iterable[BridgeNetwork]) -> dict[str, Wiring]:
+        """See `StandalonePlane`, as for the methods below."""
+        self.bridges.networks.update({network.network_id: network for network in networks})
+        if any(self._containers.standalone.records.glob("*")):
             await self.start()
-            await self.local.refresh()
-        return self._containers.local_wirings()
+            await self.bridges.refresh()
+        return self._containers.standalone_wirings()
 
     def overlays(self) -> Collection[Overlay]:
-        return self._swarm.overlays.values()
+        return self._overlay_plane.overlays.values()
 
-    async def add_local_network(self, network: LocalBridge) -> None:
-        self.local.networks[network.network_id] = network
+    async def add_bridge_network(self, network: BridgeNetwork) -> None:
+        self.bridges.networks[network.network_id] = network
 
-    async def remove_local_network(self, network_id: str) -> None:
-        await self.local.remove(network_id)
+    async def remove_bridge_network(self, network_id: str) -> None:
+        await self.bridges.remove(network_id)
 
     async def used_subnets(self) -> set[str]:
         with as_swarm_error("the routes of this host cannot be listed"):
-            found = await self._threads.run(local_kernel.used_subnets)
-        return found | {overlay.subnet for overlay in self._swarm.overlays.values()}
+            found = await self._threads.run(bridge_devices.used_subnets)
+        return found | {overlay.subnet for overlay in self._overlay_plane.overlays.values()}
 
     async def link_mtu(self) -> int:
         with as_swarm_error("the interfaces of this host cannot be listed"):
@@ -375,16 +375,16 @@ class LinuxDataPlane:
         found = {port: services.get((port.protocol, port.number), "") for port in ports}
         published = {port: f"{service} of the swarm publishes it" for port, service in found.items() if service}
         free = [port for port in ports if port not in published]
-        with as_swarm_error("the ports of this host cannot be looked at"):
-            return published | await self._threads.run(local_kernel.port_users, free)
+        with as_swarm_error("the ports of this host cannot be checked"):
+            return published | await self._threads.run(bridge_devices.port_users, free)
 
     async def rename(self, container_id: str, old: str, new: str) -> None:
         await self._rewire(container_id, lambda wiring: wiring.renamed(old, new))
 
     async def connect(self, container_id: str, attachment: types.NetworkAttachment, endpoint: LocalEndpoint) -> None:
-        """Connects a container of people, which may run, to one more network."""
-        await self.local.provide({attachment.network_id})
-        networks: Networks = {**self._swarm.overlays, **self.local.networks}
+        """Connects a standalone container, which may be running, to one more network."""
+        await self.bridges.provide({attachment.network_id})
+        networks: Networks = {**self._overlay_plane.overlays, **self.bridges.networks}
 
         def extended(wiring: Wiring) -> Wiring:
             added = connect(container_id, wiring.owner, wiring.free_number, attachment, networks)
@@ -393,36 +393,36 @@ class LinuxDataPlane:
         await self._rewire(container_id, extended)
 
     async def disconnect(self, container_id: str, network_id: str) -> None:
-        """Takes a container of people, which may run, off a network."""
+        """Disconnects a standalone container, which may be running, from a network."""
         await self._rewire(container_id, lambda wiring: wiring.without(lambda one: one.network_id == network_id))
 
     async def _rewire(self, container_id: str, change: Callable[[Wiring], Wiring]) -> None:
-        async with self._shaping:
+        async with self._changing_bridges:
             await self._containers.rewire(container_id, change)
         attached = self._containers.attached.get(container_id)
         if attached is not None:
             await self._resolver.set_container(container_id, self._containers.described(attached))
             await self._program_task(container_id)
-            await self.local.refresh()
+            await self.bridges.refresh()
 
     async def _refresh_host(self, wiring: Wiring) -> None:
         """Updates what the host does for the container after it came or went."""
         if wiring.owner is Owner.STANDALONE:
-            await self.local.refresh()
+            await self.bridges.refresh()
         else:
             await self._refresh_host_ports(wiring.task_id)
 
     async def attached(self) -> set[str]:
         """See `DataPlane`."""
-        return self._containers.attached.keys() - self._containers.local_wirings().keys()
+        return self._containers.attached.keys() - self._containers.standalone_wirings().keys()
 
     async def connections(self, task_id: str) -> int:
         """See `DataPlane`. Returns 0 if the task is not attached."""
-        return connections.inbound(await self._containers.sockets(task_id))
+        return conntrack.inbound(await self._containers.sockets(task_id))
 
     async def called(self, task_id: str) -> Counter[str]:
         """See `DataPlane`."""
-        return connections.called(await self._containers.sockets(task_id))
+        return conntrack.called(await self._containers.sockets(task_id))
 
     def _host_resolv_conf(self) -> str:
         try:
@@ -434,4 +434,4 @@ class LinuxDataPlane:
 def _remove_links() -> None:
     links = devices.our_links()
     with NetlinkSocket() as netlink:
-        devices.remove_links(netlink, [link.index for link in links if is_of_swarm(link.alias)])
+        devices.remove_links(netlink, [link.index for link in links if belongs_to_swarm(link.alias)])

@@ -19,18 +19,45 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
 from agent.host.layout import Owner
-from agent.network.bridge_plan import LocalBridge
-from agent.network.layout import port_name
+from agent.network.layout import port_name, standalone_bridge_name
 from agent.network.overlay_plan import Overlay
 
-Networks = Mapping[str, Overlay | LocalBridge]  # by id
 _FULL_ID = re.compile("[0-9a-f]{64}")  # too long for a DNS label, so the resolver knows only its short form
 _LISTS = ("names", "links", "link_local")  # optional fields of an interface
 
 
+@dataclass(frozen=True)
+class BridgeNetwork:
+    """A bridge network of this host. It has the attributes of an `Overlay` that containers need."""
+
+    network_id: str
+    name: str
+    subnet: str
+    host: str  # CIDR of the bridge, which is the gateway
+    mtu: int
+    internal: bool = False
+    named: bool = True  # whether the names of its containers resolve
+    vni: int = 0
+    ingress: bool = False
+    subnet6: str = ""  # empty without IPv6
+    host6: str = ""
+
+    @property
+    def bridge(self) -> str:
+        return standalone_bridge_name(self.network_id)
+
+    @property
+    def gateway(self) -> str:
+        """Empty if the network has no way out."""
+        return "" if self.internal else self.host
+
+
+Networks = Mapping[str, Overlay | BridgeNetwork]  # by id
+
+
 @dataclass(frozen=True, order=True)
 class OpenPort:
-    """A port of the host that leads to a container which people run by hand."""
+    """A port of the host that leads to a standalone container."""
 
     protocol: str  # tcp, udp
     number: int
@@ -52,8 +79,8 @@ class Interface:
     mtu: int
     gateway: str  # without a prefix length; empty on internal networks
     ingress: bool
-    # Only containers of people have the rest.
-    names: tuple[str, ...] = ()  # in a local network
+    # Only standalone containers have the rest.
+    names: tuple[str, ...] = ()  # in a bridge network
     links: tuple[str, ...] = ()  # CONTAINER:ALIAS
     link_local: tuple[str, ...] = ()  # CIDRs
     cidr6: str = ""
@@ -110,7 +137,7 @@ class Wiring:
 
     @property
     def name(self) -> str:
-        """The name that people gave the container."""
+        """The name of a standalone container."""
         return next((name for interface in self.interfaces for name in interface.names), self.hostname)
 
     @property
@@ -127,7 +154,7 @@ class Wiring:
         return replace(self, interfaces=tuple(interfaces))
 
     def completed(self, endpoints: Iterable[LocalEndpoint]) -> Wiring:
-        """Adds the links and further addresses that a container of people has in these networks."""
+        """Adds the links and further addresses that a standalone container has in these networks."""
         interfaces = list(self.interfaces)
         for endpoint, (number, one) in itertools.product(endpoints, enumerate(self.interfaces)):
             if endpoint.network_id == one.network_id:
@@ -151,7 +178,7 @@ class Wiring:
         return replace(self, interfaces=tuple(one for one in self.interfaces if not removed(one)))
 
     def to_json(self) -> str:
-        """Leaves out what only containers of people have: earlier releases read the wirings of tasks."""
+        """Leaves out what only standalone containers have: earlier releases read the wirings of tasks."""
         fields = asdict(self)
         del fields["owner"]
         for optional in (fields, *fields["interfaces"]):
@@ -214,7 +241,7 @@ def connect(
     network = networks.get(attachment.network_id)
     if network is None:
         raise FailedPrecondition(
-            f"task {task_id}: network {attachment.network_id} is not realised on this node yet; the task is tried again"
+            f"task {task_id}: network {attachment.network_id} is not set up on this node yet; the task will be retried"
         )
     try:
         given = ipaddress.IPv4Interface(attachment.address)

@@ -23,7 +23,7 @@ from swarm.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.network.interface import HostPort, NetworkView, OverlayView
+from agent.network.view import HostPort, NetworkView, OverlayView
 
 _KINDS: dict[str, dispatcher.AssignedKind.ValueType] = {
     "task": dispatcher.ASSIGNED_KIND_TASK,

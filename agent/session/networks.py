@@ -20,7 +20,8 @@ from swarm.pulse import Pulse
 from swarm.rpc.cancellation import raise_if_cancelled
 from swarm.rpc.retry import Backoff
 
-from agent.network.interface import DataPlane, NetworkView
+from agent.network.interface import DataPlane
+from agent.network.view import NetworkView
 
 log = logging.getLogger(__name__)
 

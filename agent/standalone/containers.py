@@ -30,7 +30,7 @@ from agent.containers.engine import Engine
 from agent.containers.events import CREATED
 from agent.host.layout import Owner
 from agent.images.interface import HOST_NETWORK, ImageConfig
-from agent.network.bridge.networks import LocalNetworks
+from agent.network.bridge.networks import StandaloneNetworks
 from agent.standalone import links, names
 from agent.standalone.controller import ANONYMOUS, StandaloneController
 from agent.standalone.launch import SHARED, StandaloneLaunch
@@ -43,7 +43,7 @@ BOOTED = "booted"  # a file in memory, so it is missing after the host has resta
 
 
 class StandaloneContainers:
-    def __init__(self, engine: Engine, networks: LocalNetworks, records: Records, rng: random.Random) -> None:
+    def __init__(self, engine: Engine, networks: StandaloneNetworks, records: Records, rng: random.Random) -> None:
         self._engine, self._backends = engine, engine.backends
         self._networks, self._records, self._rng = networks, records, rng
         self._creating: set[str] = set()  # names
@@ -77,7 +77,7 @@ class StandaloneContainers:
     def _add(self, record: LocalContainer) -> StandaloneController:
         return StandaloneController(record, self._engine, self._networks, self._records)
 
-    async def networks(self) -> LocalNetworks:
+    async def networks(self) -> StandaloneNetworks:
         """The networks of this node. They are set up at their first use, so other hosts need nothing for them."""
         async with self._starting_networks:
             if not self._has_networks:

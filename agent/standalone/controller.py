@@ -35,7 +35,7 @@ from agent.containers.events import CREATED, EXITED, PAUSED, REMOVING, RESTARTIN
 from agent.containers.states import State
 from agent.exec.files import FileView
 from agent.host.layout import Owner
-from agent.network.bridge.networks import LocalNetworks
+from agent.network.bridge.networks import StandaloneNetworks
 from agent.runtime.interface import ContainerPhase, ContainerState
 from agent.standalone import restarts
 from agent.standalone.attach import AttachClients
@@ -53,7 +53,7 @@ KEPT_PROBES = 5  # health probes that `inspect` shows
 class StandaloneController:
     """The `Controller` of a standalone container."""
 
-    def __init__(self, record: LocalContainer, engine: Engine, networks: LocalNetworks, records: Records) -> None:
+    def __init__(self, record: LocalContainer, engine: Engine, networks: StandaloneNetworks, records: Records) -> None:
         self.id = record.id
         self.backends, self.networks = engine.backends, networks
         self.container = engine.add(record.id, Owner.STANDALONE, self)

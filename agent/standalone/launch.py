@@ -16,7 +16,7 @@ from agent.containers.backends import Backends
 from agent.containers.launch import Launch
 from agent.host.layout import Owner
 from agent.images.interface import Image
-from agent.network.bridge.networks import LocalAttachment, LocalNetworks, wanted_endpoints
+from agent.network.bridge.networks import StandaloneAttachment, StandaloneNetworks, wanted_endpoints
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings
 
@@ -28,12 +28,12 @@ class StandaloneLaunch(Launch):
 
     owner = Owner.STANDALONE
 
-    def __init__(self, record: LocalContainer, backends: Backends, networks: LocalNetworks) -> None:
+    def __init__(self, record: LocalContainer, backends: Backends, networks: StandaloneNetworks) -> None:
         super().__init__(record.id, record.spec.task, backends)
         self._record, self._networks = record, networks
         self.image = Image(record.image_id, "", record.image, settings.image_config(record))
         self.is_brief = record.spec.auto_remove
-        self.attachment = LocalAttachment(ContainerNetwork(None, "", "", ()), ())
+        self.attachment = StandaloneAttachment(ContainerNetwork(None, "", "", ()), ())
         mode = record.spec.network_mode
         self._shared = mode.removeprefix(SHARED) if mode.startswith(SHARED) else ""  # whose network it uses
         if self._shared:

@@ -191,7 +191,7 @@ def connections() -> None:
             return [flow.get_nested("CTA_TUPLE_REPLY", "CTA_TUPLE_IP", "CTA_IP_V4_SRC") for flow in table.dump()]
 
     compare("list 1,000 TCP sockets", lambda _: conntrack.list_tcp(), sockets_with_pyroute2)
-    compare("search 500 conntrack entries", lambda _: conntrack.forget({"10.9.9.9"}), flows_with_pyroute2)
+    compare("search 500 conntrack entries", lambda _: conntrack.flush({"10.9.9.9"}), flows_with_pyroute2)
 
 
 if __name__ == "__main__":

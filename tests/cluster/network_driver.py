@@ -1,4 +1,4 @@
-"""Runs a LinuxDataPlane and its LocalNetworks in a host's namespace. Reads calls from standard input and writes their
+"""Runs a LinuxDataPlane and its StandaloneNetworks in a host's namespace. Reads calls from standard input and writes their
 results to standard output.
 
 `nsenter --net=…` starts it, like the daemons of a lab. Killing it simulates a crash of the data plane.
@@ -17,13 +17,13 @@ from typing import Any
 
 from swarm.clock import SystemClock
 
-from agent.network.bridge.networks import LocalNetworks
+from agent.network.bridge.networks import StandaloneNetworks
 from agent.network.plane import LinuxDataPlane
 
 
 async def main(state_dir: Path, run_dir: Path, resolv_conf: Path) -> None:
     plane = LinuxDataPlane(state_dir, run_dir, resolv_conf_path=resolv_conf)
-    local = LocalNetworks(state_dir / "engine" / "networks", plane, SystemClock(), random.Random())
+    local = StandaloneNetworks(state_dir / "engine" / "networks", plane, SystemClock(), random.Random())
     reader = asyncio.StreamReader(limit=64 << 20)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
 

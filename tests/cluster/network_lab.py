@@ -30,9 +30,10 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from agent.network.dns.client import running_resolver
-from agent.network.interface import ContainerNetwork, HostPort, NetworkView, OverlayView
+from agent.network.interface import ContainerNetwork
 from agent.network.kernel import namespaces
 from agent.network.kernel.namespaces import NamespaceThreads
+from agent.network.view import HostPort, NetworkView, OverlayView
 
 T = TypeVar("T")
 REPOSITORY = Path(__file__).parents[2]

@@ -11,7 +11,7 @@ import pytest
 from dnslib import DNSRecord
 from swarm.v1 import containers_pb2 as containers
 
-from agent.network.bridge.networks import LocalAttachment
+from agent.network.bridge.networks import StandaloneAttachment
 from agent.network.dns.client import running_resolver
 from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, refused, run
 from tests.support.releases import RELEASES, Program
@@ -30,7 +30,7 @@ async def start(
     id_ = container_id(name)
     await host.call("local.reserve", id_)
     endpoints = [containers.LocalEndpointSpec(network=network) for network in networks or ("bridge",)]
-    attached: LocalAttachment = await host.call(
+    attached: StandaloneAttachment = await host.call(
         "local.attach", id_, name=name, hostname=id_[:12], endpoints=endpoints, ports=ports, **more
     )
     return attached

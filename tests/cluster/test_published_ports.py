@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from agent.network.interface import HostPort
+from agent.network.view import HostPort
 from tests.cluster.network_lab import BACKEND, CLOSED, INGRESS, Lab, laboratory, port, refused, run
 
 pytestmark = pytest.mark.cluster

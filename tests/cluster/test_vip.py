@@ -216,4 +216,4 @@ async def test_changes_of_virtual_ips_leave_the_same_tables_as_rewriting_them() 
                     lab.task(host, name, slot)
             await lab.apply()
             assert await host.call("verify", repair=False) == []
-        assert "written anew" not in (host.directory / "log").read_text()
+        assert "are rewritten" not in (host.directory / "log").read_text()

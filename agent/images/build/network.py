@@ -21,7 +21,7 @@ from pathlib import Path
 from swarm import names
 from swarm.errors import InternalError, ResourceExhausted
 
-from agent.network.container import interfaces as task_kernel
+from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import task_tables
 from agent.network.dns.protocol import RESOLVER_ADDRESS
@@ -180,11 +180,11 @@ def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int) -> None
         mtu=interface.mtu,
         cidr=f"{interface.gateway}/30",
     )
-    task_kernel.program_host(tools, replacement(host_table(number)))
-    task_kernel.build(tools, path, wired, {}, "".join(replacement(table) for table in task_tables(wired, {}, {})))
+    interfaces.program_host(tools, replacement(host_table(number)))
+    interfaces.build(tools, path, wired, {}, "".join(replacement(table) for table in task_tables(wired, {}, {})))
 
 
 def _remove(tools: Tools, path: Path, number: int) -> None:
     """Removes a build's network. Ignores parts that do not exist."""
-    task_kernel.tear_down(path, [wiring(number).interfaces[0].port, bridge_name(number)])
-    task_kernel.program_host(tools, removal(host_table(number)))
+    interfaces.tear_down(path, [wiring(number).interfaces[0].port, bridge_name(number)])
+    interfaces.program_host(tools, removal(host_table(number)))

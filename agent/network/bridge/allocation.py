@@ -1,4 +1,4 @@
-"""Checks and chooses the subnets, addresses and ports of local networks. Pure; the texts of errors are Docker's."""
+"""Checks and chooses the subnets, addresses and ports of bridge networks. Pure; the texts of errors are Docker's."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ POOLS = (
     *IPv4Network("192.168.0.0/16").subnets(new_prefix=20),
 )
 SMALLEST_SUBNET = 4  # addresses: network, gateway, container, broadcast
-CHOSEN_PORTS = range(32768, 61000)
+EPHEMERAL_PORTS = range(32768, 61000)
 EVERYWHERE = ("", "0.0.0.0", "::")
 _EXAMPLES = {4: "172.30.0.0/16", 6: "fd00:1::/64"}
 _MAC = re.compile("([0-9a-f]{2}:){5}[0-9a-f]{2}")
@@ -100,9 +100,9 @@ def _overlaps(subnet: str) -> PermissionDenied:
 
 
 def choose_subnet(wanted: str, used: Iterable[str], local: Iterable[str]) -> IPv4Network:
-    """`used`: subnets of this host's interfaces and routes; `local`: those of the other local networks.
+    """`used`: subnets of this host's interfaces and routes; `local`: those of the other bridge networks.
 
-    As in Docker, a subnet that somebody asks for may be one that the host uses, but not that of another network.
+    As in Docker, a subnet that the user asks for may be one that the host uses, but not that of another network.
     """
     networks = [IPv4Network(one) for one in local]
     if wanted:
@@ -166,7 +166,7 @@ def check_mac(text: str) -> str:
 
 
 def check_ports(ports: Iterable[containers.LocalPort]) -> Iterator[OpenPort]:
-    """The ports that somebody asks for; the number is 0 if one is to be chosen. Raises InvalidArgument."""
+    """The requested ports; the number is 0 if one is to be chosen. Raises InvalidArgument."""
     for port in ports:
         if port.protocol not in ("", "tcp", "udp"):
             raise InvalidArgument(

@@ -1,4 +1,4 @@
-"""Creates and removes the bridges of local networks, and finds the addresses that this host uses already.
+"""Creates and removes the devices of bridge networks, and finds the addresses that this host uses already.
 
 The functions run on a thread in the host's namespace.
 """
@@ -11,17 +11,16 @@ from collections.abc import Iterable
 
 from swarm import names
 
-from agent.network.bridge_plan import LocalBridge
 from agent.network.host.devices import provide_bridge, remove_links
 from agent.network.host.forwarding import IPV6, Forwarding
 from agent.network.kernel import iproute, rtnetlink
 from agent.network.kernel.listeners import can_listen, find_programs
 from agent.network.kernel.netlink import NetlinkSocket
-from agent.network.layout import local_bridge_name, local_network_alias
-from agent.network.wiring import OpenPort
+from agent.network.layout import standalone_bridge_name, standalone_network_alias
+from agent.network.wiring import BridgeNetwork, OpenPort
 
 
-def provide(network: LocalBridge, forwarding: Forwarding) -> None:
+def provide(network: BridgeNetwork, forwarding: Forwarding) -> None:
     """Creates the bridge. Does nothing if it is there. Raises OSError."""
     with contextlib.suppress(OSError), NetlinkSocket() as netlink:  # the bridge does not exist
         if rtnetlink.get_link(netlink, socket.if_nametoindex(network.bridge)).up:
@@ -30,7 +29,7 @@ def provide(network: LocalBridge, forwarding: Forwarding) -> None:
         forwarding.enable(IPV6)
     provide_bridge(
         network.bridge,
-        alias=local_network_alias(network.network_id),
+        alias=standalone_network_alias(network.network_id),
         mac=names.endpoint_mac(network.host.partition("/")[0]),
         mtu=network.mtu,
         cidr=network.host,
@@ -42,7 +41,7 @@ def provide(network: LocalBridge, forwarding: Forwarding) -> None:
 def remove(network_id: str) -> None:
     """Removes the bridge of a network. Does nothing if it is gone. Raises OSError."""
     try:
-        index = socket.if_nametoindex(local_bridge_name(network_id))
+        index = socket.if_nametoindex(standalone_bridge_name(network_id))
     except OSError:
         return
     with NetlinkSocket() as netlink:

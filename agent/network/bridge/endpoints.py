@@ -1,4 +1,4 @@
-"""Which addresses, names and ports the containers that people run by hand have on this host.
+"""Allocates the addresses and names of this host's standalone containers.
 
 Nothing here waits, so two containers cannot get the same. The texts of errors are Docker's.
 """
@@ -14,14 +14,14 @@ from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.allocation import check_mac, choose_address, link_local
-from agent.network.bridge.store import DEFAULT, HOST, NONE, LocalNetworkStore
+from agent.network.bridge.store import DEFAULT, HOST, NONE, NetworkStore
 from agent.network.wiring import Interface, OpenPort, split_link
 
 ONLY_HOST = "container cannot be disconnected from host network or connected to host network"
 
 
 @dataclass
-class Held:
+class Allocation:
     """What one container has, or will have when it is attached."""
 
     name: str
@@ -30,11 +30,11 @@ class Held:
     ports: tuple[OpenPort, ...] = ()
 
 
-class Holdings:
+class Allocations:
     """`containers` has what each container holds, by id."""
 
-    def __init__(self, store: LocalNetworkStore) -> None:
-        self.containers: dict[str, Held] = {}
+    def __init__(self, store: NetworkStore) -> None:
+        self.containers: dict[str, Allocation] = {}
         self._store = store
         self._wanted: dict[str, Sequence[containers.LocalEndpointSpec]] = {}  # by container, also if it does not run
         self._last: dict[str, dict[str, containers.LocalEndpoint]] = {}  # by container and network
@@ -115,7 +115,7 @@ class Holdings:
         elif wanted:
             raise InvalidArgument(f"invalid address {wanted}: network {spec.name} was created without --ipv6")
 
-    def links(self, endpoints: Sequence[containers.LocalEndpointSpec], own: Held) -> Iterator[str]:
+    def links(self, endpoints: Sequence[containers.LocalEndpointSpec], own: Allocation) -> Iterator[str]:
         """Lines for /etc/hosts with the addresses of the containers that this one links to in `bridge`.
 
         In other networks, the resolver follows links."""
@@ -135,8 +135,8 @@ class Holdings:
                 yield f"{found.address} {' '.join(dict.fromkeys((alias, target, *found.names)))}"
 
 
-def names_of(container_id: str, held: Held, wanted: containers.LocalEndpointSpec) -> list[str]:
-    """The names that lead to the container in a network that people made."""
+def names_of(container_id: str, held: Allocation, wanted: containers.LocalEndpointSpec) -> list[str]:
+    """The names that lead to the container in a user-defined network."""
     return list(dict.fromkeys(filter(None, (held.name, *wanted.aliases, container_id[:12], held.hostname))))
 
 

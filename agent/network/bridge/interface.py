@@ -1,4 +1,4 @@
-"""The contract between the local networks and the data plane."""
+"""The contract between the bridge networks and the data plane."""
 
 from __future__ import annotations
 
@@ -11,22 +11,21 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Owner
 from agent.network.attachments import SwarmAttachments
-from agent.network.bridge_plan import LocalBridge
 from agent.network.interface import ContainerNetwork
 from agent.network.overlay_plan import Overlay
-from agent.network.wiring import OpenPort, Wiring
+from agent.network.wiring import BridgeNetwork, OpenPort, Wiring
 
 
-class EnginePlane(Protocol):
-    """What `LinuxDataPlane` does for containers that people run by hand."""
+class StandalonePlane(Protocol):
+    """What `LinuxDataPlane` does for standalone containers."""
 
-    async def resume_local(self, networks: Iterable[LocalBridge]) -> Mapping[str, Wiring]:
+    async def restore_bridge_networks(self, networks: Iterable[BridgeNetwork]) -> Mapping[str, Wiring]:
         """Takes over the networks of this host. Returns the containers that an earlier process attached, by id."""
         ...
 
-    async def add_local_network(self, network: LocalBridge) -> None: ...
+    async def add_bridge_network(self, network: BridgeNetwork) -> None: ...
 
-    async def remove_local_network(self, network_id: str) -> None: ...
+    async def remove_bridge_network(self, network_id: str) -> None: ...
 
     async def used_subnets(self) -> Collection[str]:
         """The subnets of this host's interfaces, routes and overlays."""

@@ -1,6 +1,6 @@
-"""The networks of containers that people run by hand: which exist, and who has which address and port there.
+"""The networks of standalone containers: which exist, and which container has which address and port there.
 
-The engine calls `LocalNetworks` for everything that it needs of the network. `create`, `attach` and so on first decide,
+The engine calls `StandaloneNetworks` for everything that it needs of the network. `create`, `attach` and so on first decide,
 without waiting, and hold what they chose; then the data plane carries it out. What is held follows from the containers
 that the data plane has, so a new process of the agent knows it again.
 """
@@ -29,19 +29,18 @@ from swarm.v1 import types_pb2 as types
 
 from agent.host.layout import Owner
 from agent.network.bridge.allocation import check_spec, choose_subnet, choose_subnet6
-from agent.network.bridge.endpoints import ONLY_HOST, Held, Holdings, endpoint_id, endpoint_of, names_of
-from agent.network.bridge.interface import EnginePlane
+from agent.network.bridge.endpoints import ONLY_HOST, Allocation, Allocations, endpoint_id, endpoint_of, names_of
+from agent.network.bridge.interface import StandalonePlane
 from agent.network.bridge.ports import HostPorts
-from agent.network.bridge.store import DEFAULT, HOST, NONE, OVERLAY, PREDEFINED, LocalNetworkStore
-from agent.network.bridge_plan import LocalBridge
+from agent.network.bridge.store import DEFAULT, HOST, NONE, OVERLAY, PREDEFINED, NetworkStore
 from agent.network.dns.host_files import on_host
 from agent.network.interface import ContainerNetwork
 from agent.network.overlay_plan import Overlay
-from agent.network.wiring import OpenPort
+from agent.network.wiring import BridgeNetwork, OpenPort
 
 
 @dataclass(frozen=True)
-class LocalAttachment:
+class StandaloneAttachment:
     """What a container got."""
 
     network: ContainerNetwork
@@ -56,38 +55,40 @@ def wanted_endpoints(spec: containers.LocalContainerSpec) -> list[containers.Loc
     return [own, *(one for one in spec.endpoints if one.network != mode)]
 
 
-class LocalNetworks:
+class StandaloneNetworks:
     """Call `start` before anything else. All methods may run concurrently. They raise SwarmError with Docker's words."""
 
-    def __init__(self, directory: Path, plane: EnginePlane, clock: Clock, rng: random.Random) -> None:
-        self._store = LocalNetworkStore(directory)
+    def __init__(self, directory: Path, plane: StandalonePlane, clock: Clock, rng: random.Random) -> None:
+        self._store = NetworkStore(directory)
         self._plane = plane
         self._clock = clock
         self._rng = rng
-        self._holdings = Holdings(self._store)
-        self._held = self._holdings.containers
-        self._ports = HostPorts(self._holdings, plane.port_users)
+        self._allocations = Allocations(self._store)
+        self._held = self._allocations.containers
+        self._ports = HostPorts(self._allocations, plane.port_users)
         self._creating = asyncio.Lock()
         self._mtu = 0
 
     async def start(self) -> None:
-        """Takes up the networks, and the containers that an earlier process attached. May be repeated after an error."""
+        """Loads the networks, and adopts the containers that an earlier process attached. May be repeated after an error."""
         self._store.load()
         self._mtu = await self._plane.link_mtu()
         for name in PREDEFINED:
             if self._store.by_name(name) is None:
                 await self._add(containers.LocalNetworkSpec(name=name, driver=name))
-        found = await self._plane.resume_local(self._bridge(network) for network in self._store if network.spec.subnet)
+        found = await self._plane.restore_bridge_networks(
+            self._bridge(network) for network in self._store if network.spec.subnet
+        )
         for container_id, wiring in found.items():
             endpoints = {one.network_id: endpoint_of(container_id, one) for one in wiring.interfaces}
-            self._held[container_id] = Held(wiring.name, wiring.hostname, endpoints, wiring.ports)
+            self._held[container_id] = Allocation(wiring.name, wiring.hostname, endpoints, wiring.ports)
 
-    def _bridge(self, network: containers.LocalNetwork) -> LocalBridge:
+    def _bridge(self, network: containers.LocalNetwork) -> BridgeNetwork:
         spec = network.spec
         length = spec.subnet.partition("/")[2]
         mtu = min(spec.mtu or self._mtu, self._mtu)
         named = spec.name != DEFAULT
-        return LocalBridge(
+        return BridgeNetwork(
             network.id,
             spec.name,
             spec.subnet,
@@ -103,17 +104,19 @@ class LocalNetworks:
 
     def networks(self) -> list[containers.LocalNetwork]:
         """The networks of this host, and those of the swarm that are set up here."""
-        return [self._shown(network) for network in (*self._store, *map(_shown_overlay, self._plane.overlays()))]
+        return [
+            self._with_containers(network) for network in (*self._store, *map(_overlay_message, self._plane.overlays()))
+        ]
 
     def get(self, reference: str) -> containers.LocalNetwork:
         """Finds a network by its id, the beginning of its id, or its name."""
         try:
-            return self._shown(self._store.find(reference))
+            return self._with_containers(self._store.find(reference))
         except NotFound:
             overlay = self._overlay(reference)
             if overlay is None:
                 raise
-            return self._shown(_shown_overlay(overlay))
+            return self._with_containers(_overlay_message(overlay))
 
     def _overlay(self, reference: str) -> Overlay | None:
         return next((one for one in self._plane.overlays() if reference in (one.network_id, one.name)), None)
@@ -130,7 +133,7 @@ class LocalNetworks:
             return (reference, reference) if overlay is None else (overlay.network_id, overlay.name)
         return network.id, network.spec.name
 
-    def _shown(self, network: containers.LocalNetwork) -> containers.LocalNetwork:
+    def _with_containers(self, network: containers.LocalNetwork) -> containers.LocalNetwork:
         shown = containers.LocalNetwork()
         shown.CopyFrom(network)
         shown.containers.extend(id_ for id_, held in self._held.items() if network.id in held.endpoints)
@@ -160,20 +163,20 @@ class LocalNetworks:
                     subnet6 = choose_subnet6(spec.ipv6.subnet, network.id, others)
                     network.spec.ipv6.subnet = str(subnet6)
                     network.spec.ipv6.gateway = spec.ipv6.gateway or str(subnet6[1])
-                await self._plane.add_local_network(self._bridge(network))
+                await self._plane.add_bridge_network(self._bridge(network))
             try:
                 self._store.put(network)
             except OSError as error:
-                await self._plane.remove_local_network(network.id)
+                await self._plane.remove_bridge_network(network.id)
                 raise InternalError(f"network {spec.name} cannot be stored: {error.strerror}") from error
-        return self._shown(network)
+        return self._with_containers(network)
 
     async def remove(self, reference: str) -> containers.LocalNetwork:
         async with self._creating:
             network = self._store.find(reference)
             if network.spec.name in PREDEFINED:
                 raise PermissionDenied(f"{network.spec.name} is a pre-defined network and cannot be removed")
-            users = self._shown(network).containers
+            users = self._with_containers(network).containers
             if users:
                 names = ", ".join(f'name:"{self._held[one].name}" id:"{one[:12]}"' for one in users)
                 raise PermissionDenied(
@@ -183,7 +186,7 @@ class LocalNetworks:
                 self._store.drop(network.id)
             except OSError as error:
                 raise InternalError(f"network {network.spec.name} cannot be removed: {error.strerror}") from error
-            await self._plane.remove_local_network(network.id)
+            await self._plane.remove_bridge_network(network.id)
         return network
 
     # ------------------------------------------------------------------------------------------------------ containers
@@ -195,11 +198,11 @@ class LocalNetworks:
     def remember(self, container: containers.LocalContainer) -> None:
         """Call it for each new record of a container, also before `start`. The container then gets its last addresses again,
         and others avoid its fixed ones while it does not run."""
-        self._holdings.remember(container)
+        self._allocations.remember(container)
 
     def forget(self, container_id: str) -> None:
         """The container was removed."""
-        self._holdings.forget(container_id)
+        self._allocations.forget(container_id)
 
     async def reserve(self, container_id: str) -> Path:
         """Creates an empty network namespace, in which the container can be created while `attach` sets it up.
@@ -229,7 +232,7 @@ class LocalNetworks:
         dns: types.DnsConfig | None = None,
         sysctls: dict[str, str] | None = None,
         before: Sequence[containers.LocalEndpoint] = (),
-    ) -> LocalAttachment:
+    ) -> StandaloneAttachment:
         """Connects a container to its networks. After a failure, nothing of it stays.
 
         `endpoints`: see `wanted_endpoints`. `extra_hosts`: lines for /etc/hosts; their address may be `host-gateway`.
@@ -238,22 +241,22 @@ class LocalNetworks:
         if container_id in self._held:
             raise FailedPrecondition(f"container {container_id[:12]} has its networks already")
         endpoints = self._merged(endpoints, before)
-        self._holdings.prefer(container_id, before)
-        held = self._held[container_id] = Held(name, hostname)
+        self._allocations.prefer(container_id, before)
+        held = self._held[container_id] = Allocation(name, hostname)
         try:
             for wanted in endpoints:
                 await self._join(container_id, wanted)
             if any(one.network == HOST for one in held.endpoints.values()):
                 network = await asyncio.to_thread(on_host, hostname, extra_hosts, dns or types.DnsConfig())
-                return LocalAttachment(network, tuple(held.endpoints.values()))
+                return StandaloneAttachment(network, tuple(held.endpoints.values()))
             await self._plane.start()
-            if any(one.gateway for one in held.endpoints.values()):  # else nobody outside could get an answer
+            if any(one.gateway for one in held.endpoints.values()):  # else no response could reach the outside
                 await self._ports.hold(held, ports)
             network = await self._plane.attach(
                 container_id,
                 tuple(_attachment(one, name) for one in held.endpoints.values() if one.address),
                 hostname=hostname,
-                extra_hosts=(*extra_hosts, *self._holdings.links(endpoints, held)),
+                extra_hosts=(*extra_hosts, *self._allocations.links(endpoints, held)),
                 dns=dns,
                 sysctls=sysctls,
                 ports=held.ports,
@@ -263,7 +266,7 @@ class LocalNetworks:
         except BaseException:
             self._free(container_id)
             raise
-        return LocalAttachment(network, tuple(held.endpoints.values()), tuple(map(_shown_port, held.ports)))
+        return StandaloneAttachment(network, tuple(held.endpoints.values()), tuple(map(_port_message, held.ports)))
 
     def _merged(
         self, endpoints: Iterable[containers.LocalEndpointSpec], before: Sequence[containers.LocalEndpoint]
@@ -330,7 +333,7 @@ class LocalNetworks:
     async def _join(self, container_id: str, wanted: containers.LocalEndpointSpec) -> containers.LocalEndpoint:
         """Gives the container an address in a network of this host, or of the swarm, which chooses its MAC addresses itself."""
         try:
-            return self._holdings.hold(container_id, wanted)
+            return self._allocations.hold(container_id, wanted)
         except NotFound:
             if wanted.address6 or wanted.link_local:
                 raise InvalidArgument(
@@ -367,7 +370,7 @@ def _attachment(endpoint: containers.LocalEndpoint, name: str) -> types.NetworkA
     )
 
 
-def _shown_overlay(overlay: Overlay) -> containers.LocalNetwork:
+def _overlay_message(overlay: Overlay) -> containers.LocalNetwork:
     spec = containers.LocalNetworkSpec(
         name=overlay.name,
         driver=OVERLAY,
@@ -379,7 +382,7 @@ def _shown_overlay(overlay: Overlay) -> containers.LocalNetwork:
     return containers.LocalNetwork(id=overlay.network_id, spec=spec)
 
 
-def _shown_port(port: OpenPort) -> containers.LocalPort:
+def _port_message(port: OpenPort) -> containers.LocalPort:
     return containers.LocalPort(
         protocol=port.protocol, container_port=port.target, host_port=port.number, host_ip=port.address
     )

@@ -1,4 +1,4 @@
-"""Gives ports of the host to the containers that people run by hand.
+"""Gives ports of the host to standalone containers.
 
 A port is held before the data plane is asked about it, so two containers that start together cannot get the same one.
 """
@@ -12,11 +12,11 @@ from dataclasses import replace
 from swarm.errors import ResourceExhausted
 from swarm.v1 import containers_pb2 as containers
 
-from agent.network.bridge.allocation import CHOSEN_PORTS, check_ports, collide, refuse_port
-from agent.network.bridge.endpoints import Held, Holdings
+from agent.network.bridge.allocation import EPHEMERAL_PORTS, check_ports, collide, refuse_port
+from agent.network.bridge.endpoints import Allocation, Allocations
 from agent.network.wiring import OpenPort
 
-PortUsers = Callable[[Collection[OpenPort]], Awaitable[Mapping[OpenPort, str]]]  # see `EnginePlane.port_users`
+PortUsers = Callable[[Collection[OpenPort]], Awaitable[Mapping[OpenPort, str]]]  # see `StandalonePlane.port_users`
 
 
 class _Taken:
@@ -39,12 +39,12 @@ class _Taken:
 class HostPorts:
     """Holds ports of the host that no other container, service or program has."""
 
-    def __init__(self, holdings: Holdings, users: PortUsers) -> None:
-        self._holdings = holdings
+    def __init__(self, allocations: Allocations, users: PortUsers) -> None:
+        self._allocations = allocations
         self._users = users
-        self._next = 0  # position in CHOSEN_PORTS
+        self._next = 0  # position in EPHEMERAL_PORTS
 
-    async def hold(self, held: Held, asked: Sequence[containers.LocalPort]) -> None:
+    async def hold(self, held: Allocation, asked: Sequence[containers.LocalPort]) -> None:
         """Adds the ports to `held`. Raises InvalidArgument, InUse, ResourceExhausted."""
         # `0.0.0.0:80:80` and `[::]:80:80` together are one port here.
         wanted = dict.fromkeys(zip(check_ports(asked), (port.last_host_port for port in asked), strict=True))
@@ -57,12 +57,12 @@ class HostPorts:
             rest = iter(range(port.number, last + 1))  # each search continues the previous one
             if last and not await self._choose(held, [port], rest.__iter__):
                 raise refuse_port(port, f"so are all others up to {last}")
-        if not await self._choose(held, [port for port, _ in wanted if not port.number], self._in_turn):
+        if not await self._choose(held, [port for port, _ in wanted if not port.number], self._round_robin):
             raise ResourceExhausted("all ports of this host are in use; remove containers that publish ports")
 
     def _taken(self) -> _Taken:
         """The ports of all containers. Valid until the next `await`."""
-        return _Taken(port for held in self._holdings.containers.values() for port in held.ports)
+        return _Taken(port for held in self._allocations.containers.values() for port in held.ports)
 
     def _check_free(self, ports: Iterable[OpenPort]) -> None:
         """Raises InUse if a container has one of the ports, or if two of them collide."""
@@ -71,14 +71,14 @@ class HostPorts:
             if not taken.take(port):
                 raise refuse_port(port)
 
-    def _in_turn(self) -> Iterator[int]:
-        """Goes on where the last search ended, so a port that has just become free is not used again at once."""
-        for _ in CHOSEN_PORTS:
-            number = CHOSEN_PORTS[self._next]
-            self._next = (self._next + 1) % len(CHOSEN_PORTS)
+    def _round_robin(self) -> Iterator[int]:
+        """Continues where the last search ended, so a port that has just become free is not used again at once."""
+        for _ in EPHEMERAL_PORTS:
+            number = EPHEMERAL_PORTS[self._next]
+            self._next = (self._next + 1) % len(EPHEMERAL_PORTS)
             yield number
 
-    async def _choose(self, held: Held, wanted: Sequence[OpenPort], numbers: Callable[[], Iterable[int]]) -> bool:
+    async def _choose(self, held: Allocation, wanted: Sequence[OpenPort], numbers: Callable[[], Iterable[int]]) -> bool:
         """Holds each port with the first of `numbers()` that is free. Returns whether there were enough.
 
         Asks the data plane about all ports at once, and chooses again for those that a service or program uses."""

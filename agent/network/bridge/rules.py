@@ -1,7 +1,7 @@
-"""The host's nftables table of local networks, and the names in them.
+"""The host's nftables table of bridge networks, and the names in them.
 
 Pure. Containers reach the outside with the host's address, unless their network is internal. Others reach them only
-through published ports; containers of the same network reach each other directly. `host_rules` says the same for
+through published ports; containers of the same network reach each other directly. `host.rules` says the same for
 overlays, in a table of its own.
 """
 
@@ -12,17 +12,16 @@ from typing import Any
 
 from swarm import names
 
-from agent.network.bridge_plan import LocalBridge
 from agent.network.host.rules import PublishedPort, openings
 from agent.network.kernel.ruleset import Chain, ElementSet, Table
-from agent.network.layout import LOCAL_TABLE
-from agent.network.wiring import Wiring
+from agent.network.layout import STANDALONE_TABLE
+from agent.network.wiring import BridgeNetwork, Wiring
 
 _POSTROUTING = "type nat hook postrouting priority 100; policy accept;"
 
 
-def local_table(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> Table:
-    """The whole table. `wirings`: the containers that people run by hand."""
+def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> Table:
+    """The whole table. `wirings`: the standalone containers."""
     bridges = sorted(networks, key=lambda network: network.bridge)
     targets = {
         PublishedPort(port.protocol, port.number, port.target, (wiring.host_port_address,), port.address): (
@@ -35,7 +34,7 @@ def local_table(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> T
     opened = openings(targets)
     return Table(
         "ip",
-        LOCAL_TABLE,
+        STANDALONE_TABLE,
         sets={
             "ports": opened.ports,
             **_bridge_sets(bridges),
@@ -56,12 +55,12 @@ def local_table(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> T
     )
 
 
-def local_table6(networks: Iterable[LocalBridge]) -> Table | None:
+def bridge_table6(networks: Iterable[BridgeNetwork]) -> Table | None:
     """The same for IPv6, but without published ports. None if no network has IPv6."""
     bridges = sorted((one for one in networks if one.subnet6), key=lambda network: network.bridge)
     outside = tuple(_masquerade(one, f"ip6 saddr {one.subnet6}") for one in bridges if one.gateway)
     chains = {"forwarding": _forwarding("icmpv6"), "source_nat": Chain(outside, _POSTROUTING)}
-    return Table("ip6", LOCAL_TABLE, sets=_bridge_sets(bridges), chains=chains) if bridges else None
+    return Table("ip6", STANDALONE_TABLE, sets=_bridge_sets(bridges), chains=chains) if bridges else None
 
 
 def _forwarding(icmp: str) -> Chain:
@@ -77,7 +76,7 @@ def _forwarding(icmp: str) -> Chain:
     )
 
 
-def _bridge_sets(bridges: list[LocalBridge]) -> dict[str, ElementSet]:
+def _bridge_sets(bridges: list[BridgeNetwork]) -> dict[str, ElementSet]:
     return {
         "bridges": _bridges(bridges),
         "closed_bridges": _bridges([network for network in bridges if network.internal]),
@@ -85,24 +84,24 @@ def _bridge_sets(bridges: list[LocalBridge]) -> dict[str, ElementSet]:
     }
 
 
-def _bridges(networks: Iterable[LocalBridge]) -> ElementSet:
+def _bridges(networks: Iterable[BridgeNetwork]) -> ElementSet:
     return ElementSet("set", "ifname", {f'"{network.bridge}"': "" for network in networks})
 
 
-def _source_nat(networks: Iterable[LocalBridge]) -> Chain:
+def _source_nat(networks: Iterable[BridgeNetwork]) -> Chain:
     subnets = [network.subnet for network in networks]
     rules = [f"oifname @bridges ct status dnat ip saddr {{ {', '.join(['127.0.0.0/8', *subnets])} }} masquerade"]
     rules += [_masquerade(network, f"ip saddr {network.subnet}") for network in networks if network.gateway]
     return Chain(tuple(rules), _POSTROUTING)
 
 
-def _masquerade(network: LocalBridge, source: str) -> str:
+def _masquerade(network: BridgeNetwork, source: str) -> str:
     """Only for packets from the bridge: a neighbour of the host may send with an address of the same subnet."""
     return f'iifname "{network.bridge}" oifname != "{network.bridge}" {source} masquerade'
 
 
-def local_records(networks: Iterable[LocalBridge], wirings: Iterable[Wiring]) -> dict[str, dict[str, Any]]:
-    """The DNS records of the local networks whose containers know each other's names, as `dns_records` has them."""
+def bridge_records(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -> dict[str, dict[str, Any]]:
+    """The DNS records of the bridge networks whose containers know each other's names, in the format of `dns.records`."""
     found: dict[str, dict[str, Any]] = {
         network.network_id: {"name": network.name, "subnet": network.subnet, "names": {}, "reverse": {}}
         for network in networks

@@ -1,6 +1,6 @@
-"""The local networks of this host, as files in `STATE/engine/networks`.
+"""The networks of standalone containers, as files in `STATE/engine/networks`.
 
-`bridge`, `host` and `none` exist always. Only `bridge` and the networks that people make have a subnet.
+`bridge`, `host` and `none` exist always. Only `bridge` and user-defined networks have a subnet.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ OVERLAY = "overlay"  # the driver of the swarm's networks, which are not stored 
 PREDEFINED = (DEFAULT, HOST, NONE)
 
 
-class LocalNetworkStore:
+class NetworkStore:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._networks: dict[str, containers.LocalNetwork] = {}

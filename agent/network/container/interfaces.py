@@ -92,14 +92,14 @@ def build(tools: Tools, path: Path, wiring: Wiring, sysctls: Mapping[str, str], 
         if sysctls:
             with tools.threads.inside(path):
                 for name, value in sysctls.items():
-                    _set_asked(name, value)
+                    _set_user_sysctl(name, value)
     except BaseException:
         tools.threads.leave()
         tear_down(path, [interface.port for interface in wiring.interfaces])
         raise
 
 
-def _set_asked(name: str, value: str) -> None:
+def _set_user_sysctl(name: str, value: str) -> None:
     try:
         write_sysctl(name, value)
     except OSError as error:
@@ -137,7 +137,7 @@ def _inner_requests(wiring: Wiring, links: Mapping[str, int]) -> Iterable[Reques
         index = links[interface.name]
         if interface.ingress and wiring.primary is not None:
             yield rtnetlink.set_up(index, interface.name)
-            # task_rules redirects packets that arrive here to the primary address, so replies must also come from it.
+            # `rules` redirects packets that arrive here to the primary address, so replies must also come from it.
             yield rtnetlink.add_address(index, interface.cidr, interface.name, route=False)
             yield rtnetlink.add_route(interface.cidr, index=index, source=wiring.primary.address)
         else:
@@ -197,7 +197,7 @@ def rebalance(tools: Tools, transactions: Mapping[Path, bytes]) -> set[Path]:
                     inner = sockets.enter_context(socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER))
                 transact(inner, messages, "change its virtual IPs")
             except OSError as error:
-                log.warning("the tables in %s are written anew: %s", path, error)
+                log.warning("the tables in %s are rewritten: %s", path, error)
                 failed.add(path)
     return failed
 

@@ -2,7 +2,7 @@
 
 Pure: turns a view and a wiring into `Table`s.
 
-Virtual IPs: the output hook sends each new connection to one of the service's serving tasks in turn, and conntrack
+Virtual IPs: the output hook sends each new connection to one of the service's serving tasks, round-robin, and conntrack
 keeps it there. A packet that is still addressed to a virtual IP after that has no backend and is rejected at once. The
 prerouting and forward hooks do the same for packets that the container routes, as a VPN gateway does.
 
@@ -25,7 +25,6 @@ from functools import lru_cache
 from swarm import names
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS, RESOLVER_PORT
-from agent.network.interface import NetworkView
 from agent.network.kernel import nft_messages
 from agent.network.kernel.ruleset import Chain, Dnat, ElementSet, Table, balanced
 from agent.network.layout import (
@@ -36,6 +35,7 @@ from agent.network.layout import (
     node_zone,
     rotation,
 )
+from agent.network.view import NetworkView
 from agent.network.wiring import Interface, Wiring
 
 Backends = Mapping[str, tuple[str, ...]]  # virtual IP → addresses of the serving tasks
@@ -58,7 +58,7 @@ class Rules:
     def backends(self) -> Backends:
         return _backends(self.wiring, self.virtual_ips)
 
-    def same_but_for_backends(self, other: Rules) -> bool:
+    def differs_only_in_backends(self, other: Rules) -> bool:
         same_nodes = self.macs is other.macs or self.wiring.ingress is None or self.macs == other.macs
         return same_nodes and self.wiring is other.wiring
 
@@ -168,13 +168,13 @@ def task_tables(wiring: Wiring, virtual_ips: Mapping[str, Backends], macs: Mappi
     ingress = wiring.ingress
     if ingress is not None:
         refusals.append(f'oifname "{ingress.name}" ct direction original ct state new reject')
-        chains |= _arrival(ingress, wiring.primary, macs)
+        chains |= _ingress_chains(ingress, wiring.primary, macs)
     chains["output_filter"] = Chain(tuple(refusals), "type filter hook output priority 0; policy accept;")
     table = replace(balancers, chains=chains)
-    return (table,) if ingress is None else (table, _departure(ingress, macs))
+    return (table,) if ingress is None else (table, _egress_table(ingress, macs))
 
 
-def _arrival(ingress: Interface, primary: Interface | None, macs: Mapping[int, str]) -> dict[str, Chain]:
+def _ingress_chains(ingress: Interface, primary: Interface | None, macs: Mapping[int, str]) -> dict[str, Chain]:
     zones = ", ".join(f"{mac} : {node_zone(number)}" for number, mac in macs.items())
     marks = ", ".join(f"{mac} : {node_mark(number):#x}" for number, mac in macs.items())
     arriving = f'iifname "{ingress.name}"'
@@ -199,7 +199,7 @@ def _arrival(ingress: Interface, primary: Interface | None, macs: Mapping[int, s
     return chains
 
 
-def _departure(ingress: Interface, macs: Mapping[int, str]) -> Table:
+def _egress_table(ingress: Interface, macs: Mapping[int, str]) -> Table:
     choices = ", ".join(f"{node_mark(number):#x} : {mac}" for number, mac in macs.items())
     rule = f"ether daddr set meta mark map {{ {choices} }}"
     hook = f'type filter hook egress device "{ingress.name}" priority 0; policy accept;'

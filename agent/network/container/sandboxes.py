@@ -1,8 +1,8 @@
-"""The network namespaces of this host's containers.
+"""The sandboxes of this host: the network namespaces of its containers.
 
 Each complete container has a record of its wiring. After a crash, the next agent adopts the containers that have a
 record and removes the others. Tasks have their records in `RUN/network/tasks` and their namespaces in `RUN/netns`.
-Containers that people run by hand have theirs below `RUN/e`, so that no clean-up of tasks finds them.
+Standalone containers have theirs below `RUN/e`, so that no clean-up of tasks finds them.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 from swarm.errors import InternalError
 
 from agent.host.layout import Owner
-from agent.network.container import interfaces as task_kernel
+from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Rules, rebalancing
 from agent.network.host import devices, verification
@@ -27,11 +27,11 @@ from agent.network.kernel.ruleset import Table, difference, replacement
 from agent.network.layout import is_port, rotation, subject
 from agent.network.wiring import Interface, Wiring
 
-AT_ONCE = 64  # containers whose virtual IPs change in one job; each takes a file descriptor
+REBALANCE_BATCH = 64  # containers whose virtual IPs change in one job; each takes a file descriptor
 
 
 @dataclass
-class Attached:
+class Sandbox:
     """An attached container: its wiring and the rules in its namespace (None if unknown)."""
 
     wiring: Wiring
@@ -44,7 +44,7 @@ class Attached:
 
 
 @dataclass(frozen=True)
-class Place:
+class SandboxPaths:
     """Where the containers of one owner have their namespaces and records."""
 
     owner: Owner
@@ -65,42 +65,42 @@ class Place:
 RulesOf = Callable[[Wiring], Rules]
 
 
-class Containers:
+class Sandboxes:
     """`attached` has the complete containers by id, `building` those that are being attached."""
 
     def __init__(self, run_dir: Path, tools: Tools) -> None:
-        self.tasks = Place(Owner.TASK, run_dir / "netns", run_dir / "network" / "tasks")
-        self.local = Place(Owner.STANDALONE, run_dir / "e" / "netns", run_dir / "e" / "network")
-        self.attached: dict[str, Attached] = {}
+        self.tasks = SandboxPaths(Owner.TASK, run_dir / "netns", run_dir / "network" / "tasks")
+        self.standalone = SandboxPaths(Owner.STANDALONE, run_dir / "e" / "netns", run_dir / "e" / "network")
+        self.attached: dict[str, Sandbox] = {}
         self.building: dict[str, Wiring] = {}
-        self._standalone: set[str] = set()  # those of the reserved and attached containers that are standalone
+        self._standalone_ids: set[str] = set()  # those of the reserved and attached containers that are standalone
         self._tools = tools
         self._threads = tools.threads
         self._detached_ports: list[str] = []
         self._removing = asyncio.Lock()
 
     def namespace(self, container_id: str) -> Path:
-        return self._place(container_id).namespaces / container_id
+        return self._paths(container_id).namespaces / container_id
 
     def _record(self, container_id: str) -> Path:
-        return self._place(container_id).records / f"{container_id}.json"
+        return self._paths(container_id).records / f"{container_id}.json"
 
-    def _place(self, container_id: str) -> Place:
-        return self.local if container_id in self._standalone else self.tasks
+    def _paths(self, container_id: str) -> SandboxPaths:
+        return self.standalone if container_id in self._standalone_ids else self.tasks
 
     def subject(self, container_id: str) -> str:
-        return subject(container_id, self._place(container_id).owner)
+        return subject(container_id, self._paths(container_id).owner)
 
     def wirings(self) -> dict[str, Wiring]:
         return {container_id: attached.wiring for container_id, attached in self.attached.items()}
 
-    def local_wirings(self) -> dict[str, Wiring]:
-        """The containers that people run by hand."""
+    def standalone_wirings(self) -> dict[str, Wiring]:
+        """The wirings of the standalone containers, by id."""
         return {
             container_id: wiring for container_id, wiring in self.wirings().items() if wiring.owner is Owner.STANDALONE
         }
 
-    def described(self, attached: Attached) -> dict[str, object]:
+    def described(self, attached: Sandbox) -> dict[str, object]:
         """What the resolver must know of a container."""
         wiring = attached.wiring
         return {
@@ -122,10 +122,10 @@ class Containers:
 
     def adopt(self) -> None:
         """Finds the containers that have a record and a namespace, and removes all others. Runs on a thread."""
-        self.attached = {**_adopted(self.tasks), **_adopted(self.local)}
-        self._standalone |= self.local_wirings().keys()
+        self.attached = {**_adopted(self.tasks), **_adopted(self.standalone)}
+        self._standalone_ids |= self.standalone_wirings().keys()
         kept = {interface.port for interface in self.interfaces()}
-        task_kernel.remove_ports(
+        interfaces.remove_ports(
             link.name for link in devices.our_links() if is_port(link.alias) and link.name not in kept
         )
 
@@ -133,33 +133,33 @@ class Containers:
 
     async def reserve(self, container_id: str, owner: Owner) -> Path:
         if owner is Owner.STANDALONE:
-            self._standalone.add(container_id)
+            self._standalone_ids.add(container_id)
         path = self.namespace(container_id)
         if container_id not in self.attached:
             with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be made"):
-                await self._threads.run(task_kernel.reserve, self._tools, path)
+                await self._threads.run(interfaces.reserve, self._tools, path)
         return path
 
     async def build(self, wiring: Wiring, sysctls: Mapping[str, str], rules_of: RulesOf) -> None:
         """Sets up the container's namespace and records it. Cleans up after a failure."""
         container_id = wiring.task_id
         if wiring.owner is Owner.STANDALONE:
-            self._standalone.add(container_id)
+            self._standalone_ids.add(container_id)
         path = self.namespace(container_id)
         rules = rules_of(wiring)
         commands = "".join(replacement(table) for table in rules.tables())
         try:
             with as_swarm_error(f"{self.subject(container_id)}: its network cannot be set up"):
-                await self._threads.run(task_kernel.build, self._tools, path, wiring, sysctls, commands)
+                await self._threads.run(interfaces.build, self._tools, path, wiring, sysctls, commands)
                 # Write the record last: after a crash, the next agent removes namespaces that have no record.
                 inode = path.stat().st_ino
                 self._write(wiring)
         except BaseException:
             # The thread completes the build even if the caller was cancelled.
             with as_swarm_error(f"{self.subject(container_id)}: its network cannot be removed"):
-                await self._threads.run(task_kernel.tear_down, path, [one.port for one in wiring.interfaces])
+                await self._threads.run(interfaces.tear_down, path, [one.port for one in wiring.interfaces])
             raise
-        self.attached[container_id] = Attached(wiring, inode, rules)
+        self.attached[container_id] = Sandbox(wiring, inode, rules)
 
     def _write(self, wiring: Wiring) -> None:
         record = self._record(wiring.task_id)
@@ -169,10 +169,10 @@ class Containers:
         temporary.replace(record)
 
     async def program(self, container_ids: list[str], rules_of: RulesOf) -> list[BaseException]:
-        """Updates the tables of these containers. Goes on if one fails, and returns the errors."""
+        """Updates the tables of these containers. Continues if one fails, and returns the errors."""
         rest: list[str] = []
-        for start in range(0, len(container_ids), AT_ONCE):
-            rest += await self._rebalance(container_ids[start : start + AT_ONCE], rules_of)
+        for start in range(0, len(container_ids), REBALANCE_BATCH):
+            rest += await self._rebalance(container_ids[start : start + REBALANCE_BATCH], rules_of)
         results = await asyncio.gather(*(self._write_tables(id_, rules_of) for id_ in rest), return_exceptions=True)
         return [result for result in results if result is not None]
 
@@ -180,21 +180,21 @@ class Containers:
         """Updates the containers in which only virtual IPs change. Returns the others."""
         rest: list[str] = []
         transactions: dict[Path, bytes] = {}
-        changing: dict[Path, tuple[Attached, Rules]] = {}
+        changing: dict[Path, tuple[Sandbox, Rules]] = {}
         async with contextlib.AsyncExitStack() as locks:
             for container_id in sorted(container_ids):
                 attached = await locks.enter_async_context(self._locked(container_id))
                 if attached is None:
                     continue
                 old, new = attached.rules, rules_of(attached.wiring)
-                if old is None or not old.same_but_for_backends(new):
+                if old is None or not old.differs_only_in_backends(new):
                     rest.append(container_id)
                 elif messages := rebalancing(old.backends(), new.backends(), rotation(container_id)):
                     path = self.namespace(container_id)
                     transactions[path], changing[path], attached.rules = messages, (attached, new), None
                 else:
                     attached.rules = new
-            failed = await self._threads.run(task_kernel.rebalance, self._tools, transactions) if transactions else ()
+            failed = await self._threads.run(interfaces.rebalance, self._tools, transactions) if transactions else ()
             for path, (attached, new) in changing.items():
                 if path in failed:
                     rest.append(attached.wiring.task_id)
@@ -211,7 +211,7 @@ class Containers:
             commands = "".join(difference(before.get(table.identity), table) for table in rules.tables())
             if commands:
                 attached.rules = None
-                await self._threads.run(task_kernel.program, self._tools, self.namespace(container_id), commands)
+                await self._threads.run(interfaces.program, self._tools, self.namespace(container_id), commands)
             attached.rules = rules
 
     async def rewire(self, container_id: str, change: Callable[[Wiring], Wiring]) -> None:
@@ -221,7 +221,7 @@ class Containers:
                 return
             old, new = attached.wiring, change(attached.wiring)
             with as_swarm_error(f"{self.subject(container_id)}: its network cannot be changed"):
-                await self._threads.run(task_kernel.rewire, self._tools, self.namespace(container_id), old, new)
+                await self._threads.run(interfaces.rewire, self._tools, self.namespace(container_id), old, new)
                 self._write(new)
             attached.wiring = new
 
@@ -232,9 +232,9 @@ class Containers:
         attached = self.attached.pop(container_id, None)
         if attached is None:  # only reserved, perhaps by an earlier process, or already gone
             with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be removed"):
-                for place in (self.tasks, self.local):
-                    await self._threads.run(namespaces.delete, place.namespaces / container_id)
-            self._standalone.discard(container_id)
+                for paths in (self.tasks, self.standalone):
+                    await self._threads.run(namespaces.delete, paths.namespaces / container_id)
+            self._standalone_ids.discard(container_id)
             return None
         async with attached.lock:
             with as_swarm_error(f"{self.subject(container_id)}: the record of its network cannot be removed"):
@@ -245,14 +245,14 @@ class Containers:
                 # Remove all ports that were detached during the previous removal in one step.
                 ports, self._detached_ports = self._detached_ports, []
                 with as_swarm_error(f"{self.subject(container_id)}: its network cannot be removed"):
-                    await self._threads.run(task_kernel.remove_ports, ports)
+                    await self._threads.run(interfaces.remove_ports, ports)
             with as_swarm_error(f"{self.subject(container_id)}: its network namespace cannot be removed"):
                 await self._threads.run(namespaces.delete, path)
-        self._standalone.discard(container_id)
+        self._standalone_ids.discard(container_id)
         return attached.wiring
 
-    async def forget_flows(self, withdrawn: Mapping[str, set[str]]) -> None:
-        """Makes conntrack forget the containers' flows to backends. `withdrawn`: the backends by network."""
+    async def flush_flows(self, withdrawn: Mapping[str, set[str]]) -> None:
+        """Removes the conntrack entries of the containers' flows to backends. `withdrawn`: the backends by network."""
         for container_id in list(self.attached):
             async with self._locked(container_id) as attached:
                 path = self.namespace(container_id)
@@ -260,10 +260,10 @@ class Containers:
                     continue
                 gone = set().union(*(withdrawn.get(one.network_id, set()) for one in attached.wiring.interfaces))
                 if gone:
-                    await self._threads.run(_forget_inside, self._threads, path, gone)
+                    await self._threads.run(_flush_inside, self._threads, path, gone)
 
     @contextlib.asynccontextmanager
-    async def _locked(self, container_id: str) -> AsyncIterator[Attached | None]:
+    async def _locked(self, container_id: str) -> AsyncIterator[Sandbox | None]:
         """Yields the container while nothing else changes it; None if it is gone."""
         attached = self.attached.get(container_id)
         if attached is None:
@@ -289,16 +289,16 @@ class Containers:
             return await self._threads.run(_list_tcp_inside, self._threads, self.namespace(container_id))
 
 
-def _adopted(place: Place) -> dict[str, Attached]:
-    found: dict[str, Attached] = {}
-    for record in place.records.glob("*"):
-        wiring = _read(record, place.owner)
-        path = place.namespaces / wiring.task_id if wiring is not None else None
+def _adopted(paths: SandboxPaths) -> dict[str, Sandbox]:
+    found: dict[str, Sandbox] = {}
+    for record in paths.records.glob("*"):
+        wiring = _read(record, paths.owner)
+        path = paths.namespaces / wiring.task_id if wiring is not None else None
         if wiring is not None and path is not None and namespaces.is_namespace(path):
-            found[wiring.task_id] = Attached(wiring, path.stat().st_ino)
+            found[wiring.task_id] = Sandbox(wiring, path.stat().st_ino)
         else:
             record.unlink(missing_ok=True)
-    for path in place.namespaces.glob("*"):
+    for path in paths.namespaces.glob("*"):
         if path.name not in found:
             namespaces.delete(path)
     return found
@@ -317,9 +317,9 @@ def verify_table(tools: Tools, namespace: Path | None, table: Table) -> list[str
         return verification.differing_parts(nft, table)
 
 
-def _forget_inside(threads: NamespaceThreads, path: Path, backends: set[str]) -> None:
+def _flush_inside(threads: NamespaceThreads, path: Path, backends: set[str]) -> None:
     with threads.inside(path):
-        conntrack.forget(backends)
+        conntrack.flush(backends)
 
 
 def _list_tcp_inside(threads: NamespaceThreads, path: Path) -> list[TcpSocket]:

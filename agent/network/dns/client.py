@@ -40,7 +40,7 @@ class ResolverClient:
         self._containers: dict[str, Message] = {}
         self._failed: dict[str, str] = {}  # containers that the resolver could not serve, and why
         self._wanted_networks: dict[str, Record] = {}
-        self._local_networks: dict[str, Record] = {}
+        self._bridge_networks: dict[str, Record] = {}
         self._wanted_containers: dict[str, Message] = {}
 
     async def start(self, containers: Mapping[str, Message]) -> None:
@@ -60,15 +60,15 @@ class ResolverClient:
                 await self._ask(self._everything())
         await self._sync()
 
-    async def set_local_networks(self, networks: Mapping[str, Record]) -> None:
+    async def set_bridge_networks(self, networks: Mapping[str, Record]) -> None:
         """Sets the names in this host's bridge networks. `set_networks` does not touch them."""
-        self._local_networks = dict(networks)
+        self._bridge_networks = dict(networks)
         await self._sync()
 
     async def set_container(self, container_id: str, container: Message | None) -> None:
         """Sets or, with None, removes a container.
 
-        `container`: see `Containers.described`. Raises Unavailable, also if the resolver cannot serve the container,
+        `container`: see `Sandboxes.described`. Raises Unavailable, also if the resolver cannot serve the container,
         because nothing would retry that before the next change.
         """
         if container is None:
@@ -106,7 +106,7 @@ class ResolverClient:
 
     async def _sync(self) -> None:
         async with self._lock:
-            networks = _changes(self._networks, {**self._wanted_networks, **self._local_networks})
+            networks = _changes(self._networks, {**self._wanted_networks, **self._bridge_networks})
             containers = _changes(self._containers, self._wanted_containers)
             # Without a connection we do not know what the resolver received, for example after a timeout.
             if not networks and not containers and self._connection is not None:
@@ -185,7 +185,7 @@ class ResolverClient:
             "op": "update",
             "complete": ["containers", "networks"] if self._networks_known else ["containers"],
             "containers": dict(self._wanted_containers),
-            "networks": {**self._wanted_networks, **self._local_networks},
+            "networks": {**self._wanted_networks, **self._bridge_networks},
         }
 
     async def _open(self) -> None:

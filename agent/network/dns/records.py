@@ -13,7 +13,7 @@ from typing import Any
 from swarm.v1 import types_pb2 as types
 
 from agent.network.dns.protocol import RESOLVER_ADDRESS
-from agent.network.interface import NetworkView, OverlayView
+from agent.network.view import NetworkView, OverlayView
 
 Record = dict[str, Any]
 

@@ -1,6 +1,6 @@
 """Writes a host's overlays to the kernel and reads them back.
 
-`read` turns dumps into a `HostState` and ignores interfaces without our alias. `carry_out` turns `HostChanges` into
+`read` turns dumps into a `HostState` and ignores interfaces without our alias. `apply_changes` turns `HostChanges` into
 netlink requests. All functions run on a thread in the host's namespace.
 """
 
@@ -92,7 +92,7 @@ def read(expected: Iterable[Overlay]) -> HostState:
         if link.kind not in ("bridge", "vxlan") or not link.alias.startswith(overlay_alias("")):
             continue
         vni = vni_of(link.name)
-        if vni is None:  # someone renamed the interface
+        if vni is None:  # another program renamed the interface
             continue
         if link.kind == "vxlan":
             vnis[link.index] = vni
@@ -140,7 +140,7 @@ def _as_wanted(overlay: Overlay, links: dict[str, Link], addresses: list[tuple[i
     )
 
 
-def carry_out(changes: HostChanges) -> None:
+def apply_changes(changes: HostChanges) -> None:
     """Applies the changes to the kernel. Raises OSError or its subclass KernelRefused."""
     with NetlinkSocket() as netlink:
         reshaped = changes.removed_overlays or changes.changed_overlays or changes.added_overlays
@@ -153,7 +153,7 @@ def carry_out(changes: HostChanges) -> None:
         ]
         remove_links(netlink, removed)
         for overlay in (*changes.changed_overlays, *changes.added_overlays):
-            _realise(netlink, overlay, links)
+            _provide_overlay(netlink, overlay, links)
         for vni, learning in changes.learning:
             iproute.set_tunnel_learning(tunnel_name(vni), learning, LEARNED_SECONDS)
         netlink.execute(_entry_requests(changes, {name: index for index, name in socket.if_nameindex()}))
@@ -168,7 +168,7 @@ def remove_links(netlink: NetlinkSocket, indexes: Iterable[int]) -> None:
         )
 
 
-def _realise(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, Link]) -> None:
+def _provide_overlay(netlink: NetlinkSocket, overlay: Overlay, links: dict[str, Link]) -> None:
     bridge, tunnel = bridge_name(overlay.vni), tunnel_name(overlay.vni)
     alias = overlay_alias(overlay.network_id)
     # Replace the tunnel device, because its address may have changed. This interrupts the network for a moment.
@@ -238,7 +238,7 @@ def _entry_requests(changes: HostChanges, indexes: dict[str, int]) -> Iterable[R
 def _index(indexes: dict[str, int], vni: int) -> int:
     """The index of the network's tunnel device.
 
-    Raises OSError if someone removed the device. The next attempt then reads the kernel and creates the device again.
+    Raises OSError if another program removed the device. The next attempt then reads the kernel and creates the device again.
     """
     index = indexes.get(tunnel_name(vni))
     if index is None:

@@ -1,8 +1,8 @@
 """Turns IP forwarding on without making the host a router between its own networks.
 
-The kernel forwards between all interfaces or none. So if forwarding was off, a table first drops the forwarded packets that
-nobody asked for. It passes those from and to our bridges. It also passes those that another program translates or marks,
-because Docker, libvirt or a VPN may start after us, and cannot overrule a drop in our table.
+The kernel forwards between all interfaces or none. So if forwarding was off, a table first drops the forwarded packets
+that no program asked for. It passes those from and to our bridges. It also passes those that another program translates
+or marks, because Docker, libvirt or a VPN may start after us, and cannot overrule a drop in our table.
 
 A file in `RUN/forwarding` records that we turned forwarding on. The file, the table and the sysctl all last until the next
 boot. The methods run on a thread in the host's namespace, and raise OSError and SwarmError.

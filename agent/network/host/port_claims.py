@@ -1,6 +1,6 @@
 """Decides which published ports services get on this host.
 
-A port belongs to whoever used it first. If a program of the host uses a port when a service publishes it, the program
+A port belongs to its first user. If a program of the host uses a port when a service publishes it, the program
 keeps it, and the service's port is not programmed on this host. `port_conflicts` tries again later. If a program starts after
 the port was published, the service keeps it. The address of a port matters only if it changes: at further addresses, a
 program may have been first.
@@ -31,7 +31,7 @@ class PortClaims:
         self._contexts = contexts
         self._claimed: Mapping[PortKey, str] | None = None  # ports and their addresses; None: unknown, read the kernel
         self.conflicts: Mapping[PortKey, str] = {}
-        self.containers: Mapping[PortKey, str] = {}  # ports of containers that people run by hand
+        self.containers: Mapping[PortKey, str] = {}  # ports of standalone containers
 
     def claim(self, ports: Collection[PublishedPort]) -> tuple[PublishedPort, ...]:
         """Returns the ports that services get."""

@@ -3,7 +3,7 @@
 Pure: turns a view into a `Table`.
 
 Published ports: the host forwards a packet to a healthy task and keeps the client's source address. The reply returns
-through this host, because the task remembers which bridge the packet came from (task_rules). The host replaces the
+through this host, because the task remembers which bridge the packet came from (`container.rules`). The host replaces the
 source address only if the reply could not return: for 127.0.0.0/8 and for addresses inside overlays, which can mean
 something else on other hosts. A port without a healthy task refuses connections.
 
@@ -26,10 +26,10 @@ from dataclasses import dataclass
 from swarm import names
 from swarm.v1 import types_pb2 as types
 
-from agent.network.interface import NetworkView
 from agent.network.kernel.ruleset import Chain, ElementSet, Table, balanced
-from agent.network.layout import BUILD_BRIDGE_PREFIX, LOCAL_BRIDGE_PREFIX, TABLE, bridge_name, rotation
+from agent.network.layout import BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, bridge_name, rotation
 from agent.network.overlay_plan import Overlay
+from agent.network.view import NetworkView
 from agent.network.wiring import Wiring
 
 EVERYWHERE = "0.0.0.0/0"
@@ -108,7 +108,7 @@ def _add(found: dict[tuple[str, int], PublishedPort], port: types.PortConfig, ba
 
 
 def publishers(view: NetworkView) -> dict[tuple[str, int], str]:
-    """Maps the published ports of this host to those who publish them, as in `service "web"`."""
+    """Maps the published ports of this host to their publishers, as in `service "web"`."""
     found = {
         (protocol_name(one.port.protocol), one.port.published_port): f"task {one.task_id}" for one in view.host_ports
     }
@@ -141,7 +141,7 @@ def host_table(
     ports: Iterable[PublishedPort], overlays: Iterable[Overlay], tunnel_ends: Iterable[str], node_id: str
 ) -> Table:
     """The whole table of a host. `tunnel_ends`: the addresses of the other nodes."""
-    realised = sorted(overlays, key=lambda overlay: overlay.vni)
+    ordered = sorted(overlays, key=lambda overlay: overlay.vni)
     targets: dict[PublishedPort, str] = {}
     for port in ports:
         if port.backends:
@@ -152,8 +152,8 @@ def host_table(
         else:
             targets[port] = ""
     opened = openings(targets)
-    tunnel_port = realised[0].port if realised else names.VXLAN_PORT
-    chains = {**opened.chains, **_filters(tunnel_port), "source_nat": _postrouting(realised)}
+    tunnel_port = ordered[0].port if ordered else names.VXLAN_PORT
+    chains = {**opened.chains, **_filters(tunnel_port), "source_nat": _postrouting(ordered)}
     return Table(
         "ip",
         TABLE,
@@ -161,15 +161,15 @@ def host_table(
             "ports": opened.ports,
             "refused": opened.refused,
             "gateways": ElementSet(
-                "set", "ipv4_addr", {one.gateway.partition("/")[0]: "" for one in realised if one.gateway}
+                "set", "ipv4_addr", {one.gateway.partition("/")[0]: "" for one in ordered if one.gateway}
             ),
             "tunnel_ends": ElementSet("set", "ipv4_addr", dict.fromkeys(tunnel_ends, "")),
             "callers": ElementSet("set", "ipv4_addr . inet_service; flags dynamic"),  # filled by the rules
-            "bridges": _bridges(realised),
-            "closed_bridges": _bridges([overlay for overlay in realised if overlay.internal]),
-            "ingress_bridges": _bridges([overlay for overlay in realised if overlay.ingress]),
+            "bridges": _bridges(ordered),
+            "closed_bridges": _bridges([overlay for overlay in ordered if overlay.internal]),
+            "ingress_bridges": _bridges([overlay for overlay in ordered if overlay.ingress]),
             "passages": ElementSet(
-                "set", "ifname . ifname", {f"{_quoted(one)} . {_quoted(one)}": "" for one in realised}
+                "set", "ifname . ifname", {f"{_quoted(one)} . {_quoted(one)}": "" for one in ordered}
             ),
         },
         chains=chains,
@@ -185,8 +185,8 @@ def _bridges(overlays: list[Overlay]) -> ElementSet:
 
 
 def _filters(tunnel_port: int) -> dict[str, Chain]:
-    # The tables of local networks and of builds close only the standard port.
-    others = () if tunnel_port == names.VXLAN_PORT else (f'"{LOCAL_BRIDGE_PREFIX}*"', f'"{BUILD_BRIDGE_PREFIX}*"')
+    # The tables of bridge networks and of builds close only the standard port.
+    others = () if tunnel_port == names.VXLAN_PORT else (f'"{STANDALONE_BRIDGE_PREFIX}*"', f'"{BUILD_BRIDGE_PREFIX}*"')
     own_ports = ", ".join(map(str, CONNECTIONS))
     return {
         "from_containers": Chain(

@@ -80,7 +80,7 @@ def wrong_sysctls() -> Iterator[str]:
         yield f"the sysctl {BRIDGE_FILTER} is 1 instead of 0; another program changed it"
 
 
-def loose_ports(interfaces: Iterable[Interface]) -> Iterator[str]:
+def disconnected_ports(interfaces: Iterable[Interface]) -> Iterator[str]:
     """Describes containers' interfaces that are gone or not connected to the bridge of their network."""
     links = {link.name: link for link in our_links()}
     for interface in interfaces:

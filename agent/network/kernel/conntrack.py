@@ -1,7 +1,7 @@
 """Counts open TCP connections and removes stale conntrack entries.
 
-Run `list_tcp` and `forget` on a thread inside the right namespace. `inbound` counts the connections that draining waits
-for. `forget` removes the conntrack entries of withdrawn backends. Otherwise conntrack would send the client's next UDP
+Run `list_tcp` and `flush` on a thread inside the right namespace. `inbound` counts the connections that draining waits
+for. `flush` removes the conntrack entries of withdrawn backends. Otherwise conntrack would send the client's next UDP
 datagram or connection attempt to the old backend again.
 
 Message layouts: linux/inet_diag.h, nfnetlink_conntrack.h.
@@ -29,7 +29,7 @@ from agent.network.kernel.netlink import (
 )
 
 SOCK_DIAG_BY_FAMILY = 20
-# A half-closed connection may still wait for its answer, and a closed one may hold unacknowledged bytes. ESTABLISHED,
+# A half-closed connection may still wait for its response, and a closed one may hold unacknowledged bytes. ESTABLISHED,
 # SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK, CLOSING of include/net/tcp_states.h.
 BUSY_STATES = (1, 3, 4, 8, 9, 11)
 LISTEN = 10
@@ -96,7 +96,7 @@ def _address(family: int, data: bytes) -> str:
     return str(address.ipv4_mapped or address)
 
 
-def forget(backends: Set[str], opened: Set[int] = frozenset()) -> int:
+def flush(backends: Set[str], opened: Set[int] = frozenset()) -> int:
     """Removes conntrack entries that lead to `backends`: all UDP, and TCP without a reply. Returns their number.
 
     `opened`: UDP ports that lead to a container from now on. Flows that were there before would never reach it."""
@@ -107,11 +107,11 @@ def forget(backends: Set[str], opened: Set[int] = frozenset()) -> int:
         for body in netlink.dump(_CT_GET, _NFGENMSG):
             found = attributes(body[4:])
             original = found.get(CTA_TUPLE_ORIG, b"")
-            if _is_stale(found, backends) or _is_too_early(found, opened):
+            if _is_stale(found, backends) or _is_untranslated(found, opened):
                 payload = _NFGENMSG + attribute(CTA_TUPLE_ORIG | NLA_F_NESTED, original)
                 if CTA_ZONE in found:
                     payload += attribute(CTA_ZONE, found[CTA_ZONE])
-                requests.append(Request(_CT_DELETE, 0, payload, "forget a flow", GONE))
+                requests.append(Request(_CT_DELETE, 0, payload, "remove a conntrack entry", GONE))
         netlink.execute(requests)
     return len(requests)
 
@@ -125,7 +125,7 @@ def _is_stale(flow: dict[int, bytes], backends: Set[str]) -> bool:
     return protocol == socket.IPPROTO_UDP or (protocol == socket.IPPROTO_TCP and not answered)
 
 
-def _is_too_early(flow: dict[int, bytes], opened: Set[int]) -> bool:
+def _is_untranslated(flow: dict[int, bytes], opened: Set[int]) -> bool:
     """Whether this is a flow to one of the UDP ports that nothing translates."""
     protocol, _, asked = _tuple(flow.get(CTA_TUPLE_ORIG, b""))
     _, answering, _ = _tuple(flow.get(CTA_TUPLE_REPLY, b""))

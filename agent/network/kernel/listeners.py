@@ -42,7 +42,7 @@ def _owners(inodes: frozenset[tuple[int, PortKey]]) -> Mapping[PortKey, str]:
     wanted = {f"socket:[{inode}]": port for inode, port in inodes if inode}
     found: dict[PortKey, str] = {}
     for process in Path("/proc").glob("[0-9]*") if wanted else ():
-        with suppress(OSError):  # the process has just ended
+        with suppress(OSError):  # the process has just exited
             for descriptor in (process / "fd").iterdir():
                 with suppress(OSError):
                     port = wanted.get(str(descriptor.readlink()))

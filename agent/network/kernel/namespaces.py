@@ -1,8 +1,8 @@
 """Network namespaces, and the threads that work inside them.
 
 Each thread has its own current network namespace. Work inside a namespace (opening a socket, writing a sysctl)
-therefore runs on a thread of `NamespaceThreads`. Each job first returns its thread to the home namespace, so that a
-failed job cannot make the next one work in the wrong place. Home is the namespace in which the process started; in a
+therefore runs on a thread of `NamespaceThreads`. Each job first returns its thread to the host's namespace, so that a
+failed job cannot make the next one work in the wrong place. That is the namespace in which the process started; in a
 lab that is not the machine's. A socket stays in the namespace in which it was opened, even after the thread leaves.
 
 The resolver imports this module and must stay small. Keep tasks and overlays out of it, and raise only OSError.
@@ -84,16 +84,16 @@ class NamespaceThreads:
     """A few threads that may change their network namespace. Call `close` when done."""
 
     def __init__(self, workers: int = 3) -> None:
-        self._home = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+        self._host = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         self._pool = ThreadPoolExecutor(workers, thread_name_prefix="netns")
 
     def leave(self) -> None:
-        """Returns the calling thread to the home namespace. Call it only from a job."""
-        enter(self._home)
+        """Returns the calling thread to the host's namespace. Call it only from a job."""
+        enter(self._host)
 
     @contextlib.contextmanager
     def inside(self, path: Path) -> Iterator[None]:
-        """Runs the `with` block in the namespace at `path`, then returns home. Use it only in a job."""
+        """Runs the `with` block in the namespace at `path`, then returns to the host's. Use it only in a job."""
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             enter(descriptor)
@@ -106,16 +106,16 @@ class NamespaceThreads:
 
     def call(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Like `run`, but blocks the caller until the job ends."""
-        return self._pool.submit(partial(self._at_home, job, *args, **kwargs)).result()
+        return self._pool.submit(partial(self._in_host, job, *args, **kwargs)).result()
 
     async def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Runs a blocking job on a thread, starting in the home namespace.
+        """Runs a blocking job on a thread, starting in the host's namespace.
 
         A cancelled caller still waits until the job ends, so that it can undo what the job did.
         """
         import asyncio  # the resolver does without it
 
-        future = asyncio.get_running_loop().run_in_executor(self._pool, partial(self._at_home, job, *args, **kwargs))
+        future = asyncio.get_running_loop().run_in_executor(self._pool, partial(self._in_host, job, *args, **kwargs))
         try:
             return await asyncio.shield(future)
         except asyncio.CancelledError:
@@ -123,7 +123,7 @@ class NamespaceThreads:
                 await asyncio.wait([future])
             raise
 
-    def _at_home(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def _in_host(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         self.leave()
         try:
             return job(*args, **kwargs)
@@ -132,4 +132,4 @@ class NamespaceThreads:
 
     def close(self) -> None:
         self._pool.shutdown(wait=True)
-        os.close(self._home)
+        os.close(self._host)

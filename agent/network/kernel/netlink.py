@@ -45,7 +45,7 @@ _ERROR = struct.Struct("=i")
 RECEIVE_BYTES = 1 << 18
 BATCH_BYTES = 32 * 1024  # the acknowledgements of a batch must fit into the receive buffer
 BATCH_REQUESTS = 128
-TIMEOUT_SECONDS = 10
+TIMEOUT = 10  # seconds
 
 
 class KernelRefused(OSError):
@@ -110,7 +110,7 @@ class NetlinkSocket:
 
     def __init__(self, protocol: int = NETLINK_ROUTE) -> None:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol)
-        self._socket.settimeout(TIMEOUT_SECONDS)
+        self._socket.settimeout(TIMEOUT)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BYTES)
         self._socket.setsockopt(SOL_NETLINK, NETLINK_EXT_ACK, 1)
         self._socket.bind((0, 0))
@@ -156,14 +156,14 @@ class NetlinkSocket:
         return first
 
     def get(self, kind: int, payload: bytes) -> bytes:
-        """The payload of the answer to a request for one object."""
-        return next(self._answers(kind, payload, 0))
+        """The payload of the response to a request for one object."""
+        return next(self._responses(kind, payload, 0))
 
     def dump(self, kind: int, payload: bytes, flags: int = NLM_F_DUMP) -> list[bytes]:
-        """The payloads of all answers to a dump request."""
-        return list(self._answers(kind, payload, flags))
+        """The payloads of all responses to a dump request."""
+        return list(self._responses(kind, payload, flags))
 
-    def _answers(self, kind: int, payload: bytes, flags: int) -> Iterator[bytes]:
+    def _responses(self, kind: int, payload: bytes, flags: int) -> Iterator[bytes]:
         self._sequence += 1
         self._socket.send(frame(kind, flags, self._sequence, payload))
         while True:
@@ -188,7 +188,7 @@ class NetlinkSocket:
 
 
 def transact(connection: socket.socket, messages: bytes, what: str) -> None:
-    """Sends a transaction of nftables. The kernel carries it out during the call, and answers only if it fails."""
+    """Sends a transaction of nftables. The kernel carries it out during the call, and responds only if it fails."""
     if len(messages) > BATCH_BYTES:
         connection.setsockopt(socket.SOL_SOCKET, SO_SNDBUFFORCE, len(messages))
     connection.send(messages)

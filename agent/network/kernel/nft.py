@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from swarm.errors import FailedPrecondition, InternalError
 
 LIBRARY = "libnftables.so.1"
-MAX_COMPLAINT = 400
+MAX_ERROR_LENGTH = 400
 
 _lock = threading.Lock()
 
@@ -68,11 +68,11 @@ class Nft:
         library = _library()
         with _lock:
             failed = library.nft_run_cmd_from_buffer(self._context, commands.encode())
-            complaint = library.nft_ctx_get_error_buffer(self._context) or b""
+            error_text = library.nft_ctx_get_error_buffer(self._context) or b""
             output: bytes = library.nft_ctx_get_output_buffer(self._context) or b""
         if failed:
             raise InternalError(
-                f"nftables refused a change: {complaint.decode(errors='replace')[:MAX_COMPLAINT].strip()}"
+                f"nftables refused a change: {error_text.decode(errors='replace')[:MAX_ERROR_LENGTH].strip()}"
             )
         return output.decode(errors="replace")
 

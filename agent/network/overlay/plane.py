@@ -8,38 +8,38 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from agent.network.bridge.plane import LocalPlane
+from agent.network.bridge.plane import BridgePlane
 from agent.network.container import interfaces
 from agent.network.container.interfaces import Tools
 from agent.network.container.rules import Backends, Rules, balancing, bridge_macs, withdrawn
-from agent.network.container.sandboxes import Containers, verify_table
+from agent.network.container.sandboxes import Sandboxes, verify_table
 from agent.network.host import devices, verification
 from agent.network.host.port_claims import PortClaims
 from agent.network.host.rules import PublishedPort, host_table, published_ports
-from agent.network.interface import NetworkView
 from agent.network.kernel import conntrack
 from agent.network.kernel.ruleset import Table, difference
 from agent.network.layout import TABLE
 from agent.network.overlay import traffic
 from agent.network.overlay_plan import HostState, Overlay, Tunnels, changes, desired, overlay_of
+from agent.network.view import NetworkView
 from agent.network.wiring import Wiring
 
 
-class SwarmPlane:
+class OverlayPlane:
     """Lives as long as one membership. `overlays` has the networks that are set up here, by id."""
 
-    def __init__(self, tools: Tools, containers: Containers, local: LocalPlane) -> None:
+    def __init__(self, tools: Tools, containers: Sandboxes, bridges: BridgePlane) -> None:
         self._tools = tools
         self._threads = tools.threads
         self._containers = containers
-        self._local = local
+        self._bridges = bridges
         self.claims = PortClaims(tools.contexts)
         self.overlays: dict[str, Overlay] = {}
         self._virtual_ips: dict[str, Backends] = {}
         self._macs: dict[int, str] = {}
         self._tunnels = Tunnels()
         self._port_backends: set[tuple[str, str]] = set()  # published ports, each with one of its backends
-        self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be forgotten
+        self._withdrawn: dict[str, set[str]] = {}  # by network: backends whose flows must still be flushed
         self._open_udp: set[str] = set()  # published UDP ports that have a backend and no untranslated flows
         self._host: HostState | None = None  # None: unknown, read the kernel
         self._host_table: Table | None = None
@@ -68,7 +68,7 @@ class SwarmPlane:
             self._usage_table = None  # the kernel removes a chain together with its device
         if difference_:
             self._host = None
-            await self._threads.run(devices.carry_out, difference_)
+            await self._threads.run(devices.apply_changes, difference_)
         self._host, self.overlays = wanted, overlays
         table = traffic.usage_table(wanted.overlays[vni] for vni in wanted.learning)
         if table != self._usage_table:
@@ -88,7 +88,7 @@ class SwarmPlane:
 
     async def program_host_table(self, view: NetworkView) -> None:
         ports = published_ports(view, self._containers.wirings())
-        self.claims.containers = self._local.ports()
+        self.claims.containers = self._bridges.ports()
         ports = await self._threads.run(self.claims.claim, ports)
         table = host_table(ports, self.overlays.values(), self._tunnels.ends.values(), view.node_id)
         commands = difference(self._host_table, table)
@@ -98,9 +98,9 @@ class SwarmPlane:
             self._host_table = None
             await self._threads.run(interfaces.program_host, self._tools, commands)
             self._host_table = table
-        await self._forget_port_flows(ports)
+        await self._flush_port_flows(ports)
 
-    async def _forget_port_flows(self, ports: Collection[PublishedPort]) -> None:
+    async def _flush_port_flows(self, ports: Collection[PublishedPort]) -> None:
         """Conntrack keeps a flow where its first packet went: to a backend that is withdrawn, or to no backend at all."""
         backends = {(port.key, address) for port in ports for address in port.backends}
         open_udp = {port.key: port.number for port in ports if port.protocol == "udp" and port.backends}
@@ -108,13 +108,13 @@ class SwarmPlane:
         opened = {number for key, number in open_udp.items() if key not in self._open_udp}
         self._port_backends |= backends  # in case the next step fails
         if gone or opened:
-            await self._threads.run(conntrack.forget, gone, opened)
+            await self._threads.run(conntrack.flush, gone, opened)
         self._port_backends, self._open_udp = backends, set(open_udp)
 
-    async def forget_flows(self) -> None:
-        """Makes conntrack forget the containers' flows to backends that were withdrawn since the last call."""
+    async def flush_flows(self) -> None:
+        """Removes the conntrack entries of the containers' flows to backends that were withdrawn since the last call."""
         if self._withdrawn:
-            await self._containers.forget_flows(self._withdrawn)
+            await self._containers.flush_flows(self._withdrawn)
             self._withdrawn = {}
 
     async def called_services(self, view: NetworkView) -> set[str]:

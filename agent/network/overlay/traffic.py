@@ -12,11 +12,11 @@ from collections.abc import Collection, Iterable
 
 from swarm import names
 
-from agent.network.interface import NetworkView
 from agent.network.kernel.nft import NftContexts
 from agent.network.kernel.ruleset import Chain, ElementSet, Table, removal, replacement
 from agent.network.layout import TABLE, tunnel_name
 from agent.network.overlay_plan import Overlay
+from agent.network.view import NetworkView
 
 _SET = f"netdev {TABLE} called"
 _ADDRESS = re.compile(r"\d+\.\d+\.\d+\.\d+")

@@ -38,7 +38,8 @@ from agent.images.interface import (
 )
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 from agent.network.attachments import SwarmAttachments
-from agent.network.interface import ContainerNetwork, NetworkView
+from agent.network.interface import ContainerNetwork
+from agent.network.view import NetworkView
 from agent.runtime.interface import (
     ContainerPhase,
     ContainerProcess,

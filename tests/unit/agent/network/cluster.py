@@ -8,8 +8,8 @@ from swarm import names
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.network.interface import HostPort, NetworkView, OverlayView
 from agent.network.overlay_plan import Overlay, overlay_of
+from agent.network.view import HostPort, NetworkView, OverlayView
 
 INGRESS = types.Network(
     id="ingress-id",

@@ -55,22 +55,20 @@ async def test_a_refusal_takes_the_request_back() -> None:
         assert not asking.requests()
 
 
-async def test_what_managers_would_refuse_is_not_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_what_managers_would_refuse_is_not_asked() -> None:
     """They would end the session of the whole node."""
     asking = SwarmAttachments(dict)
     managers = Membership(asking)
     with pytest.raises(InvalidArgument, match="control characters"):
         await asking.obtain("c1", "front", ["web", "a\x07"])
-    monkeypatch.setattr(attachments, "MAX_BYTES", 100)
     with pytest.raises(ResourceExhausted, match="too many containers"):
-        await asking.obtain("c1", "front", ["w" * 100])
+        await asking.obtain("c1", "front", ["w" * attachments.MAX_BYTES])
     assert not managers.told and not asking.requests()
 
 
-async def test_without_an_answer_the_container_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_without_an_answer_the_container_does_not_wait_for_ever() -> None:
     """Older managers do not answer."""
-    monkeypatch.setattr(attachments, "ANSWER_TIMEOUT", 0.01)
-    asking = SwarmAttachments(dict)
+    asking = SwarmAttachments(dict, timeout=0.01)
     asking.begin(lambda: None, Membership(SwarmAttachments(dict)).holds)
     with pytest.raises(Unavailable, match="no address within"):
         await asking.obtain("c1", "front", ["web"])

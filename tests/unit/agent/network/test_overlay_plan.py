@@ -120,7 +120,7 @@ def test_a_device_that_somebody_removed_is_a_failure_that_is_tried_again(monkeyp
     found = changes(before, after)
     for half in (replace(found, added_forwards=()), replace(found, added_neighbours=())):
         with pytest.raises(OSError, match="sx1001 is gone"):
-            devices.carry_out(half)
+            devices.apply_changes(half)
 
 
 def test_a_device_that_somebody_renamed_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:

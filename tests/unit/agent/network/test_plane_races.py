@@ -39,7 +39,7 @@ class Kernel:
         self.released = threading.Event()
         self.built_on: list[set[int]] = []
 
-    def carry_out(self, changes: HostChanges) -> None:
+    def apply_changes(self, changes: HostChanges) -> None:
         if changes.removed_overlays:
             self.bridges -= set(changes.removed_overlays)
             self.removing.set()
@@ -58,7 +58,7 @@ def plane_on(kernel: Kernel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 
     monkeypatch.setattr(devices, "underlay", lambda _: devices.Underlay(1500, True))
     monkeypatch.setattr(devices, "read", lambda _: HostState())
-    monkeypatch.setattr(devices, "carry_out", kernel.carry_out)
+    monkeypatch.setattr(devices, "apply_changes", kernel.apply_changes)
     monkeypatch.setattr(interfaces, "program_host", lambda *_: None)
     monkeypatch.setattr(plane_module, "_remove_links", lambda: None)
     monkeypatch.setattr(interfaces, "build", kernel.build)
@@ -120,7 +120,7 @@ async def test_flows_are_forgotten_while_a_task_is_being_detached(
         await plane.attach(task_id, (ATTACHMENT,), hostname=task_id)
     monkeypatch.setattr(namespaces, "delete", delete)
     monkeypatch.setattr(interfaces, "remove_ports", lambda _: None)
-    monkeypatch.setattr(sandboxes, "_forget_inside", forget)
+    monkeypatch.setattr(sandboxes, "_flush_inside", forget)
     await plane.apply(view(overlay(BACKEND, web)))
     await asyncio.wrap_future(detaching[0])
     assert await plane.attached() == {"t0"}
@@ -179,6 +179,6 @@ async def test_a_removal_that_fails_leaves_no_threads(tmp_path: Path, monkeypatc
     await plane._threads.run(time.sleep, 0)
     with pytest.raises(InternalError, match="cannot be removed: Too many open files"):
         await plane.clear()
-    with pytest.raises(InternalError, match="cannot be left: Too many open files"):
+    with pytest.raises(InternalError, match="cannot be closed: Too many open files"):
         await plane.stop()
     assert not any(thread.name.startswith("netns") for thread in threading.enumerate() if thread not in before)

@@ -9,9 +9,9 @@ from swarm.v1 import types_pb2 as types
 
 from agent.network.container.rules import balancing, bridge_macs, task_tables
 from agent.network.host.rules import host_table, published_ports
-from agent.network.interface import HostPort, NetworkView
 from agent.network.kernel.ruleset import Table
 from agent.network.layout import node_zone
+from agent.network.view import HostPort, NetworkView
 from agent.network.wiring import Wiring, wire
 from tests.unit.agent.network.cluster import (
     BACKEND,

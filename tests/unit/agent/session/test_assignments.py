@@ -14,7 +14,7 @@ from swarm.errors import FailedPrecondition, ResourceExhausted, Unavailable
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.network.interface import NetworkView, OverlayView
+from agent.network.view import NetworkView, OverlayView
 from agent.session import mirror_file
 from agent.session.gates import Gate
 from agent.session.mirror import Mirror, Self, StaleAssignments

@@ -17,7 +17,7 @@ from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
 from agent.host.layout import Directories, Owner
 from agent.images.interface import ImageDetails
-from agent.network.bridge.networks import LocalAttachment
+from agent.network.bridge.networks import StandaloneAttachment
 from agent.network.interface import ContainerNetwork
 from agent.runtime.interface import ContainerSettings, ContainerState, Streams
 from agent.services.containers import NodeContainersService
@@ -93,9 +93,9 @@ class Networks:
 
     async def attach(
         self, container_id: str, *, endpoints: list[containers.LocalEndpointSpec], **_: object
-    ) -> LocalAttachment:
+    ) -> StandaloneAttachment:
         self.attached[container_id] = [endpoint.network for endpoint in endpoints]
-        return LocalAttachment(ContainerNetwork(None, "", "", ()), tuple(map(_endpoint, endpoints)))
+        return StandaloneAttachment(ContainerNetwork(None, "", "", ()), tuple(map(_endpoint, endpoints)))
 
     async def detach(self, container_id: str) -> None:
         self.attached.pop(container_id, None)

@@ -10,15 +10,15 @@ import pytest
 from swarm.clock import ManualClock
 from swarm.v1 import containers_pb2 as containers
 
-from agent.network.bridge.networks import LocalNetworks
+from agent.network.bridge.networks import StandaloneNetworks
 
 
 @pytest.fixture
-async def networks(tmp_path: Path) -> LocalNetworks:
+async def networks(tmp_path: Path) -> StandaloneNetworks:
     """The network `shop` has the addresses 2 to 6."""
     plane = AsyncMock(overlays=Mock(return_value=[]), attachments=Mock())
     plane.used_subnets.return_value = set()
-    made = LocalNetworks(tmp_path, plane, ManualClock(), random.Random(1))
+    made = StandaloneNetworks(tmp_path, plane, ManualClock(), random.Random(1))
     ipv6 = containers.AddressPool(subnet="fd00::/64")
     await made.create(containers.LocalNetworkSpec(name="shop", subnet="172.30.0.0/29", ipv6=ipv6))
     return made
@@ -30,14 +30,16 @@ def record(name: str, network: str = "shop", address: str = "", address6: str = 
     return made
 
 
-async def start(networks: LocalNetworks, container: containers.LocalContainer) -> tuple[str, str]:
+async def start(networks: StandaloneNetworks, container: containers.LocalContainer) -> tuple[str, str]:
     networks.remember(container)
     attached = await networks.attach(container.id, name=container.name, hostname="", endpoints=container.spec.endpoints)
     return attached.endpoints[0].address, attached.endpoints[0].cidr6
 
 
 @pytest.mark.parametrize("by_id", [False, True])
-async def test_fixed_addresses_are_kept_for_containers_that_do_not_run(networks: LocalNetworks, by_id: bool) -> None:
+async def test_fixed_addresses_are_kept_for_containers_that_do_not_run(
+    networks: StandaloneNetworks, by_id: bool
+) -> None:
     fixed = record("f", networks.get("shop").id if by_id else "shop", "172.30.0.2", "fd00:0::2")
     networks.remember(fixed)
     networks.remember(record("e", address="nonsense"))
@@ -45,7 +47,7 @@ async def test_fixed_addresses_are_kept_for_containers_that_do_not_run(networks:
     assert await start(networks, fixed) == ("172.30.0.2", "fd00::2/64")
 
 
-async def test_a_fixed_address_is_the_last_choice_until_its_container_is_removed(networks: LocalNetworks) -> None:
+async def test_a_fixed_address_is_the_last_choice_until_its_container_is_removed(networks: StandaloneNetworks) -> None:
     first, second = record("e", address="172.30.0.2"), record("f", address="172.30.0.3")
     networks.remember(first)
     networks.remember(second)
@@ -54,7 +56,7 @@ async def test_a_fixed_address_is_the_last_choice_until_its_container_is_removed
     assert given == ["3", "4", "5", "6", "2"]
 
 
-async def test_a_container_gets_its_last_addresses_again(networks: LocalNetworks) -> None:
+async def test_a_container_gets_its_last_addresses_again(networks: StandaloneNetworks) -> None:
     before = record("a")
     before.endpoints.add(network_id=networks.get("shop").id, address="172.30.0.5", cidr6="fd00::5/64")
     networks.remember(before)

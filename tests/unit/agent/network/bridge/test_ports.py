@@ -11,10 +11,10 @@ from swarm.errors import InUse, InvalidArgument, ResourceExhausted
 from swarm.v1.containers_pb2 import LocalPort
 
 from agent.network.bridge import ports as local_ports
-from agent.network.bridge.allocation import CHOSEN_PORTS, collide
-from agent.network.bridge.endpoints import Held, Holdings
+from agent.network.bridge.allocation import EPHEMERAL_PORTS, collide
+from agent.network.bridge.endpoints import Allocation, Allocations
 from agent.network.bridge.ports import HostPorts
-from agent.network.bridge.store import LocalNetworkStore
+from agent.network.bridge.store import NetworkStore
 from agent.network.wiring import OpenPort
 
 
@@ -24,8 +24,8 @@ class Host:
     def __init__(self, directory: Path, used: Collection[int] = (8001,)) -> None:
         self.questions = 0
         self._used = used
-        self._holdings = Holdings(LocalNetworkStore(directory))
-        self._ports = HostPorts(self._holdings, self._users)
+        self._allocations = Allocations(NetworkStore(directory))
+        self._ports = HostPorts(self._allocations, self._users)
 
     async def _users(self, ports: Collection[OpenPort]) -> dict[OpenPort, str]:
         self.questions += 1
@@ -33,8 +33,8 @@ class Host:
         return {port: "nginx uses it" for port in ports if port.number in self._used}
 
     async def start(self, *ports: LocalPort) -> list[int]:
-        name = f"c{len(self._holdings.containers)}"
-        held = self._holdings.containers[name] = Held(name, name)
+        name = f"c{len(self._allocations.containers)}"
+        held = self._allocations.containers[name] = Allocation(name, name)
         await self._ports.hold(held, ports)
         return [port.number for port in held.ports]
 
@@ -92,7 +92,7 @@ async def test_choosing_many_ports_takes_few_steps(tmp_path: Path, monkeypatch: 
 
     monkeypatch.setattr(local_ports, "collide", counted)
     host = Host(tmp_path, used={33_000})
-    assert set(await host.start(*exposed(2000))) == set(CHOSEN_PORTS[:2001]) - {33_000}
+    assert set(await host.start(*exposed(2000))) == set(EPHEMERAL_PORTS[:2001]) - {33_000}
     assert host.questions == 2 and len(compared) <= 2000
 
 
@@ -105,4 +105,4 @@ async def test_containers_that_start_together_get_different_ports(tmp_path: Path
 @pytest.mark.slow
 async def test_the_search_ends_if_programs_use_the_last_ports(tmp_path: Path) -> None:
     with pytest.raises(ResourceExhausted, match="all ports of this host are in use"):
-        await Host(tmp_path, used={40_000}).start(*exposed(len(CHOSEN_PORTS)))
+        await Host(tmp_path, used={40_000}).start(*exposed(len(EPHEMERAL_PORTS)))

@@ -14,7 +14,7 @@ import pytest
 from dnslib import RCODE, DNSRecord
 from swarm.errors import Unavailable
 
-from agent.network.container.sandboxes import Attached
+from agent.network.container.sandboxes import Sandbox
 from agent.network.dns.client import ResolverClient
 from agent.network.dns.protocol import VERSION
 from agent.network.dns.server import Resolver
@@ -192,7 +192,7 @@ async def test_questions_are_no_way_out_of_internal_networks(tmp_path: Path, mon
     ):
         wiring = wire("t1", attachments, realised(seen), hostname="t1", nameservers=nameservers)
         plane = LinuxDataPlane(tmp_path, tmp_path, resolv_conf_path=host)
-        container = plane._containers.described(Attached(wiring, 1))
+        container = plane._containers.described(Sandbox(wiring, 1))
         await plane.stop()
         assert DNSRecord.parse(await resolver.upstream(container, query, stream=False)).header.rcode == RCODE.SERVFAIL
         assert asked.pop() == servers

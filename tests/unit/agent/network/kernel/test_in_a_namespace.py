@@ -51,7 +51,7 @@ def test_overlay_devices_are_read_back_as_they_were_planned() -> None:
         HostState(),
     ]
     for old, new in pairwise(states):
-        devices.carry_out(changes(old, new))
+        devices.apply_changes(changes(old, new))
         assert devices.read(new.overlays.values()) == new
 
 

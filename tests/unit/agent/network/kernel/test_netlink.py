@@ -52,7 +52,7 @@ def test_connections_that_hold_a_drain(socket: TcpSocket, holds: int) -> None:
 
 def test_a_network_that_is_not_there_and_an_address_that_is_none() -> None:
     seen = view(overlay(BACKEND))
-    with pytest.raises(FailedPrecondition, match="network x is not realised"):
+    with pytest.raises(FailedPrecondition, match="network x is not set up"):
         wire("t", [types.NetworkAttachment(network_id="x", address="10.0.16.5/20")], realised(seen), hostname="h")
     with pytest.raises(InvalidArgument, match='"nonsense" is not an IPv4 address'):
         wire("t", [types.NetworkAttachment(network_id=BACKEND.id, address="nonsense")], realised(seen), hostname="h")

@@ -1,0 +1,36 @@
+"""All networks of the swarm as one node must set them up. A view is a pure function of the node's assignments."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from swarm.v1 import dispatcher_pb2 as dispatcher
+from swarm.v1 import types_pb2 as types
+
+
+@dataclass(frozen=True)
+class OverlayView:
+    """One network as this node must set it up. The protobuf messages are shared: never modify them."""
+
+    network: types.Network
+    endpoints: tuple[dispatcher.Endpoint, ...]
+    services: tuple[dispatcher.ServiceEndpoint, ...]
+    large: tuple[dispatcher.LargeService, ...] = ()  # `endpoints` may have only samples of these services
+
+
+@dataclass(frozen=True)
+class NetworkView:
+    index: int  # index of the assignments behind this view
+    node_id: str
+    node_number: int
+    address: str  # this node's address, the local end of its tunnels
+    peers: tuple[dispatcher.NodePeer, ...]
+    overlays: tuple[OverlayView, ...]
+    # Ports that tasks on this node publish in host mode.
+    host_ports: tuple[HostPort, ...] = ()
+
+
+@dataclass(frozen=True)
+class HostPort:
+    task_id: str
+    port: types.PortConfig
