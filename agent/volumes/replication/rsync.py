@@ -75,6 +75,8 @@ class End:
 
     async def write(self, data: bytes) -> None:
         """Writes to rsync, unless it has exited."""
+        if self._writer.is_closing():  # asyncio would log a warning for each write
+            return
         with contextlib.suppress(ConnectionError):
             self._writer.write(data)
             await self._writer.drain()

@@ -12,7 +12,6 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from agent.volumes.store import SwarmHooks
-from orchestrator.cli.formatting.output import Cell
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.task_table import MAX_ERROR, Line, task_row
 from orchestrator.scheduler.volumes.primaries import why_missing

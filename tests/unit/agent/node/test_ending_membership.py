@@ -145,7 +145,7 @@ async def test_a_manager_that_its_daemon_has_not_taken_up_yet_is_not_left_behind
     async with asyncio.timeout(10):
         while not member.problem:  # noqa: ASYNC110 – bounded; nothing tells
             await asyncio.sleep(0.01)
-        with pytest.raises(FailedPrecondition, match="has not taken its manager up yet"):
+        with pytest.raises(FailedPrecondition, match="has not adopted its manager yet"):
             await node.membership.leave(False)
         assert not processes.is_zombie(manager.pid) and node.membership.member is member
         await node.membership.leave(True)

@@ -80,7 +80,7 @@ async def test_a_copy_that_does_not_fit_fails_and_frees_its_room(copying: Copyin
         copying.write(f"new/{number}", os.urandom(size))
     problem = (await one_round(copying)).problems["n2"]
     assert isinstance(problem, ResourceExhausted)
-    assert str(problem).startswith("node n2 has no room for the copy: the disk") and f"{disk}/data" in str(problem)
+    assert str(problem).startswith("node n2 has no space for the copy: the disk") and f"{disk}/data" in str(problem)
     assert not (disk / "data/incoming").exists()
     assert [about.contents_at for about in copying.copies.held()] == [timestamp(NOW)]
 
@@ -92,7 +92,7 @@ async def test_a_disk_that_fills_before_rsync_starts_says_so(copying: Copying, d
     for number in range(1200):
         copying.write(str(number), "")
     await copying.send()
-    with pytest.raises(ResourceExhausted, match="node n2 has no room"):
+    with pytest.raises(ResourceExhausted, match="node n2 has no space"):
         await copying.send()  # tmpfs counts each hard link as an inode
     assert not (disk / "data/incoming").exists()
 
