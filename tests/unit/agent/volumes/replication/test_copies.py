@@ -228,7 +228,7 @@ async def test_frozen_containers_go_on_also_after_a_failure_and_after_the_agent_
             raise InternalError("disk broken")
     assert runtime.paused == {"paused"}
 
-    with pytest.raises(Unavailable, match="container new began"):
+    with pytest.raises(Unavailable, match="container new started"):
         async with freezer.frozen(lambda: sorted(runtime.running)):
             runtime.running.add("new")
     assert runtime.paused == {"paused"}
