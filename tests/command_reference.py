@@ -18,7 +18,7 @@ from swarm.specs import checks, log_drivers, modes, ports, services, setting, va
 from agent.images import archives as image_archives
 from agent.images import contexts
 from agent.logs import reading
-from agent.runtime import access
+from agent.runtime.spec import access
 from agent.services import archives
 from orchestrator.api import credentials, generic
 from orchestrator.cli import text_files

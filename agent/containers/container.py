@@ -40,7 +40,7 @@ from agent.host.layout import Owner
 from agent.logs.origin import origin_of
 from agent.logs.shipping import DESTINATIONS, ship
 from agent.runtime.interface import ContainerPhase, ContainerSettings, ContainerState, Streams
-from agent.runtime.users import identity
+from agent.runtime.spec.users import identity
 
 log = logging.getLogger(__name__)
 

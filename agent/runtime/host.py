@@ -12,7 +12,7 @@ from swarm.host.process import missing_program
 from swarm.identity.peers import write_atomically
 
 from agent.runtime import cgroups
-from agent.runtime.spec import UNLIMITED, HostFacts
+from agent.runtime.spec.document import UNLIMITED, HostFacts
 
 # sorted by number, from linux/capability.h
 _CAPABILITY_NUMBERS = (

@@ -34,8 +34,6 @@ from agent.host.inotify import SharedWatch
 from agent.host.layout import Owner
 from agent.logs.rotation import Rotation
 from agent.runtime import cgroups, host, monitor
-from agent.runtime.access import Neighbour, grant_all, neighbours_of, updated_limits, with_access
-from agent.runtime.compiled_filters import CompiledFilters
 from agent.runtime.devices import all_devices
 from agent.runtime.execution import execute, new_pid_file
 from agent.runtime.interface import (
@@ -51,8 +49,10 @@ from agent.runtime.interface import (
 from agent.runtime.monitor import MonitorFiles
 from agent.runtime.observation import KILLED, MONITOR_LOST, Observation
 from agent.runtime.release import made_by_crun, release
-from agent.runtime.spec import HostFacts, Specification, further_process, specification
-from agent.runtime.users import Identity, identity
+from agent.runtime.spec.access import Neighbour, grant_all, neighbours_of, updated_limits, with_access
+from agent.runtime.spec.compiled_filters import CompiledFilters
+from agent.runtime.spec.document import HostFacts, Specification, further_process, specification
+from agent.runtime.spec.users import Identity, identity
 
 log = logging.getLogger(__name__)
 

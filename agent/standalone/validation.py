@@ -16,10 +16,10 @@ from swarm.names import ALL_CAPABILITIES, HOST_NETWORK
 from swarm.v1.containers_pb2 import HostAccess, LocalContainer, LocalContainerSpec
 
 from agent.network.bridge.allocation import check_mac, check_ports
-from agent.runtime.access import Neighbour, neighbours_of, with_access
 from agent.runtime.interface import ContainerSettings
-from agent.runtime.spec import HostFacts, specification
-from agent.runtime.users import Identity
+from agent.runtime.spec.access import Neighbour, neighbours_of, with_access
+from agent.runtime.spec.document import HostFacts, specification
+from agent.runtime.spec.users import Identity
 
 MAX_RECORD_BYTES = 2 << 20  # half of a gRPC message
 SYSCTLS = Path("/proc/sys")

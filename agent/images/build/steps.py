@@ -28,8 +28,8 @@ from agent.images.build.network import BuildNetworks
 from agent.images.interface import HOST_NETWORK
 from agent.runtime import cgroups, host
 from agent.runtime.interface import ContainerSettings
-from agent.runtime.spec import HostFacts, specification
-from agent.runtime.users import Identity
+from agent.runtime.spec.document import HostFacts, specification
+from agent.runtime.spec.users import Identity
 
 log = logging.getLogger(__name__)
 

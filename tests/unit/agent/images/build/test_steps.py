@@ -13,7 +13,7 @@ from agent.images.build import network
 from agent.images.build.arguments import build_arguments, with_cache_keys, without_cache_keys
 from agent.images.build.steps import confinement
 from agent.images.step_runtime import confined, foreign_mounts
-from agent.runtime.spec import DEFAULT_CAPABILITIES, MASKED_PATHS, HostFacts
+from agent.runtime.spec.document import DEFAULT_CAPABILITIES, MASKED_PATHS, HostFacts
 
 FACTS = HostFacts(cgroup_version_2=True, may_raise_limits=True, capabilities=frozenset(DEFAULT_CAPABILITIES))
 BUNDLE = "/state/temporary/buildah1"

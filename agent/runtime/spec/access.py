@@ -14,9 +14,9 @@ from typing import Any
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
 
-from agent.runtime import seccomp
 from agent.runtime.interface import ContainerSettings
-from agent.runtime.spec import CPU_PERIOD, HostFacts, Specification, resources_of
+from agent.runtime.spec import seccomp
+from agent.runtime.spec.document import CPU_PERIOD, HostFacts, Specification, resources_of
 
 MAX_PIDS = 1 << 22  # the kernel's PID_MAX_LIMIT
 MAX_GPUS = 1024  # of one container; each number is written into its environment

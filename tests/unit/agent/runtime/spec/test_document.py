@@ -11,8 +11,8 @@ from swarm.errors import InvalidArgument
 from swarm.names import ALL_CAPABILITIES
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
-from agent.runtime.spec import DEFAULT_CAPABILITIES, HostFacts, further_process, specification
-from agent.runtime.users import Identity
+from agent.runtime.spec.document import DEFAULT_CAPABILITIES, HostFacts, further_process, specification
+from agent.runtime.spec.users import Identity
 
 SETTINGS = ContainerSettings(
     id="abc",

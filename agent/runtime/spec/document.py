@@ -17,8 +17,8 @@ from swarm.errors import InvalidArgument
 from swarm.names import ALL_CAPABILITIES, capability_name, is_capability, is_container_sysctl
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
-from agent.runtime.seccomp import profile
-from agent.runtime.users import Identity
+from agent.runtime.spec.seccomp import profile
+from agent.runtime.spec.users import Identity
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 INIT_TARGET = "/sbin/docker-init"

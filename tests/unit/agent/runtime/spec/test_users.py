@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from swarm.errors import FailedPrecondition, InvalidArgument
 
-from agent.runtime.users import Identity, identity, path_in_root
+from agent.runtime.spec.users import Identity, identity, path_in_root
 
 
 @pytest.fixture

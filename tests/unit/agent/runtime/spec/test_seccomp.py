@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from agent.runtime import seccomp
-from agent.runtime.spec import DEFAULT_CAPABILITIES
+from agent.runtime.spec import seccomp
+from agent.runtime.spec.document import DEFAULT_CAPABILITIES
 
 # What no container with the default capabilities may call: it reaches the host, its kernel, or things without a namespace.
 # A call may only leave this list if Docker's default profile allows it.

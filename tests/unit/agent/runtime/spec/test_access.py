@@ -12,11 +12,11 @@ from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import ALL_CAPABILITIES
 from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
 
-from agent.runtime import seccomp
-from agent.runtime.access import Neighbour, neighbours_of, updated_limits, with_access
 from agent.runtime.interface import BindMount, TmpfsMount
-from agent.runtime.spec import DEFAULT_CAPABILITIES, HostFacts, specification
-from tests.unit.agent.runtime.test_spec import HOST, ROOT, SETTINGS
+from agent.runtime.spec import seccomp
+from agent.runtime.spec.access import Neighbour, neighbours_of, updated_limits, with_access
+from agent.runtime.spec.document import DEFAULT_CAPABILITIES, HostFacts, specification
+from tests.unit.agent.runtime.spec.test_document import HOST, ROOT, SETTINGS
 
 
 def document(access: HostAccess, host: HostFacts = HOST, **changes: Any) -> dict[str, Any]:
