@@ -12,14 +12,16 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
+import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from swarm.errors import FailedPrecondition, InternalError
+from swarm.errors import FailedPrecondition, InternalError, ResourceExhausted
 
 LIBRARY = "libnftables.so.1"
 MAX_ERROR_LENGTH = 400
+MAX_DESCRIPTOR = 1000  # leaves room for files that other threads open meanwhile
 
 _lock = threading.Lock()
 
@@ -43,12 +45,23 @@ def _library() -> ctypes.CDLL:
     return library
 
 
+def _check_descriptors() -> None:
+    """The library calls select(2), and aborts the process if its socket has a descriptor of 1024 or more."""
+    with socket.socket(socket.AF_UNIX) as probe:  # gets the lowest free descriptor
+        if probe.fileno() > MAX_DESCRIPTOR:
+            raise ResourceExhausted(
+                f"nftables cannot be used while swarmd has more than {MAX_DESCRIPTOR} open files; "
+                "close some exec or log sessions, or run fewer containers on this host"
+            )
+
+
 class Nft:
     """An open context in the calling thread's namespace. Not thread-safe."""
 
     def __init__(self) -> None:
         library = _library()
         with _lock:
+            _check_descriptors()
             self._context = library.nft_ctx_new(0)
             if not self._context:
                 raise InternalError("libnftables could not be opened")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import pairwise
@@ -106,3 +108,24 @@ def test_netlink_messages_and_libnftables_write_the_same_virtual_ips() -> None:
             assert rebalancing(new, new, 0) == b""
     finally:
         nft.close()
+
+
+CROWDED = """
+import os, resource
+from swarm.errors import ResourceExhausted
+from agent.network.kernel.nft import Nft
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
+files = [os.dup(1) for _ in range(1100)]
+try:
+    Nft().run("add table ip t")
+except ResourceExhausted as error:
+    print(error)
+os.close(files[0])
+Nft().run("add table ip t")
+"""
+
+
+def test_many_open_files_give_an_error_instead_of_an_abort_in_libnftables() -> None:
+    done = subprocess.run([sys.executable, "-c", CROWDED], capture_output=True, text=True, timeout=60, check=True)
+    assert "open files" in done.stdout
