@@ -119,7 +119,7 @@ class Daemon:
         self._containers = NodeContainersService(self._engine, self._standalone)
         self._logs = NodeAgentService(self._engine)
         self._volumes = NodeVolumesService(volumes, freezer, clock, self._volume_users)
-        self._inside = InsideService(self._engine, Sessions(options.run, runtime.place_apart), freezer)
+        self._inside = InsideService(self._engine, Sessions(options.run, runtime.move_out_of_agent), freezer)
         self._system = SystemService(self._engine, self._member)
         self._local = LocalNodeService(self.membership, parts.images)
         self._stopped = asyncio.Event()

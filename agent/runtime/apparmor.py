@@ -47,7 +47,7 @@ profile {PROFILE_NAME} flags=(attach_disconnected, mediate_deleted) {{
   deny /proc/[^0-9]*/** wkl,
   deny /proc/kcore r,
 
-  # Below /sys it may write to control groups, if they are mounted writable.
+  # Below /sys it may write to cgroups, if they are mounted writable.
   deny /sys/[^f]*/** wkl,
   deny /sys/fs/[^c]*/** wkl,
   deny /sys/firmware/** rwkl,

@@ -1,4 +1,4 @@
-"""Finds, reads and removes the control groups of containers through the kernel's files.
+"""Finds, reads and removes the cgroups of containers through the kernel's files.
 
 Hosts have one of three layouts: version 1 (one hierarchy per controller), version 2 (a single hierarchy), or hybrid
 (version 1 plus a version 2 hierarchy without controllers). The OCI runtime creates a container's group, `PARENT/ID`, in
@@ -209,7 +209,7 @@ async def freeze(host: Hierarchies, parent: str, name: str, *, frozen: bool) -> 
     if freezer is None:
         return False
     for attempt in range(_FREEZING_ATTEMPTS):
-        # Version 1 may hang half frozen if a process forks at the wrong moment. Then it helps to begin again.
+        # Version 1 may hang half frozen if a process forks at the wrong moment. Then it helps to thaw and retry.
         again = not host.version_2_only and attempt % _FREEZING_ROUND == _FREEZING_ROUND - 1
         try:
             freezer[0].write_text(freezer[1][frozen and not again])
@@ -296,7 +296,7 @@ def monitor_groups(host: Hierarchies, parent: str, own: str) -> list[Path]:
 
 
 def move_monitor(host: Hierarchies, parent: str, pid: int) -> None:
-    """Moves a process out of the agent's control groups, so that it survives the agent. Raises OSError.
+    """Moves a process out of the agent's cgroups, so that it survives the agent. Raises OSError.
 
     The process must not have forked yet, because its children would stay behind.
     """

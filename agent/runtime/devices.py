@@ -11,7 +11,7 @@ from pathlib import Path
 from swarm.errors import InvalidArgument
 from swarm.v1 import types_pb2 as types
 
-_OF_EACH_CONTAINER = frozenset(("console", "fd", "mqueue", "ptmx", "pts", "shm"))  # below /dev
+_PER_CONTAINER = frozenset(("console", "fd", "mqueue", "ptmx", "pts", "shm"))  # below /dev
 
 
 @dataclass(frozen=True)
@@ -69,4 +69,4 @@ def _is_own_stream(path: Path) -> bool:
 def all_devices() -> tuple[DeviceNode, ...]:
     """Returns the host's devices for a privileged container, without those that each container has of its own."""
     device = types.Device(host="/dev", container="/dev", access="rwm")
-    return tuple(node for node in _nodes(device) if node.path.split("/")[2] not in _OF_EACH_CONTAINER)
+    return tuple(node for node in _nodes(device) if node.path.split("/")[2] not in _PER_CONTAINER)

@@ -1,7 +1,7 @@
 """Runs one command in a running container, with a timeout and a limit on the output that is kept.
 
 The command is a child of the OCI runtime, and killing the runtime would leave the command running. So after a timeout this
-module first kills those of the runtime's children that are in the container. If somebody else kills the runtime, the
+module first kills those of the runtime's children that are in the container. If another process kills the runtime, the
 command gets another parent. Then the runtime's pid file says which process it is. It is killed at once, or at the timeout
 if it holds our pipe open, as it does with crun.
 """
@@ -32,7 +32,7 @@ _DRAIN = 1.0  # seconds to read the remaining output; a background process may h
 _REAPING_STEPS = 30
 _REAPING_WAIT = 0.02  # seconds in which a parent reaps its killed children
 _RUNTIME_FAILURE = 255  # exit code of the OCI runtime if it could not execute the command
-_RUNTIME_COMPLAINTS = (b"exec failed", b"executable file ", b"cannot exec", b"open executable: ")
+_RUNTIME_ERRORS = (b"exec failed", b"executable file ", b"cannot exec", b"open executable: ")
 
 
 def new_pid_file(directory: Path) -> Path | None:
@@ -85,7 +85,7 @@ async def execute(
         reading.cancel()
         await carried_through(_clean_up(process, program.container_id, belongs, pid_file))
     output = bytes(kept)
-    if code == _RUNTIME_FAILURE and any(complaint in output for complaint in _RUNTIME_COMPLAINTS):
+    if code == _RUNTIME_FAILURE and any(complaint in output for complaint in _RUNTIME_ERRORS):
         text = unframed(output.decode(errors="replace")).strip()
         if "not found" in text or "no such file" in text:
             raise NotFound(f"the command `{arguments[0]}` is not in the container")
@@ -98,24 +98,24 @@ async def _clean_up(
 ) -> None:
     try:
         roots = {runtime.pid} if runtime.returncode is None else set()
-        cut_short = runtime.returncode is None or runtime.returncode < 0
-        if cut_short and pid_file and (command := processes.read_pid(pid_file)) and belongs(command):
+        interrupted = runtime.returncode is None or runtime.returncode < 0
+        if interrupted and pid_file and (command := processes.read_pid(pid_file)) and belongs(command):
             roots.add(command)
-        left = await _kill_from_the_leaves(roots, belongs)
+        left = await _kill_children_first(roots, belongs)
         for pid in left | ({runtime.pid} if runtime.returncode is None else set()):
             _kill_at_once(pid, belongs)
     except SwarmError as error:
-        log.warning("what was executed in container %s may go on there: %s", container_id, error)
+        log.warning("what was executed in container %s may still run there: %s", container_id, error)
     if pid_file:
         with contextlib.suppress(OSError):
             pid_file.unlink()
     await kill_group(runtime)
 
 
-async def _kill_from_the_leaves(roots: set[int], belongs: Callable[[int], bool]) -> set[int]:
+async def _kill_children_first(roots: set[int], belongs: Callable[[int], bool]) -> set[int]:
     """Kills children before their parents, so that those reap them. Returns the processes that are left after a while.
 
-    Otherwise the container's first process would inherit them, and most programs leave such zombies for ever."""
+    Otherwise the container's first process would inherit them, and most programs never reap zombies."""
     for _ in range(_REAPING_STEPS):
         roots = set(filter(belongs, roots.union(*map(processes.descendants, roots))))
         roots = {pid for pid in roots if not processes.is_zombie(pid)}

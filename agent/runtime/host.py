@@ -1,4 +1,4 @@
-"""Finds out what this host offers to containers: capabilities, resource limits, the OCI runtime, an init program."""
+"""Detects what this host offers to containers: capabilities, resource limits, the OCI runtime, an init binary."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def program(name: str) -> Path:
 def choose_runtime(wanted: str | None, scripts: Path | None = None) -> Path:
     """Returns the OCI runtime: the wanted one, else crun, because it needs half of runc's time, else runc.
 
-    crun refuses hosts with hybrid control groups. There it runs through a script in the directory `scripts`. Without
+    crun refuses hosts with hybrid cgroups. There it runs through a script in the directory `scripts`. Without
     `scripts` the choice is runc. Raises FailedPrecondition if none can work, and OSError."""
     if wanted is not None and "/" in wanted:
         return Path(wanted)

@@ -80,14 +80,14 @@ class ContainerSettings:
     ulimits: tuple[tuple[str, int, int], ...] = ()
     labels: dict[str, str] = field(default_factory=dict)
     stdin: bool = False  # open for clients of the monitor's socket; else it is /dev/null
-    stdin_once: bool = False  # it ends with the first client that closes it or leaves
-    # What only containers that people run by hand may ask for. `container:ID` has the whole id of a running container of
+    stdin_once: bool = False  # it is closed when the first client closes it or disconnects
+    # Options that only standalone containers have. `container:ID` has the whole id of a running container of
     # the same runtime.
     access: HostAccess | None = None
 
 
 class Paused(FailedPrecondition):
-    """The container is frozen: somebody paused it, or its volume is being copied."""
+    """The container is frozen: a user paused it, or its volume is being copied."""
 
 
 class ContainerPhase(enum.Enum):
@@ -101,9 +101,9 @@ class ContainerState:
     id: str
     phase: ContainerPhase
     pid: int = 0
-    exit_code: int | None = None  # 128 + signal number if a signal ended it
+    exit_code: int | None = None  # 128 + signal number if a signal killed it
     out_of_memory: bool = False
-    reason: str = ""  # why it ended, if the exit code alone would mislead
+    reason: str = ""  # why it exited, if the exit code alone would mislead
     before_boot: bool = False  # the container was started before the host was last restarted
     paused: bool = False  # its phase is RUNNING
     ended_at: float = 0.0  # seconds since the epoch
@@ -111,7 +111,7 @@ class ContainerState:
 
 @dataclass(frozen=True)
 class Streams:
-    """The files through which `swarm.host.attaching` speaks with a container's monitor."""
+    """The files through which `swarm.host.attaching` talks to a container's monitor."""
 
     socket: Path
     control: Path  # a FIFO for the size of the terminal
@@ -196,11 +196,11 @@ class Runtime(Protocol):
     async def start(self, container_id: str) -> ContainerState: ...
 
     async def signal(self, container_id: str, signal_number: int) -> None:
-        """Signals the first process. SIGKILL ends all processes. Does nothing if the container has ended."""
+        """Signals the first process. SIGKILL kills all processes. Does nothing if the container has exited."""
         ...
 
     async def wait(self, container_id: str) -> ContainerState:
-        """Waits until the container ends, even if an earlier agent process started it. Rotates its log meanwhile."""
+        """Waits until the container exits, even if an earlier agent process started it. Rotates its log meanwhile."""
         ...
 
     async def state(self, container_id: str) -> ContainerState | None:
@@ -226,8 +226,8 @@ class Runtime(Protocol):
         """Whether the container could take over any process that joins its process namespace."""
         ...
 
-    def place_apart(self, pid: int) -> None:
-        """Moves a process out of the agent's control group, so that it survives the agent. Call it before it forks."""
+    def move_out_of_agent(self, pid: int) -> None:
+        """Moves a process out of the agent's cgroup, so that it survives the agent. Call it before it forks."""
         ...
 
     async def pause(self, container_id: str) -> None:
@@ -243,7 +243,7 @@ class Runtime(Protocol):
         ...
 
     def streams(self, container_id: str) -> Streams:
-        """Returns the way to the container's standard streams. It exists from `create` to the container's end. A client
+        """Returns the paths of the container's standard streams. They exist from `create` until it exits. A client
         that connects before `start` misses nothing."""
         ...
 

@@ -4,7 +4,7 @@ conmon calls the OCI runtime, writes the container's log and records its exit co
 survives the agent.
 
 Two pipes connect us with conmon. On the first it reports the container's pid, or an error, as one line of JSON. On the
-second it waits until we have moved it out of the agent's control group.
+second it waits until we have moved it out of the agent's cgroup.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ if TYPE_CHECKING:
 
 CREATE_TIMEOUT = 60.0  # seconds; usually it takes 0.05, but an overloaded host is slower
 KILL_TIMEOUT = 10.0
-LOOK_PERIOD = 1.0  # seconds between two looks at a monitor that has not reported yet
+POLL_PERIOD = 1.0  # seconds between checks of a monitor that has not reported yet
 MAX_REPORT = 64 * 1024  # bytes of the monitor's report
 
 _FRAMED = re.compile(r'^time="[^"]*" level=\w+ msg="((?:[^"\\]|\\.)*)', re.MULTILINE)
-# Docker's clients look for runc's words.
-_WORDS_OF_CRUN = (
+# Docker's clients match on runc's messages.
+_CRUN_TO_RUNC = (
     (re.compile(r"executable file `(.*)` not found in \$PATH: .*"), r'exec: "\1": executable file not found in $PATH'),
     (re.compile(r"executable file `(.*)` not found: .*"), r'exec: "\1": no such file or directory'),
     (re.compile(r"cannot find `` in \$PATH.*"), 'exec: "": executable file not found in $PATH'),
@@ -78,7 +78,7 @@ class MonitorFiles:
         return self.run / "monitor.pid"
 
     @cached_property
-    def complaints(self) -> Path:
+    def stderr(self) -> Path:
         """The monitor's own error output."""
         return self.run / "monitor.log"
 
@@ -103,7 +103,7 @@ class MonitorFiles:
 
     @cached_property
     def without_namespace(self) -> Path:
-        """Exists if the container has no process namespace of its own, which would kill all its processes at the end."""
+        """Exists if the container has no process namespace of its own, which would kill all its processes when it exits."""
         return self.bundle / "shares-processes"
 
     def exit_code(self, container_id: str) -> Path:
@@ -133,7 +133,7 @@ def arguments(
         *("--persist-dir", str(files.run), "--exit-dir", str(files.bundle)),
         "--full-attach",  # the socket is in the bundle, whose path may be longer than that of a socket
         *("--log-path", f"k8s-file:{settings.log_path}" if limit else "none", "--log-size-max", str(limit or -1)),
-        *("--log-level", "error", "--no-sync-log"),  # syncing delays the end; Docker does not do it either
+        *("--log-level", "error", "--no-sync-log"),  # syncing delays the exit; Docker does not do it either
     ]
     for argument in runtime_arguments:
         words.append(f"--runtime-arg={argument}")
@@ -147,8 +147,8 @@ def arguments(
 async def start(words: Sequence[str], files: MonitorFiles, place: Callable[[int], None], group: str) -> int:
     """Starts the monitor, which creates the container. Returns the pid of the container's first process.
 
-    `place` moves the monitor to its control group before it forks. If it raises OSError, the start fails.
-    `group` is the container's control group.
+    `place` moves the monitor to its cgroup before it forks. If it raises OSError, the start fails.
+    `group` is the container's cgroup.
     Raises DeadlineExceeded after a timeout, and the error from `explain` if the runtime fails.
     """
     report_read, report_write = os.pipe()
@@ -183,13 +183,13 @@ async def start(words: Sequence[str], files: MonitorFiles, place: Callable[[int]
 
 
 def _spawn(words: Sequence[str], files: MonitorFiles, report: int, go: int) -> subprocess.Popen[bytes]:
-    with files.complaints.open("wb") as complaints:
+    with files.stderr.open("wb") as stderr:
         try:
             return subprocess.Popen(
                 words,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
-                stderr=complaints,
+                stderr=stderr,
                 cwd=files.bundle,  # the monitor creates the file `oom` here if the container runs out of memory
                 env={**os.environ, "_OCI_SYNCPIPE": str(report), "_OCI_STARTPIPE": str(go)},
                 pass_fds=(report, go),
@@ -217,7 +217,7 @@ async def _report(descriptor: int, files: MonitorFiles, group: str) -> bytes:
     was_abandoned = False
     while True:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LOOK_PERIOD):
+            async with asyncio.timeout(POLL_PERIOD):
                 await processes.readable(descriptor)
             break
         pid = processes.read_pid(files.monitor_pid)
@@ -259,7 +259,7 @@ def _pid(report: bytes, files: MonitorFiles) -> int:
         return pid
     if not message:
         with contextlib.suppress(OSError):
-            message = files.complaints.read_text(errors="replace")
+            message = files.stderr.read_text(errors="replace")
     raise explain(message)
 
 
@@ -284,7 +284,7 @@ def explain(message: str, otherwise: str = "the container cannot be created") ->
         text.strip().removeprefix("error during container init: ").strip()
         or "the runtime or its monitor ended without a word; was it killed?"
     )
-    for pattern, words in _WORDS_OF_CRUN:
+    for pattern, words in _CRUN_TO_RUNC:
         text = pattern.sub(words, text)
     lower = text.lower()
     if "no space left on device" in lower:

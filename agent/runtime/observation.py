@@ -2,10 +2,10 @@
 
 This process keeps no state about containers in memory. A restarted agent finds everything on disk and in the kernel:
 
-* STATE/containers/ID/bundle: the container's configuration, and its exit code after it has ended
+* STATE/containers/ID/bundle: the container's configuration, and its exit code after it has exited
 * RUN/containers/ID: pid files
 * RUN/runc: the OCI runtime's own state
-* the container's control groups
+* the container's cgroups
 
 Standalone containers have the same layout below STATE/engine and RUN/e.
 """
@@ -155,7 +155,7 @@ class Observation:
         return MonitorFiles(roots.state / container_id / "bundle", roots.run / container_id)
 
     def _group(self, container_id: str) -> str:
-        """The container's control group."""
+        """The container's cgroup."""
         return f"{self._parent(container_id)}/{container_id}"
 
     def _fifo(self, container_id: str) -> Path:
@@ -168,7 +168,7 @@ class Observation:
         return self._roots_of(container_id).cgroup
 
     def _container(self, container_id: str) -> processes.Handle | None:
-        """Returns the container's first process, or None if it has ended."""
+        """Returns the container's first process, or None if it has exited."""
         group = self._group(container_id)
         pid = processes.read_pid(self._files(container_id).container_pid)
         return processes.find(pid, lambda number: processes.in_group(number, group))

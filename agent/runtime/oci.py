@@ -49,15 +49,15 @@ from agent.runtime.interface import (
 from agent.runtime.monitor import MonitorFiles
 from agent.runtime.observation import KILLED, MONITOR_LOST, Observation
 from agent.runtime.release import made_by_crun, release
-from agent.runtime.spec.access import Neighbour, grant_all, neighbours_of, updated_limits, with_access
+from agent.runtime.spec.access import Peer, grant_all, peers_of, updated_limits, with_access
 from agent.runtime.spec.compiled_filters import CompiledFilters
-from agent.runtime.spec.document import HostFacts, Specification, further_process, specification
+from agent.runtime.spec.document import HostFacts, Specification, exec_process, specification
 from agent.runtime.spec.users import Identity, identity
 
 log = logging.getLogger(__name__)
 
 START_TIMEOUT = 30.0
-KILL_TIMEOUT = 20.0  # seconds from SIGKILL to the end; only a process that hangs in the kernel takes longer
+KILL_TIMEOUT = 20.0  # seconds from SIGKILL to the exit; only a process that hangs in the kernel takes longer
 SHARED_MEMORY_BYTES = 64 << 20  # Docker's default
 _CGROUP_ATTEMPTS = 50
 _CGROUP_WAIT = 0.02
@@ -66,7 +66,7 @@ _CGROUP_WAIT = 0.02
 class OciRuntime(Observation):
     """A `Runtime` that manages the containers of one state directory.
 
-    `cgroup_parent` is the path below which containers get their control groups, for example `/swarm/NODE`. `runtime` is
+    `cgroup_parent` is the path below which containers get their cgroups, for example `/swarm/NODE`. `runtime` is
     the program of the OCI runtime; by default the host's best one. `apparmor_profile` must already be loaded.
     """
 
@@ -158,14 +158,14 @@ class OciRuntime(Observation):
         spec = specification(settings, who, facts, self._group(settings.id))
         if access is None:
             return spec
-        neighbours = {name: self._neighbour(name) for name in neighbours_of(access)}
-        return with_access(spec, access, facts, neighbours, self._files(settings.id).shared_memory)
+        peers = {name: self._peer(name) for name in peers_of(access)}
+        return with_access(spec, access, facts, peers, self._files(settings.id).shared_memory)
 
-    def _neighbour(self, container_id: str) -> Neighbour:
+    def _peer(self, container_id: str) -> Peer:
         """Returns a container whose namespaces another one joins. Raises NotFound, FailedPrecondition (not running)."""
         self._check_running(container_id)
         files = self._files(container_id)
-        return Neighbour(
+        return Peer(
             processes.read_pid(files.container_pid), files.shared_memory if files.shared_memory.is_dir() else None
         )
 
@@ -188,7 +188,7 @@ class OciRuntime(Observation):
             runtime = host.choose_runtime(name, self._directories.state)
         return str(runtime), "--root", str(self._roots_of(container_id).runtime)
 
-    def place_apart(self, pid: int) -> None:
+    def move_out_of_agent(self, pid: int) -> None:
         """See `Runtime`."""
         _place_monitor(self._roots[Owner.TASK].cgroup, pid)
 
@@ -268,10 +268,10 @@ class OciRuntime(Observation):
         except FileNotFoundError:
             log.debug("container %s was deleted meanwhile", container_id)
         except OSError as error:  # for example a full disk; the next `wait` comes to the same result
-            log.warning("container %s: its end cannot be recorded: %s", container_id, error)
+            log.warning("container %s: its exit cannot be recorded: %s", container_id, error)
 
     async def signal(self, container_id: str, signal_number: int) -> None:
-        """See `Runtime`. When the first process ends, the kernel kills all others in its pid namespace."""
+        """See `Runtime`. When the first process exits, the kernel kills all others in its pid namespace."""
         found = self._container(container_id)
         if found is None:
             if not self._files(container_id).configuration.exists():
@@ -280,7 +280,7 @@ class OciRuntime(Observation):
         with found:
             found.send(signal_number)
             if signal_number == signal.SIGKILL:
-                await self.resume(container_id)  # a paused process does not end
+                await self.resume(container_id)  # a paused process does not exit
 
     async def pause(self, container_id: str) -> None:
         """See `Runtime`. Raises NotFound, FailedPrecondition (not running or paused already)."""
@@ -321,7 +321,7 @@ class OciRuntime(Observation):
         `timeout` seconds it kills the command and raises DeadlineExceeded.
         """
         self._check_running(container_id)
-        process = self._further_process(container_id, ExecSettings(arguments))
+        process = self._exec_process(container_id, ExecSettings(arguments))
         return await execute(
             Program(self._runtime_of(container_id), process, container_id),
             belongs=lambda pid: processes.in_group(pid, self._group(container_id)),
@@ -336,13 +336,13 @@ class OciRuntime(Observation):
         image does not know the user).
         """
         self._check_running(container_id)
-        process = self._further_process(container_id, settings)
+        process = self._exec_process(container_id, settings)
         return Program(self._runtime_of(container_id), process, container_id)
 
-    def _further_process(self, container_id: str, settings: ExecSettings) -> dict[str, Any]:
+    def _exec_process(self, container_id: str, settings: ExecSettings) -> dict[str, Any]:
         document = json.loads(self._files(container_id).configuration.read_text())
         who = identity(Path(document["root"]["path"]), settings.user) if settings.user else None
-        process = further_process(document["process"], settings, who)
+        process = exec_process(document["process"], settings, who)
         if settings.privileged:
             grant_all(process, self._programs()[2])
         return process
@@ -376,18 +376,18 @@ class OciRuntime(Observation):
             files.bundle.parent.rmdir()
 
     async def _kill(self, container_id: str) -> None:
-        """Kills the container's first process and waits until its monitor ends."""
+        """Kills the container's first process and waits until its monitor exits."""
         try:
             async with asyncio.timeout(KILL_TIMEOUT):
                 container, watched = self._container(container_id), self._monitor(container_id)
                 with container or contextlib.nullcontext(), watched or contextlib.nullcontext():
                     if container is not None:
                         container.send(signal.SIGKILL)
-                        await self.resume(container_id)  # a paused process does not end
+                        await self.resume(container_id)  # a paused process does not exit
                         await container.ended()
                     if watched is not None:
                         if container is None:
-                            # The container is being created or has just ended. The monitor's children are the OCI
+                            # The container is being created or has just exited. The monitor's children are the OCI
                             # runtime.
                             processes.kill_descendants(watched.pid)
                             watched.send(signal.SIGKILL)
@@ -398,9 +398,9 @@ class OciRuntime(Observation):
             ) from None
 
     async def _remove_groups(self, container_id: str) -> None:
-        """Removes the container's control groups. Kills processes in them that no pid file names.
+        """Removes the container's cgroups. Kills processes in them that no pid file names.
 
-        A group stays busy for some milliseconds after its last process ended. Version 1 sends no event for this, so we
+        A group stays busy for some milliseconds after its last process exited. Version 1 sends no event for this, so we
         retry.
         """
         for attempt in range(_CGROUP_ATTEMPTS):
@@ -408,25 +408,23 @@ class OciRuntime(Observation):
                 if cgroups.remove(cgroups.hierarchies(), self._parent(container_id), container_id):
                     return
             except OSError as error:
-                raise InternalError(
-                    f"the control group of container {container_id} cannot be removed: {error}"
-                ) from error
+                raise InternalError(f"the cgroup of container {container_id} cannot be removed: {error}") from error
             cgroups.kill(cgroups.hierarchies(), self._parent(container_id), container_id)
             await asyncio.sleep(_CGROUP_WAIT * min(attempt + 1, 10))
-        raise InternalError(f"the control group of container {container_id} stays busy; its processes do not end")
+        raise InternalError(f"the cgroup of container {container_id} stays busy; its processes do not end")
 
     async def clear(self) -> None:
-        """See `Runtime`. Retries, because a group stays busy for a moment after its last monitor ended."""
+        """See `Runtime`. Retries, because a group stays busy for a moment after its last monitor exited."""
         roots = self._roots[Owner.TASK]
         for _ in range(_CGROUP_ATTEMPTS):
             try:
                 if cgroups.remove_parent(cgroups.hierarchies(), roots.cgroup):
                     break
             except OSError as error:
-                raise InternalError(f"the control group {roots.cgroup} cannot be removed: {error}") from error
+                raise InternalError(f"the cgroup {roots.cgroup} cannot be removed: {error}") from error
             await asyncio.sleep(_CGROUP_WAIT)
         else:
-            log.warning("the control group %s stays: something that is not ours is in it", roots.cgroup)
+            log.warning("the cgroup %s stays: something that is not ours is in it", roots.cgroup)
         for directory in (roots.run, roots.runtime):
             with contextlib.suppress(OSError):  # missing or not empty
                 directory.rmdir()

@@ -17,9 +17,9 @@ from agent.host import processes
 async def release(directory: Path, process: processes.Handle | None) -> bool:
     """`directory` is what the OCI runtime keeps about the container, and `process` its first process.
 
-    Returns False if it ended before its command was executed. Raises OSError."""
+    Returns False if it exited before its command was executed. Raises OSError."""
     fifo = directory / "exec.fifo"
-    released = _wake_of_crun(fifo) if made_by_crun(directory) else await _wake_of_runc(fifo, process)
+    released = _release_crun(fifo) if made_by_crun(directory) else await _release_runc(fifo, process)
     if released:
         fifo.unlink(missing_ok=True)
     return released
@@ -30,14 +30,14 @@ def made_by_crun(directory: Path) -> bool:
     return (directory / "status").exists()
 
 
-def _wake_of_crun(fifo: Path) -> bool:
-    """The process waits until somebody writes to the pipe."""
+def _release_crun(fifo: Path) -> bool:
+    """The process waits for a write to the pipe."""
     try:
         descriptor = os.open(fifo, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
         if not fifo.exists():
             raise
-        return False  # nobody waits there
+        return False  # no process waits there
     try:
         os.write(descriptor, b"\0")
     finally:
@@ -45,8 +45,8 @@ def _wake_of_crun(fifo: Path) -> bool:
     return True
 
 
-async def _wake_of_runc(fifo: Path, process: processes.Handle | None) -> bool:
-    """The process waits until somebody opens the pipe for reading, and then writes a byte."""
+async def _release_runc(fifo: Path, process: processes.Handle | None) -> bool:
+    """The process waits until the pipe is opened for reading, and then writes a byte."""
     descriptor = os.open(fifo, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(processes.readable(descriptor))]

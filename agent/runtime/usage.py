@@ -1,4 +1,4 @@
-"""Reads a container's resource usage and its processes from control groups and /proc."""
+"""Reads a container's resource usage and its processes from cgroups and /proc."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MAX_COMMAND = 4096  # characters of a command line
 def stats(host: Hierarchies, parent: str, name: str, pid: int) -> ContainerStats | None:
     """Returns the container's resource usage, or None if there is no such container.
 
-    `pid` is the container's first process, or 0 if it has ended.
+    `pid` is the container's first process, or 0 if it has exited.
     """
     used = cgroups.usage(host, parent, name)
     if used is None:

@@ -17,7 +17,7 @@ from swarm.v1.containers_pb2 import HostAccess, LocalContainer, LocalContainerSp
 
 from agent.network.bridge.allocation import check_mac, check_ports
 from agent.runtime.interface import ContainerSettings
-from agent.runtime.spec.access import Neighbour, neighbours_of, with_access
+from agent.runtime.spec.access import Peer, peers_of, with_access
 from agent.runtime.spec.document import HostFacts, specification
 from agent.runtime.spec.users import Identity
 
@@ -45,7 +45,7 @@ def check_startable(spec: LocalContainerSpec, settings: ContainerSettings) -> No
     on_host = spec.network_mode == HOST_NETWORK
     settings = replace(settings, network_namespace=None if on_host else _SOMEWHERE)
     built = specification(settings, Identity(uid=0, gid=0, groups=(), home="/"), _ANY_HOST, "/")
-    with_access(built, spec.host, _ANY_HOST, dict.fromkeys(neighbours_of(spec.host), Neighbour(1, _SOMEWHERE)))
+    with_access(built, spec.host, _ANY_HOST, dict.fromkeys(peers_of(spec.host), Peer(1, _SOMEWHERE)))
     check_known_sysctls(settings.sysctls)
     if not on_host:
         list(check_ports(spec.ports))

@@ -243,7 +243,7 @@ async def test_what_a_container_leaves_in_the_hosts_pid_namespace_is_killed_with
     [
         (HostAccess(security_options=["fly=high"]), "fly=high"),
         (HostAccess(security_options=["seccomp={}"]), "seccomp profile"),
-        (HostAccess(device_rules=["x"]), "no rule for devices"),
+        (HostAccess(device_rules=["x"]), "not a device rule"),
         (HostAccess(uts_mode="moon"), "moon"),
     ],
 )

@@ -1,6 +1,6 @@
-"""Gives a container what only people may ask for who run it by hand: parts of the host, and parts of other containers.
+"""Applies the options that only standalone containers have, such as `--privileged` and shared namespaces.
 
-It changes an OCI specification that `spec` has built. It does no I/O. The rules are Docker's.
+It changes an OCI specification that `document` has built. It does no I/O. The rules are Docker's.
 """
 
 from __future__ import annotations
@@ -29,33 +29,33 @@ _PLAIN_SHARED_MEMORY = "shm"  # the source of the default mount at /dev/shm
 
 
 @dataclass(frozen=True)
-class Neighbour:
+class Peer:
     """A running container that shares its namespaces."""
 
     pid: int
     shared_memory: Path | None  # its /dev/shm on the host; None: it is not shared
 
 
-Neighbours = Mapping[str, Neighbour]  # by id
+Peers = Mapping[str, Peer]  # by id
 
 
-def neighbours_of(access: HostAccess) -> set[str]:
+def peers_of(access: HostAccess) -> set[str]:
     """Returns the ids of the containers whose namespaces are wanted."""
     wanted = (str(getattr(access, field)) for field in _KINDS)
     return {mode.removeprefix(_CONTAINER) for mode in wanted if mode.startswith(_CONTAINER)}
 
 
 def with_access(
-    built: Specification, access: HostAccess, host: HostFacts, neighbours: Neighbours, shared_memory: Path | None = None
+    built: Specification, access: HostAccess, host: HostFacts, peers: Peers, shared_memory: Path | None = None
 ) -> Specification:
     """Returns the specification with this access. `shared_memory` is the container's /dev/shm on the host if it shares it.
 
-    Raises InvalidArgument for malformed settings, and FailedPrecondition if this host or a neighbour cannot give something.
+    Raises InvalidArgument for malformed settings, and FailedPrecondition if this host or a peer cannot give something.
     """
     document, warnings = built.document, list(built.warnings)
     linux, resources = document["linux"], document["linux"]["resources"]
-    _join(document, access, neighbours)
-    _share_memory(document, access, neighbours, shared_memory)
+    _join(document, access, peers)
+    _share_memory(document, access, peers, shared_memory)
     _limit(resources, access, host, warnings)
     resources["devices"] += [device_rule(text) for text in access.device_rules]
     _secure(document, access.security_options, host)
@@ -89,7 +89,7 @@ def _check_sysctls(names: Iterable[str], access: HostAccess) -> None:
             raise InvalidArgument(f'sysctl "{name}" would change the host, whose {kind} namespace the container uses')
 
 
-def _join(document: dict[str, Any], access: HostAccess, neighbours: Neighbours) -> None:
+def _join(document: dict[str, Any], access: HostAccess, peers: Peers) -> None:
     """Replaces the container's own namespaces by those of the host or of another container."""
     spaces = document["linux"]["namespaces"]
     for field, kind in _KINDS.items():
@@ -100,17 +100,15 @@ def _join(document: dict[str, Any], access: HostAccess, neighbours: Neighbours) 
             continue
         spaces[:] = [space for space in spaces if space["type"] != kind]
         if mode.startswith(_CONTAINER):
-            pid = neighbours[mode.removeprefix(_CONTAINER)].pid
+            pid = peers[mode.removeprefix(_CONTAINER)].pid
             spaces.append({"type": kind, "path": f"/proc/{pid}/ns/{kind}"})
         elif mode != "host":
             raise InvalidArgument(f"{field} {mode!r} is unknown; use private, host or container:ID")
         if kind == "uts":
-            document.pop("hostname", None)  # the runtime refuses to name somebody else's host
+            document.pop("hostname", None)  # the runtime refuses to set the hostname of a shared namespace
 
 
-def _share_memory(
-    document: dict[str, Any], access: HostAccess, neighbours: Neighbours, shared_memory: Path | None
-) -> None:
+def _share_memory(document: dict[str, Any], access: HostAccess, peers: Peers, shared_memory: Path | None) -> None:
     """Fits /dev/shm to the IPC namespace. A mount that the user wants there stays."""
     mode, mounts = access.ipc_mode, document["mounts"]
     source = shared_memory if mode == "shareable" else None
@@ -118,7 +116,7 @@ def _share_memory(
         source = Path("/dev/shm")  # /dev/mqueue needs no bind mount: it shows the queues of the IPC namespace
     elif mode.startswith(_CONTAINER):
         other = mode.removeprefix(_CONTAINER)
-        source = neighbours[other].shared_memory
+        source = peers[other].shared_memory
         if source is None:
             raise FailedPrecondition(
                 f"container {other} does not share its IPC namespace; create it with the IPC mode shareable"
@@ -148,11 +146,11 @@ def _limit(resources: dict[str, Any], access: HostAccess, host: HostFacts, warni
         resources.setdefault("memory", {})["reservation"] = access.memory_reservation
     if access.no_oom_kill:
         if host.cgroup_version_2:
-            warnings.append("this host cannot keep the kernel from killing processes (control groups of version 2)")
+            warnings.append("this host cannot keep the kernel from killing processes (cgroup v2)")
         else:
             resources.setdefault("memory", {})["disableOOMKiller"] = True
     if access.cgroup_parent:
-        warnings.append("a control group cannot be chosen; the container has one below the engine's")
+        warnings.append("a cgroup cannot be chosen; the container has one below the engine's")
 
 
 def updated_limits(settings: ContainerSettings, host: HostFacts, warnings: list[str]) -> dict[str, Any]:
@@ -173,7 +171,7 @@ def device_rule(text: str) -> dict[str, Any]:
     """Parses a rule such as `c 42:* rmw`. Raises InvalidArgument."""
     found = _DEVICE_RULE.fullmatch(text)
     if found is None:
-        raise InvalidArgument(f"{text!r} is no rule for devices; write TYPE MAJOR:MINOR ACCESS, as in: c 42:* rmw")
+        raise InvalidArgument(f"{text!r} is not a device rule; write TYPE MAJOR:MINOR ACCESS, as in: c 42:* rmw")
     kind, major, minor, access = found.groups()
     numbers = {name: int(number) for name, number in (("major", major), ("minor", minor)) if number != "*"}
     return {"allow": True, "type": kind, **numbers, "access": access}

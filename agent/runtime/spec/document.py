@@ -145,7 +145,7 @@ def specification(settings: ContainerSettings, who: Identity, host: HostFacts, c
     return Specification(document, tuple(warnings))
 
 
-def further_process(first: dict[str, Any], settings: ExecSettings, who: Identity | None) -> dict[str, Any]:
+def exec_process(first: dict[str, Any], settings: ExecSettings, who: Identity | None) -> dict[str, Any]:
     """Describes an additional process of a container. It has the same restrictions as the first process, `first`.
 
     Raises InvalidArgument if there is no command, or if the directory or a variable is malformed.
@@ -272,7 +272,7 @@ def resources_of(settings: ContainerSettings, host: HostFacts, warnings: list[st
             warnings.append("this host cannot limit swap")
     if settings.memory_swappiness >= 0:
         if host.cgroup_version_2:
-            warnings.append("this host has no swappiness of single containers (control groups of version 2)")
+            warnings.append("this host cannot set the swappiness of a container (cgroup v2)")
         else:
             resources.setdefault("memory", {})["swappiness"] = settings.memory_swappiness
     if settings.pids:

@@ -151,7 +151,7 @@ class FakeRuntime:
     def may_trace(self, container_id: str) -> bool:
         return False
 
-    def place_apart(self, pid: int) -> None:
+    def move_out_of_agent(self, pid: int) -> None:
         pass
 
     async def stats(self, container_id: str) -> ContainerStats:

@@ -41,7 +41,7 @@ def box(**settings: Any) -> dict[str, Any]:
         ({"host": {"security_options": ["seccomp={"]}}, "cannot be understood"),
         ({"host": {"security_options": ['seccomp={"defaultAction": "NAP"}']}}, "unknown action"),
         ({"host": {"pid_mode": "mine"}}, "is unknown"),
-        ({"host": {"device_rules": ["all"]}}, "no rule for devices"),
+        ({"host": {"device_rules": ["all"]}}, "not a device rule"),
         ({"host": {"device_requests": [{"count": 2**31 - 1}]}}, "at most 1,024 GPUs"),
         (box(ulimits=[{"name": "nofile", "soft": 2, "hard": 1}]), "above the hard limit"),
         ({"task": {"limits": {"memory_bytes": 5 << 20}}}, "at least 6 MiB"),

@@ -14,13 +14,13 @@ from swarm.v1.containers_pb2 import DeviceRequest, HostAccess
 
 from agent.runtime.interface import BindMount, TmpfsMount
 from agent.runtime.spec import seccomp
-from agent.runtime.spec.access import Neighbour, neighbours_of, updated_limits, with_access
+from agent.runtime.spec.access import Peer, peers_of, updated_limits, with_access
 from agent.runtime.spec.document import DEFAULT_CAPABILITIES, HostFacts, specification
 from tests.unit.agent.runtime.spec.test_document import HOST, ROOT, SETTINGS
 
 
 def document(access: HostAccess, host: HostFacts = HOST, **changes: Any) -> dict[str, Any]:
-    neighbours = {"a": Neighbour(7, Path("/run/a/shm")), "b": Neighbour(8, None)}
+    neighbours = {"a": Peer(7, Path("/run/a/shm")), "b": Peer(8, None)}
     built = specification(replace(SETTINGS, **changes), ROOT, host, "/swarm/abc")
     return with_access(built, access, host, neighbours, Path("/run/abc/shm")).document
 
@@ -45,7 +45,7 @@ def test_a_privileged_container_has_no_fences() -> None:
 
 def test_namespaces_of_the_host_and_of_others() -> None:
     access = HostAccess(pid_mode="container:a", ipc_mode="host", uts_mode="host", cgroup_mode="private")
-    assert neighbours_of(access) == {"a"}
+    assert peers_of(access) == {"a"}
     found = document(access)
     spaces = found["linux"]["namespaces"]
     assert {"type": "pid", "path": "/proc/7/ns/pid"} in spaces and {"type": "cgroup"} in spaces

@@ -11,7 +11,7 @@ from swarm.errors import InvalidArgument
 from swarm.names import ALL_CAPABILITIES
 
 from agent.runtime.interface import BindMount, ContainerSettings, ExecSettings, TmpfsMount
-from agent.runtime.spec.document import DEFAULT_CAPABILITIES, HostFacts, further_process, specification
+from agent.runtime.spec.document import DEFAULT_CAPABILITIES, HostFacts, exec_process, specification
 from agent.runtime.spec.users import Identity
 
 SETTINGS = ContainerSettings(
@@ -156,6 +156,6 @@ def test_what_makes_no_sense_is_refused(changes: dict[str, Any], sentence: str) 
         document(**changes)
 
 
-def test_a_variable_without_a_value_is_unset_for_a_further_process() -> None:
+def test_a_variable_without_a_value_is_unset_for_an_exec_process() -> None:
     first = {"env": ["A=1", "B=2"], "user": {}, "cwd": "/"}
-    assert further_process(first, ExecSettings(("env",), ("A", "OPTIONAL", "C=")), None)["env"] == ["B=2", "C="]
+    assert exec_process(first, ExecSettings(("env",), ("A", "OPTIONAL", "C=")), None)["env"] == ["B=2", "C="]
