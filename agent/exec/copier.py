@@ -174,7 +174,8 @@ def explained(error: Exception, path: str) -> SwarmError:
     return _KINDS.get(type(error), InternalError)(reason)
 
 
-def main(orders: dict[str, Any]) -> None:
+def main() -> None:
+    orders = json.loads(sys.argv[1])
     footprint.bound_heaps(8 << 20)  # else each piece of a large file gets fresh pages
     try:
         serve(orders)
@@ -192,4 +193,4 @@ def main(orders: dict[str, Any]) -> None:
 
 
 if __name__ == "__main__":
-    main(json.loads(sys.argv[1]))
+    main()

@@ -4,11 +4,11 @@ It passes `ACTION PID CGROUP PATH`. For a container that does not run, CGROUP is
 """
 
 import json
+import runpy
 import sys
-
-from agent.exec import copier
 
 if __name__ == "__main__":
     action, place, cgroup, path = sys.argv[1:]
     view = {"pid": int(place), "group": cgroup} if cgroup else json.loads(place)
-    copier.main({"action": action, "path": path, **view})
+    sys.argv[1:] = [json.dumps({"action": action, "path": path, **view})]
+    runpy.run_module("agent.exec.copier", run_name="__main__")
