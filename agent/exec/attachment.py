@@ -30,7 +30,7 @@ async def follow(pid: int, log: Path, exit_code: Path) -> int:
         for number in _SIGNALS:
             asyncio.get_running_loop().add_signal_handler(number, container.send, number)
         waiting = asyncio.create_task(_until_recorded(container, exit_code, ended))
-        async for lines in reading.read(log, tail=0, follow=True, ended=ended):
+        async for lines in reading.read(log, tail=0, follow=True, exited=ended):
             for line in lines:
                 os.write(2 if line.stream == "stderr" else 1, line.line + b"\n")
         return await waiting
@@ -38,7 +38,7 @@ async def follow(pid: int, log: Path, exit_code: Path) -> int:
 
 async def _until_recorded(container: processes.Handle, exit_code: Path, ended: asyncio.Event) -> int:
     """Returns the exit code when the monitor has recorded it. The monitor writes all output first."""
-    await container.ended()
+    await container.exited()
     try:
         for _ in range(EXIT_CODE_POLLS):
             if exit_code.exists() and (text := exit_code.read_text().strip()):

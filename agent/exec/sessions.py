@@ -160,4 +160,4 @@ def _write_private(path: Path, text: str) -> None:
 
 async def _reap(handle: processes.Handle) -> None:
     with handle:
-        await handle.ended()
+        await handle.exited()

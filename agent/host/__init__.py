@@ -1,1 +1,4 @@
-"""What the rooms of the agent need from the host: disks, mounts and processes. Knows nothing above it."""
+"""What the agent needs from its host: paths (`layout`), disks, mounts, processes and inotify.
+
+It imports no other package of the agent.
+"""

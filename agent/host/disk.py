@@ -25,7 +25,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def disk_error(error: Exception, place: object, otherwise: SwarmError | None = None) -> SwarmError:
-    """Says that the disk of `place` is full if it is. Otherwise returns `otherwise`."""
+    """The error for a failed write to `place`: ResourceExhausted if the disk is full, else `otherwise`."""
     if is_disk_full(error):
         return ResourceExhausted(f"the disk of {place} is full; {MAKE_ROOM}")
     return otherwise or InternalError(f"{place} cannot be written: {error}")

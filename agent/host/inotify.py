@@ -1,7 +1,7 @@
 """Watches directories for changes with inotify, so that logs can be followed and rotated.
 
 Python has no inotify binding, so this module calls the C library. It does not report what changed: every event means
-"look again".
+"check again".
 """
 
 from __future__ import annotations

@@ -49,7 +49,7 @@ def mount_layers(base: Path, lower: Sequence[str], target: Path) -> None:
 
 
 def enter_private_mounts() -> None:
-    """Gives this process its own mounts. They end with it, and the host does not see them. Raises OSError."""
+    """Gives this process its own mounts. They disappear when it exits, and the host does not see them. Raises OSError."""
     unshare(CLONE_NEWNS)
     mount(None, "/", "", MS_REC | MS_PRIVATE)
 

@@ -71,7 +71,7 @@ def bind(source: Path, target: Path) -> None:
 
 
 def unmount(target: Path) -> None:
-    """Unmounts a filesystem, if one is mounted. If it is in use, the kernel removes it when its last user has ended."""
+    """Unmounts a filesystem, if one is mounted. If it is in use, the kernel removes it when its last user has closed it."""
     if libc.umount2(os.fsencode(target), 0) == 0:
         return
     number = ctypes.get_errno()
@@ -105,4 +105,4 @@ def mount_error(error: OSError, place: Path) -> SwarmError:
     """Turns the OSError of a failed mount into a SwarmError."""
     if error.errno in (errno.EINVAL, errno.ENODEV, errno.EPERM):
         return FailedPrecondition(f"an overlay filesystem cannot be mounted at {place}: {error.strerror}")
-    return disk_error(error, place, InternalError(f"the root filesystem at {place} cannot be made: {error}"))
+    return disk_error(error, place, InternalError(f"the root filesystem at {place} cannot be created: {error}"))

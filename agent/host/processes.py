@@ -6,7 +6,7 @@ The kernel may have reused the pid from an old pid file for another process. A p
 So `find` opens a pidfd first and then checks in /proc whether this is the expected process.
 
 If this check fails for lack of descriptors or memory, `find` raises an error. It must not report that the process has
-ended, because callers would then treat a running container as dead.
+exited, because callers would then treat a running container as dead.
 """
 
 from __future__ import annotations
@@ -54,17 +54,17 @@ class Handle:
         return Handle(self.pid, os.dup(self._descriptor))
 
     def send(self, number: int) -> bool:
-        """Sends a signal. Returns False if the process has ended."""
+        """Sends a signal. Returns False if the process has exited."""
         try:
             signal.pidfd_send_signal(self._descriptor, number)
         except ProcessLookupError:
             return False
         return True
 
-    async def ended(self) -> str:
-        """Waits until the process ends, and reaps it if it is our child.
+    async def exited(self) -> str:
+        """Waits until the process exits, and reaps it if it is our child.
 
-        Returns how it ended, for example "exit code 1", or "" if it is not our child. Raises InternalError if waiting
+        Returns how it exited, for example "exit code 1", or "" if it is not our child. Raises InternalError if waiting
         fails.
         """
         try:
@@ -80,45 +80,45 @@ class Handle:
         killed = how.si_code != os.CLD_EXITED
         return f"killed by {signal.Signals(how.si_status).name}" if killed else f"exit code {how.si_status}"
 
-    async def terminate(self, patience: float) -> None:
-        """Sends SIGTERM, then SIGKILL after `patience` seconds. Returns when the process has ended."""
+    async def terminate(self, timeout: float) -> None:
+        """Sends SIGTERM, then SIGKILL after `timeout` seconds. Returns when the process has exited."""
         self.send(signal.SIGTERM)
         try:
-            async with asyncio.timeout(patience):
-                await self.ended()
+            async with asyncio.timeout(timeout):
+                await self.exited()
         except TimeoutError:
-            log.warning("process %d did not end within %g s and is killed", self.pid, patience)
+            log.warning("process %d did not exit within %g s and is killed", self.pid, timeout)
             self.send(signal.SIGKILL)
-            await self.ended()
+            await self.exited()
 
 
 async def start(arguments: Sequence[str], log_path: Path, *, timeout: float, pass_fds: Sequence[int] = ()) -> Handle:
-    """Starts a program that outlives us, and waits until it is ready. Its output goes to `log_path`.
+    """Starts a process that outlives us, and waits until it is ready. Its output goes to `log_path`.
 
-    The program reports that it is ready by writing a line to the descriptor of its option `--ready-fd`. Raises OSError
+    The process reports that it is ready by writing a line to the descriptor of its option `--ready-fd`. Raises OSError
     if it cannot be started, InternalError if it exits early, and DeadlineExceeded if it is not ready after `timeout`
     seconds.
     """
     log_path.parent.mkdir(parents=True, exist_ok=True)
-    ready, announce = os.pipe()
+    ready, report = os.pipe()
     try:
         try:
             with log_path.open("ab") as output:
-                child = subprocess.Popen(  # noqa: ASYNC220 – its end is awaited elsewhere
-                    [*arguments, "--ready-fd", str(announce)],
+                child = subprocess.Popen(  # noqa: ASYNC220 – its exit is awaited elsewhere
+                    [*arguments, "--ready-fd", str(report)],
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
                     start_new_session=True,
-                    pass_fds=(announce, *pass_fds),
+                    pass_fds=(report, *pass_fds),
                     cwd="/",
                 )
         finally:
-            os.close(announce)
+            os.close(report)
         child.returncode = 0  # we wait through the pidfd; without this, Popen warns that the child still runs
         process = Handle(child.pid, os.pidfd_open(child.pid))
         try:
-            await _announced(ready, process, timeout)
+            await _wait_until_ready(ready, process, timeout)
         except BaseException:
             process.close()
             raise
@@ -127,16 +127,16 @@ async def start(arguments: Sequence[str], log_path: Path, *, timeout: float, pas
         os.close(ready)
 
 
-async def _announced(ready: int, process: Handle, timeout: float) -> None:
+async def _wait_until_ready(ready: int, process: Handle, timeout: float) -> None:
     try:
         async with asyncio.timeout(timeout):
             await readable(ready)
     except TimeoutError as error:
         process.send(signal.SIGKILL)
-        await process.ended()
+        await process.exited()
         raise DeadlineExceeded(f"process {process.pid} was not ready within {timeout:g} s") from error
     if not os.read(ready, 64):
-        raise InternalError(f"process {process.pid} ended while it started ({await process.ended()})")
+        raise InternalError(f"process {process.pid} exited during its start ({await process.exited()})")
 
 
 async def readable(descriptor: int) -> None:
@@ -164,8 +164,8 @@ def read_pid(path: Path) -> int:
     return int(text) if text.isdigit() else 0
 
 
-def find(pid: int, recognise: Callable[[int], bool]) -> Handle | None:
-    """Returns the process if it is alive and `recognise(pid)` is true, else None.
+def find(pid: int, is_expected: Callable[[int], bool]) -> Handle | None:
+    """Returns the process if it is alive and `is_expected(pid)` is true, else None.
 
     Raises InternalError if this cannot be checked.
     """
@@ -174,12 +174,12 @@ def find(pid: int, recognise: Callable[[int], bool]) -> Handle | None:
     try:
         handle = Handle(pid, os.pidfd_open(pid))
     except OSError as error:
-        if error.errno in (errno.ESRCH, errno.EINVAL):  # the process has ended, or a thread has its number now
+        if error.errno in (errno.ESRCH, errno.EINVAL):  # the process has exited, or a thread has its number now
             return None
-        raise InternalError(f"process {pid} cannot be looked at: {error.strerror}") from error
+        raise InternalError(f"process {pid} cannot be inspected: {error.strerror}") from error
     found = False
     try:
-        found = not is_zombie(pid) and recognise(pid)
+        found = not is_zombie(pid) and is_expected(pid)
     finally:
         if not found:
             handle.close()
@@ -205,7 +205,7 @@ def command_line(pid: int) -> list[str]:
 
 
 def in_group(pid: int, group: str) -> bool:
-    """Whether the process is in this control group, or in one below it, in any hierarchy."""
+    """Whether the process is in this cgroup, or in one below it, in any hierarchy."""
     lines = (_content(Path(f"/proc/{pid}/cgroup")) or b"").decode(errors="replace").splitlines()
     wanted = "/" + group.strip("/")
     return any(line.endswith(wanted) or f"{wanted}/" in line for line in lines)
@@ -244,5 +244,5 @@ def kill_descendants(pid: int) -> None:
 def _of_each_thread(pid: int) -> list[Path]:
     try:
         return list(Path(f"/proc/{pid}/task").glob("*/children"))
-    except OSError:  # the process ended during the listing
+    except OSError:  # the process exited during the listing
         return []

@@ -1,2 +1,7 @@
-"""Log drivers that send the output of containers to a server. They follow the local log, format its lines and send
-them."""
+"""The logs of containers.
+
+* On disk: `files` (the layout), `rotation`, `compressed`, and `reading`.
+* Log drivers: `shipping` follows the local log, and sends it with `syslog`, `journald` or `fluentd`.
+
+Of the agent, it imports only `agent.host`.
+"""

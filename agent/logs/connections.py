@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     import ssl
 
-MAX_ANSWER = 64 * 1024
+MAX_RESPONSE = 64 * 1024
 
 
 class Stream:
@@ -34,8 +34,8 @@ class Stream:
         await self._open[1].drain()
 
     async def receive(self) -> bytes:
-        """The server's answer. Raises OSError."""
-        data = await self._open[0].read(MAX_ANSWER) if self._open is not None else b""
+        """The server's response. Raises OSError."""
+        data = await self._open[0].read(MAX_RESPONSE) if self._open is not None else b""
         if not data:
             raise ConnectionResetError("the server closed the connection")
         return data

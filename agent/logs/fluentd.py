@@ -79,9 +79,9 @@ class Fluentd:
         for line, event in zip(lines, events, strict=True):
             chunk = f"{self._origin.container_id}.{line.at_ns}"
             await self._stream.send(pack([*event, {"chunk": chunk}]))
-            answer = b""
-            while chunk.encode() not in answer:
-                answer += await self._stream.receive()
+            response = b""
+            while chunk.encode() not in response:
+                response += await self._stream.receive()
 
     def close(self) -> None:
         self._stream.close()

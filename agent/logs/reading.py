@@ -5,7 +5,7 @@ lines into several records. TAG is F for the last piece of an output line and P 
 joins them.
 
 A log consists of several files (`agent.logs.files`). A reader opens newer files before rotation deletes them, so it loses no
-lines unless it falls very far behind. inotify tells it when to read again.
+lines unless it falls very far behind. inotify notifies it when to read again.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ class Joiner:
         return line
 
     def unfinished(self) -> list[LogLine]:
-        """Returns the incomplete last lines of a container that ended without a line feed."""
+        """Returns the incomplete last lines of a container that exited without a line feed."""
         begun = [(stream, bytes(pieces)) for stream, pieces in self._pieces.items() if pieces]
         self._pieces.clear()
         return [LogLine(self._newest[stream], stream.decode(), text, whole=False) for stream, text in begun]
@@ -190,18 +190,18 @@ async def read(
     since_ns: int | None = None,
     until_ns: int | None = None,
     follow: bool = False,
-    ended: asyncio.Event | None = None,
+    exited: asyncio.Event | None = None,
 ) -> AsyncGenerator[list[LogLine], None]:
     """Yields the lines of a log in batches, oldest first. Yields nothing if the file does not exist.
 
     `since_ns` and `until_ns` limit the time of the lines; both ends are included. `tail` limits the existing lines to
-    the newest ones. `ended` is set when the container has ended.
+    the newest ones. `exited` is set when the container has exited.
 
-    With `follow` it also yields new lines. It stops when `ended` is set and all lines are read, when the log's
+    With `follow` it also yields new lines. It stops when `exited` is set and all lines are read, when the log's
     directory is removed, or at the first line after `until_ns`. Raises ResourceExhausted if the host lacks inotify
     watches or file descriptors.
     """
-    async for lines in _follow(path, tail, since_ns, until_ns, follow=follow, ended=ended):
+    async for lines in _follow(path, tail, since_ns, until_ns, follow=follow, exited=exited):
         wanted, over = lines, False
         if until_ns is not None:
             wanted = list(takewhile(lambda line: line.at_ns <= until_ns, lines))
@@ -221,7 +221,7 @@ async def _follow(
     until_ns: int | None,
     *,
     follow: bool,
-    ended: asyncio.Event | None,
+    exited: asyncio.Event | None,
 ) -> AsyncIterator[list[LogLine]]:
     """Yields the lines of the tail and all later ones. May skip those before `since_ns` and after `until_ns`."""
     try:
@@ -234,14 +234,14 @@ async def _follow(
         ) from error
     with watch or contextlib.nullcontext(), LogFile(path) as file:
         if tail is not None:
-            newest, later = await file.tail(tail, until_ns, ended is not None and ended.is_set())
+            newest, later = await file.tail(tail, until_ns, exited is not None and exited.is_set())
             yield newest
             if later or not follow:
                 return
         elif since_ns is not None:
             file.skip_to_time(since_ns)
         while True:
-            over = ended is not None and ended.is_set()  # checked before reading, so that no last line is missed
+            over = exited is not None and exited.is_set()  # checked before reading, so that no last line is missed
             while (lines := file.next_lines()) is not None:
                 yield lines
                 await asyncio.sleep(0)  # lets other tasks run while a long log is read
@@ -250,12 +250,12 @@ async def _follow(
                     yield file.unfinished()
                 return
             try:
-                await _next_change(watch, ended)
+                await _next_change(watch, exited)
             except OSError as error:
                 raise ResourceExhausted(f"the log {path} cannot be followed any longer: {error.strerror}") from error
 
 
-class Place(NamedTuple):
+class Position(NamedTuple):
     """A position in a log."""
 
     inode: int
@@ -281,7 +281,7 @@ class LogFile:
         self._number = 0  # files up to this number were opened or skipped
         self._joiner, self._rest = Joiner(), b""
         self._skip_before_ns = 0
-        self.place = Place(0, 0)  # behind the last returned line
+        self.position = Position(0, 0)  # behind the last returned line
 
     def __enter__(self) -> LogFile:
         _readers.setdefault(self._path, set()).add(self)
@@ -369,14 +369,18 @@ class LogFile:
             self._advance()
         return lines
 
-    def resume(self, place: Place, saved_ns: int) -> None:
-        """Continues at a `place` behind a line of the time `saved_ns`. If rotation has replaced its file, at that time."""
+    def resume(self, position: Position, saved_ns: int) -> None:
+        """Continues at a `position` behind a line of the time `saved_ns`. If rotation has replaced its file, at that time."""
         files = self._files()
         for index, file in enumerate(files):
             # A later or a shortened file may have got the inode of a deleted one.
-            if file.inode == place.inode and (at := _time_before(file, place.offset)) is not None and at <= saved_ns:
-                self._start_at(files, index, place.offset)
-                self.place = place
+            if (
+                file.inode == position.inode
+                and (at := _time_before(file, position.offset)) is not None
+                and at <= saved_ns
+            ):
+                self._start_at(files, index, position.offset)
+                self.position = position
                 return
         if files and files[0].number:  # a log without rotation has only later lines
             self.skip_to_time(saved_ns)
@@ -402,16 +406,16 @@ class LogFile:
             self._start_at(files, *located(first))
 
     def unfinished(self) -> list[LogLine]:
-        """Returns the incomplete last lines. Call it only after the container has ended."""
+        """Returns the incomplete last lines. Call it only after the container has exited."""
         if self._streams:
             self._advance()
         return self._joiner.unfinished()
 
     def _advance(self) -> None:
         stream = self._streams[0]
-        self.place = Place(os.fstat(stream.fileno()).st_ino, stream.tell() - len(self._rest))
+        self.position = Position(os.fstat(stream.fileno()).st_ino, stream.tell() - len(self._rest))
 
-    async def tail(self, count: int, until_ns: int | None = None, ended: bool = False) -> tuple[list[LogLine], bool]:
+    async def tail(self, count: int, until_ns: int | None = None, exited: bool = False) -> tuple[list[LogLine], bool]:
         """Returns the last `count` whole lines up to `until_ns`, and whether the log has later ones."""
         files, missing, skipped = self._files(), count, 0
         for index in reversed(range(len(files))):
@@ -433,16 +437,16 @@ class LogFile:
                     return list(newest), True
                 newest.append(line)
             await asyncio.sleep(0)
-        if ended:
+        if exited:
             newest.extend(self.unfinished())
         return list(newest), False
 
 
-async def _next_change(watch: DirectoryWatch, ended: asyncio.Event | None) -> None:
-    """Waits until the directory changes or the container ends. Raises OSError if the watch fails."""
+async def _next_change(watch: DirectoryWatch, exited: asyncio.Event | None) -> None:
+    """Waits until the directory changes or the container exits. Raises OSError if the watch fails."""
     waits = [asyncio.ensure_future(watch.changed())]
-    if ended is not None:
-        waits.append(asyncio.ensure_future(_set(ended)))
+    if exited is not None:
+        waits.append(asyncio.ensure_future(_set(exited)))
     try:
         done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         for wait in done:
@@ -460,7 +464,7 @@ async def _set(event: asyncio.Event) -> None:
 async def last_line(path: Path) -> str:
     """Returns the last line that is not empty, or "". It becomes part of a failed task's message."""
     with LogFile(path) as file:
-        lines, _ = await file.tail(10, ended=True)
+        lines, _ = await file.tail(10, exited=True)
     for line in reversed(lines):
         text = line.line.decode(errors="replace").strip()
         if text:

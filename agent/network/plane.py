@@ -165,7 +165,7 @@ class LinuxDataPlane:
         while True:
             try:
                 with as_swarm_error("the resolver cannot be kept running"):
-                    await self._resolver.ended()
+                    await self._resolver.exited()
                     await self._resolver.refresh()
             except SwarmError as error:
                 log.warning("%s", error)

@@ -86,7 +86,7 @@ class DockerSocket:
                     continue
                 delays = _BACKOFF.delays(random.Random())
             with process:
-                how = await process.ended()
+                how = await process.exited()
             if how != "exit code 0":
                 log.warning("the process of Docker's API exited: %s", how or "it was not our child")
 
@@ -203,7 +203,7 @@ class DockerSocket:
                 keeper, _ = self._keeper()
                 if keeper is not None:
                     with keeper:
-                        await keeper.ended()
+                        await keeper.exited()
                 else:
                     self._keep(listening)
             except OSError as error:

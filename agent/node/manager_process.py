@@ -106,7 +106,7 @@ class ManagerProcess:
             self._process, self.problem = process, ""
             self.ready.set()
             try:
-                return await process.ended()
+                return await process.exited()
             finally:
                 self._process = None
                 self.ready.clear()

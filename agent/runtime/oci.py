@@ -222,7 +222,7 @@ class OciRuntime(Observation):
             watched = self._monitor(container_id)
             if watched is not None:
                 with watched:
-                    await watched.ended()
+                    await watched.exited()
         state = self._ended(container_id)
         if state is not None:
             if self._files(container_id).without_namespace.exists():
@@ -384,14 +384,14 @@ class OciRuntime(Observation):
                     if container is not None:
                         container.send(signal.SIGKILL)
                         await self.resume(container_id)  # a paused process does not exit
-                        await container.ended()
+                        await container.exited()
                     if watched is not None:
                         if container is None:
                             # The container is being created or has just exited. The monitor's children are the OCI
                             # runtime.
                             processes.kill_descendants(watched.pid)
                             watched.send(signal.SIGKILL)
-                        await watched.ended()
+                        await watched.exited()
         except TimeoutError:
             raise DeadlineExceeded(
                 f"container {container_id} did not end within {KILL_TIMEOUT:g} s of SIGKILL; a process hangs in the kernel"

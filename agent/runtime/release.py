@@ -51,7 +51,7 @@ async def _release_runc(fifo: Path, process: processes.Handle | None) -> bool:
     try:
         waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(processes.readable(descriptor))]
         if process is not None:
-            waits.append(asyncio.ensure_future(process.ended()))
+            waits.append(asyncio.ensure_future(process.exited()))
         try:
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         finally:

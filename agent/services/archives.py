@@ -17,7 +17,7 @@ DISCARD_TIMEOUT = 10.0  # seconds
 
 
 @asynccontextmanager
-async def heard_out(requests: AsyncIterator[object]) -> AsyncIterator[None]:
+async def drain_on_error(requests: AsyncIterator[object]) -> AsyncIterator[None]:
     """Discards the rest of an upload before an error leaves the block. While an asynchronous gRPC client still sends, it
     often reports a broken connection instead of our error."""
     try:

@@ -30,7 +30,7 @@ CHUNK_BYTES = 1 << 20
 
 
 class ImagesService(ImagesServicer):
-    """`containers_of` returns how many containers use an image. `tell` gets the events of images: an action, an id or
+    """`containers_of` returns how many containers use an image. `emit` gets the events of images: an action, an id or
     reference, and a name. `network` provides the network that a build asks for."""
 
     def __init__(
@@ -38,11 +38,11 @@ class ImagesService(ImagesServicer):
         images: ImageStore,
         state: Path,
         containers_of: Callable[[StoredImage], int],
-        tell: Callable[[str, str, str], None] = lambda _action, _subject, _name: None,
+        emit: Callable[[str, str, str], None] = lambda _action, _subject, _name: None,
         network: Callable[[str], AbstractAsyncContextManager[Path | None]] = lambda _: nullcontext(),
     ) -> None:
         self._network = network
-        self._tell = tell
+        self._emit = emit
         self._images = images
         self._uploads = state / "uploads"
         self._containers_of = containers_of
@@ -53,7 +53,7 @@ class ImagesService(ImagesServicer):
         options = (await first_of(requests, "options")).options
         if not options.tags and not options.nameless:
             raise InvalidArgument("a build needs at least one name for its image; give it with --tag")
-        async with archives.heard_out(requests), scratch(self._uploads) as directory:
+        async with archives.drain_on_error(requests), scratch(self._uploads) as directory:
             archive, root = directory / "context.tar", directory / "root"
             await archives.receive(_pieces(requests, "context"), archive, MAX_CONTEXT_BYTES)
             root.mkdir()
@@ -85,7 +85,7 @@ class ImagesService(ImagesServicer):
                     if not is_image_id(line):  # the last message contains the id
                         yield node.ImageProgress(line=line, stderr=isinstance(line, ErrorLine))
                 for tag in options.tags:
-                    self._tell("tag", last, tag)
+                    self._emit("tag", last, tag)
                 async for message in self._pushed_and_named(
                     list(options.tags) or [last], options.push, options.registry_auth
                 ):
@@ -112,7 +112,7 @@ class ImagesService(ImagesServicer):
                 yield node.ImageProgress(line=digest)
             digest = line
         image = await self._images.ensure(reference)
-        self._tell("push", reference, reference)
+        self._emit("push", reference, reference)
         yield node.ImageProgress(
             line=f"pushed {image.reference}@{digest}", image_id=image.id, digest=digest, reference=image.reference
         )
@@ -126,7 +126,7 @@ class ImagesService(ImagesServicer):
     async def Pull(self, request: node.ImageRequest, context: Any) -> AsyncIterator[node.ImageProgress]:
         async for line in self._images.pull(request.reference, request.registry_auth):
             yield node.ImageProgress(line=line)
-        self._tell("pull", request.reference, request.reference)
+        self._emit("pull", request.reference, request.reference)
         yield await self._named(request.reference)
 
     async def Push(self, request: node.ImageRequest, context: Any) -> AsyncIterator[node.ImageProgress]:
@@ -157,23 +157,25 @@ class ImagesService(ImagesServicer):
 
     async def Tag(self, request: node.TagImageRequest, context: Any) -> node.TagImageResponse:
         image_id, reference = await self._images.tag(request.source, request.target)
-        self._tell("tag", image_id, request.target)
+        self._emit("tag", image_id, request.target)
         return node.TagImageResponse(image_id=image_id, reference=reference)
 
     async def Remove(self, request: node.RemoveImageRequest, context: Any) -> node.RemoveImageResponse:
         image_id = await self._images.remove(request.reference, force=request.force)
-        self._tell("untag", image_id, request.reference)
+        self._emit("untag", image_id, request.reference)
         try:
             await self._images.inspect(image_id)
         except NotFound:
-            self._tell("delete", image_id, image_id)
+            self._emit("delete", image_id, image_id)
         return node.RemoveImageResponse(image_id=image_id)
 
     async def Prune(self, request: node.PruneImagesRequest, context: Any) -> node.PruneImagesResponse:
         until = seconds_of(request.until) if request.HasField("until") else math.inf
 
-        def allowed(made_at: float, labels: Mapping[str, str]) -> bool:
-            return made_at < until and matches({"label": request.labels, "label!": request.without_labels}, {}, labels)
+        def allowed(created_at: float, labels: Mapping[str, str]) -> bool:
+            return created_at < until and matches(
+                {"label": request.labels, "label!": request.without_labels}, {}, labels
+            )
 
         pruned = await self._images.prune(every=request.all, allowed=allowed)
         removed = [_information(image, 0) for image in pruned.images]
@@ -185,24 +187,24 @@ class ImagesService(ImagesServicer):
         options = (await first_of(requests, "options")).options
         if not options.reference and not options.nameless:
             raise InvalidArgument("the imported image needs a name")
-        async with archives.heard_out(requests), scratch(self._uploads) as directory:
+        async with archives.drain_on_error(requests), scratch(self._uploads) as directory:
             archive = directory / "rootfs.tar"
             await archives.receive(_pieces(requests, "archive"), archive, archives.MAX_ARCHIVE_BYTES)
             yield node.ImageProgress(line=f"importing {options.reference}")
             async with self._images.holding():
                 image_id = await self._images.import_archive(archive, options.reference, list(options.changes))
-                self._tell("import", image_id, options.reference)
+                self._emit("import", image_id, options.reference)
                 async for message in self._pushed_and_named(
                     [options.reference or image_id], options.push, {options.reference: options.registry_auth}
                 ):
                     yield message
 
     async def Load(self, requests: AsyncIterator[node.ImageChunk], context: Any) -> AsyncIterator[node.ImageProgress]:
-        async with archives.heard_out(requests), scratch(self._uploads) as directory:
+        async with archives.drain_on_error(requests), scratch(self._uploads) as directory:
             archive = directory / "images.tar"
             await archives.receive(_data(requests), archive, archives.MAX_ARCHIVE_BYTES)
             for reference in await self._images.load(archive):
-                self._tell("load", reference, reference)
+                self._emit("load", reference, reference)
                 yield node.ImageProgress(line=f"loaded {reference}", reference=reference)
 
     async def Save(self, request: node.SaveImageRequest, context: Any) -> AsyncIterator[node.ImageChunk]:

@@ -54,7 +54,7 @@ class InsideService(NodeInsideServicer):
             writer.close()
 
     async def _open(self, opening: inside.Opening) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Connects to the session, and starts it if it is new. Raises NotFound if the session to resume has ended."""
+        """Connects to the session, and starts it if it is new. Raises NotFound if the session to resume is closed."""
         connection = await self._sessions.connect(opening.session_id)
         if connection is not None:
             return connection
@@ -148,13 +148,13 @@ class InsideService(NodeInsideServicer):
         return state.pid
 
     async def Look(self, request: inside.LookRequest, context: Any) -> inside.LookResponse:
-        answer = inside.LookResponse(
+        response = inside.LookResponse(
             hosts=[host_usage(self._engine.backends.directories.state)] if request.hosts else ()
         )
         for task_id in request.references:
             with suppress(NotFound):  # it has just exited
-                answer.tasks.append(await self._usage(task_id, with_processes=request.processes))
-        return answer
+                response.tasks.append(await self._usage(task_id, with_processes=request.processes))
+        return response
 
     async def _usage(self, task_id: str, *, with_processes: bool) -> inside.TaskUsage:
         runtime = self._runtime
@@ -176,7 +176,7 @@ class InsideService(NodeInsideServicer):
 
 
 async def _send(requests: AsyncIterator[inside.ConnectRequest], writer: asyncio.StreamWriter) -> None:
-    """Forwards the client's data to the session until either of them ends.
+    """Forwards the client's data to the session until either of them closes.
 
     If we closed the connection while there is something to read, the session would lose what we sent last."""
     with suppress(ConnectionError):

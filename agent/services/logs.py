@@ -39,7 +39,7 @@ class TaskLog:
     name: str
     node_id: str
     path: Path
-    ended: asyncio.Event
+    exited: asyncio.Event
 
     async def lines(self, **limits: Any) -> AsyncGenerator[list[Line], None]:
         """See `agent.logs.reading.read`."""
@@ -48,7 +48,7 @@ class TaskLog:
             for name, stream in _STREAMS.items()
             for whole in (True, False)
         }
-        async with aclosing(read(self.path, ended=self.ended, **limits)) as batches:
+        async with aclosing(read(self.path, exited=self.exited, **limits)) as batches:
             async for batch in batches:
                 yield [Line(at, sources[stream, whole], text) for at, stream, text, whole in batch]
 
@@ -109,11 +109,13 @@ async def merged(
             await reader.aclose()
 
 
-async def following(logs: Sequence[TaskLog], since: int, until: int | None) -> AsyncGenerator[list[Line], None]:
+async def following(
+    logs: Sequence[TaskLog], since: int, until: int | None, *, queue_size: int = QUEUE_BATCHES
+) -> AsyncGenerator[list[Line], None]:
     """Yields lines written since `since`, until all containers have exited.
 
     The first batch is empty. From then on the logs are open, so rotation takes no lines while the caller does other work."""
-    queue: asyncio.Queue[list[Line] | None] = asyncio.Queue(QUEUE_BATCHES)
+    queue: asyncio.Queue[list[Line] | None] = asyncio.Queue(queue_size)
 
     async def pump(log: TaskLog) -> None:
         async with aclosing(log.lines(since_ns=since, until_ns=until, follow=True)) as batches:

@@ -133,8 +133,8 @@ class SystemService(NodeSystemServicer):
         """Removes images, and the logs of tasks that have exited."""
         until = seconds_of(request.until) if request.HasField("until") else math.inf
 
-        def allowed(made_at: float, labels: Mapping[str, str]) -> bool:
-            return made_at < until and all(label_matches(labels, wanted) for wanted in request.labels)
+        def allowed(created_at: float, labels: Mapping[str, str]) -> bool:
+            return created_at < until and all(label_matches(labels, wanted) for wanted in request.labels)
 
         images = await self._images.prune(every=request.all, allowed=allowed)
         logs = system.Pruned(type="Logs")

@@ -30,7 +30,7 @@ PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the t
 
 
 async def no_users(_: Sequence[str]) -> dispatcher.VolumeUsers:
-    """The answer for a host outside of a swarm."""
+    """The response for a host outside of a swarm."""
     return dispatcher.VolumeUsers()
 
 
@@ -50,22 +50,22 @@ class NodeVolumesService(NodeVolumesServicer):
         self._clock = clock
 
     async def List(self, request: node.ListNodeVolumesRequest, context: Any) -> node.ListNodeVolumesResponse:
-        answer = node.ListNodeVolumesResponse(volumes=await self._volumes.listed(sizes=request.sizes))
+        response = node.ListNodeVolumesResponse(volumes=await self._volumes.listed(sizes=request.sizes))
         for about in await asyncio.to_thread(self._volumes.copies.held):
-            answer.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
-        answer.stored_copies.extend(await self._volumes.copies.listed(sizes=request.sizes))
-        for copy in answer.stored_copies:
+            response.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
+        response.stored_copies.extend(await self._volumes.copies.listed(sizes=request.sizes))
+        for copy in response.stored_copies:
             copy.earlier.extend(await asyncio.to_thread(moments, self._volumes, copy.name))
         if request.services:
-            await self._add_services(answer)
-        return answer
+            await self._add_services(response)
+        return response
 
-    async def _add_services(self, answer: node.ListNodeVolumesResponse) -> None:
-        named = {each.spec.name: each for each in answer.volumes if is_named(each.spec.name)}
+    async def _add_services(self, response: node.ListNodeVolumesResponse) -> None:
+        named = {each.spec.name: each for each in response.volumes if is_named(each.spec.name)}
         try:
             users = await self._users(list(named)) if named else dispatcher.VolumeUsers()
         except SwarmError:
-            answer.unconfirmed.extend(filter(self._volumes.has_served_tasks, named))
+            response.unconfirmed.extend(filter(self._volumes.has_served_tasks, named))
             return
         for use in users.uses:
             named[use.volume].services.append(use.service)
@@ -87,9 +87,9 @@ class NodeVolumesService(NodeVolumesServicer):
         start = (await first_of(requests, "start")).start
         restore = self._restore_staged if start.staged else self._restore
         transfer = restore(start, requests) if start.restore else self._backup(start)
-        async with aclosing(transfer) as answers:
-            async for answer in answers:
-                yield answer
+        async with aclosing(transfer) as responses:
+            async for response in responses:
+                yield response
 
     async def BackUp(self, request: control.BackupRepository, context: Any) -> control.Backup:
         from swarm.host.restic import Restic
@@ -131,8 +131,8 @@ class NodeVolumesService(NodeVolumesServicer):
         volumes = self._volumes
         async with volumes.at_rest(_checked(start.name)), volumes.scratch() as directory:
             size = await _fetch(start, requests, directory)
-            aside = self._replace(start.name, directory / CONTENT, ())
-        yield control.VolumeTransfer(end=size, aside=aside)
+            kept = self._replace(start.name, directory / CONTENT, ())
+        yield control.VolumeTransfer(end=size, aside=kept)
 
     async def _restore_staged(
         self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
@@ -151,26 +151,28 @@ class NodeVolumesService(NodeVolumesServicer):
                     volume = (await first_of(requests, "proceed")).proceed
             except TimeoutError as error:
                 raise DeadlineExceeded("the tasks did not stop; the volume was left as it was") from error
-            if volume.spec.name == name:  # or else the first task of a new home would put the restored contents aside
+            if (
+                volume.spec.name == name
+            ):  # or else the first task on a new primary node would supersede the restored contents
                 await activate(volumes, volume, volume.home.node_id, self._clock)
             async with volumes.at_rest(name):
-                aside = self._replace(name, content, restored)
-        yield control.VolumeTransfer(end=size, aside=aside)
+                kept = self._replace(name, content, restored)
+        yield control.VolumeTransfer(end=size, aside=kept)
 
     def _replace(self, name: str, content: Path, backups: Sequence[control.Backup]) -> str:
         """Makes `content` the volume. Returns the name of the volume that keeps the old files, if there were any.
 
         `backups`: the restored one and the latest, if the volume continues their history."""
-        volumes, aside = self._volumes, ""
+        volumes, kept = self._volumes, ""
         try:
             volumes.replace(name, content)
             volumes.history.restored(name, volume_versions.of_latest(backups[:1]), volume_versions.of_latest(backups))
             if content.exists() and not is_empty(content):
-                aside = superseded_name(volumes, name, self._clock.wall())
-                volumes.keep(aside, content)
+                kept = superseded_name(volumes, name, self._clock.wall())
+                volumes.keep(kept, content)
         except OSError as error:
             raise disk_error(error, volumes.path(name)) from error
-        return aside
+        return kept
 
 
 async def _fetch(
@@ -185,7 +187,7 @@ async def _fetch(
         return await archive.unpack(_until_end(requests), content)
     await Restic(start.repository).restore(start.backup_id, directory)
     if content.is_symlink() or not content.is_dir():
-        raise FailedPrecondition(f"{start.backup_id} is no backup of a volume; choose another one")
+        raise FailedPrecondition(f"{start.backup_id} is not a backup of a volume; choose another one")
     return 0
 
 

@@ -39,7 +39,7 @@ _HEALTH_TYPES: dict[str, tuple[str, type, type | None]] = {
 
 
 async def update(controller: StandaloneController, spec: containers.LocalContainerSpec) -> tuple[str, ...]:
-    """Gives the container the limits and the restart policy of `spec`. Returns what the host cannot give."""
+    """Gives the container the limits and the restart policy of `spec`. Returns the limits that the host lacks."""
     check_cpus(spec.host)
     candidate = containers.LocalContainer()
     candidate.CopyFrom(controller.record)

@@ -7,7 +7,7 @@ from swarm.v1.containers_pb2 import LocalContainer
 
 FIRST_DELAY = 0.1  # seconds; doubles with each restart in a row
 MAXIMUM_DELAY = 60.0
-STEADY = 10.0  # a run of that many seconds counts as a success, so the next restart is quick again
+STABLE_RUN = 10.0  # a run of that many seconds counts as a success, so the next restart is quick again
 LOST = 137  # the exit code of a container whose exit was not recorded, as after SIGKILL
 
 
@@ -28,4 +28,4 @@ def starts_after_boot(container: LocalContainer) -> bool:
 
 def next_delay(before: float, ran: float) -> float:
     """Seconds until the restart. `before`: the last delay; `ran`: how long the container has run."""
-    return FIRST_DELAY if not before or ran >= STEADY else min(MAXIMUM_DELAY, before * 2)
+    return FIRST_DELAY if not before or ran >= STABLE_RUN else min(MAXIMUM_DELAY, before * 2)

@@ -2,7 +2,7 @@
 (`worker`).
 
 Events are facts that the worker observed; commands are work for it to do. Both are plain immutable data, so replaying
-the events of a task reproduces its life exactly.
+the events of a task reproduces its history exactly.
 """
 
 from __future__ import annotations
@@ -69,11 +69,11 @@ class Unassigned:
 
 
 @dataclass(frozen=True)
-class Progress:
-    """Progress of the preparation, for example "preparing image". `trouble` says what delays it, if anything."""
+class PrepareProgress:
+    """PrepareProgress of the preparation, for example "preparing image". `delay` says what delays it, if anything."""
 
     message: str
-    trouble: str = ""
+    delay: str = ""
 
 
 @dataclass(frozen=True)
@@ -103,7 +103,7 @@ class Exited:
     exit_code: int
     last_output: str = ""
     out_of_memory: bool = False
-    reason: str = ""  # why it ended, if the exit code alone would mislead
+    reason: str = ""  # why it exited, if the exit code alone would mislead
     before_boot: bool = False  # the host has restarted since the container started
 
 
@@ -119,7 +119,7 @@ class BecameUnhealthy:
 
 @dataclass(frozen=True)
 class Drained:
-    """The task gets no new connections and its old ones have ended, or the time for draining is over."""
+    """The task gets no new connections and its old ones have closed, or the time for draining is over."""
 
 
 @dataclass(frozen=True)
@@ -132,7 +132,7 @@ Event = (
     | Recovered
     | DesiredChanged
     | Unassigned
-    | Progress
+    | PrepareProgress
     | Prepared
     | PrepareFailed
     | Started
@@ -149,7 +149,7 @@ Event = (
 
 @dataclass(frozen=True)
 class Report:
-    """Record the status, then send it to the managers. `urgent`: somebody waits for it."""
+    """Record the status, then send it to the managers. `urgent`: send it without the batch delay."""
 
     state: types.TaskState.ValueType
     message: str = ""
@@ -175,7 +175,7 @@ class Start:
 
 @dataclass(frozen=True)
 class WatchExit:
-    """Wait for the container's end. Leads to Exited."""
+    """Wait for the container's exit. Leads to Exited."""
 
 
 @dataclass(frozen=True)
@@ -188,7 +188,7 @@ class WatchHealth:
 
 @dataclass(frozen=True)
 class Drain:
-    """Wait until all nodes have removed the task from DNS and virtual IPs, and its connections have ended. Leads to
+    """Wait until all nodes have removed the task from DNS and virtual IPs, and its connections have closed. Leads to
     Drained."""
 
 
@@ -204,12 +204,12 @@ class CleanUp:
 
 @dataclass(frozen=True)
 class ReleaseRootfs:
-    """Remove the root filesystem in the background."""
+    """Remove the root filesystem and the secrets, and release the volumes."""
 
 
 @dataclass(frozen=True)
 class Forget:
-    """Remove the task's record."""
+    """Remove the task's record and its log."""
 
 
 Command = Report | Prepare | Start | WatchExit | WatchHealth | Drain | Stop | CleanUp | ReleaseRootfs | Forget

@@ -1,12 +1,12 @@
-"""The life of one task on its node, as a table: (phase, event) → handler → commands.
+"""The lifecycle of one task on its node, as a table: (phase, event) → handler → commands.
 
 The machine does no I/O, reads no clock and never waits. The `worker` passes events to it and carries out its commands,
 whose results are new events. The observed state only moves forward. The `Report` command records it first and then
-sends it to the managers. The first cause of the task's end decides its *outcome*: the process ends, a health check
+sends it to the managers. The first cause of the task's stop decides its *outcome*: the process exits, a health check
 fails, or a stop is requested. Later events cannot change it.
 
-The order of report and cleanup matters. If a task ends by itself, the machine reports first and cleans up afterwards,
-so that DNS names and virtual IPs stop pointing to it. If a task was told to stop, the machine cleans up first. So after
+The order of report and cleanup matters. If a task exits by itself, the machine reports first and cleans up afterwards,
+so that DNS names and virtual IPs stop pointing to it. If the managers stop a task, the machine cleans up first. So after
 SHUTDOWN its container is gone and others can use its addresses.
 
 A (phase, event) pair that is neither in the table nor in `_IGNORED` is a bug, and raises.
@@ -37,7 +37,7 @@ from agent.tasks.events import (
     Prepare,
     Prepared,
     PrepareFailed,
-    Progress,
+    PrepareProgress,
     Recovered,
     ReleaseRootfs,
     Report,
@@ -54,7 +54,7 @@ MAX_ERROR_LENGTH = 1000  # characters; a status is replicated by Raft and shown 
 
 
 def is_stop(desired: types.TaskState.ValueType) -> bool:
-    """Whether this desired state means that the task should end."""
+    """Whether this desired state means that the task should stop."""
     return desired >= types.TASK_STATE_SHUTDOWN
 
 
@@ -96,7 +96,7 @@ class TaskMachine:
         if handler is None:
             if (self.phase, type(event)) in _IGNORED:
                 return []
-            raise AssertionError(f"a task that is {self.phase.value} cannot hear {event}")
+            raise AssertionError(f"a task that is {self.phase.value} cannot handle {event}")
         commands = handler(self, event)
         for command in commands:
             if isinstance(command, Report):
@@ -113,7 +113,7 @@ class TaskMachine:
         if self.phase is Phase.RUNNING:
             assert self.state == types.TASK_STATE_RUNNING
 
-    # ------------------------------------------------------------------------------------------------- beginnings
+    # ---------------------------------------------------------------------------------------------------- adoption
 
     def _on_assigned(self, event: Assigned) -> list[Command]:
         self.desired = event.desired
@@ -128,22 +128,22 @@ class TaskMachine:
         if is_final(event.state):
             self.phase = Phase.DONE
             return []
-        # A running container was started, even if a full disk kept that out of the record. For an ended container, only
-        # the record tells whether it was started. If it was, resume it like a running one: its exit event comes at
+        # A running container was started, even if a full disk kept that out of the record. For an exited container, only
+        # the record shows whether it was started. If it was, resume it like a running one: its exit event comes at
         # once.
-        ended = event.found is Found.EXITED and event.state >= types.TASK_STATE_STARTING
-        if event.found is Found.RUNNING or ended:
+        exited = event.found is Found.EXITED and event.state >= types.TASK_STATE_STARTING
+        if event.found is Found.RUNNING or exited:
             return self._resume_running(event)
         return self._resume_unstarted(event)
 
     def _resume_unstarted(self, event: Recovered) -> list[Command]:
-        # The container may exist before its network is ready. Only the record tells that everything was ready.
+        # The container may exist before its network is ready. Only the record shows that everything was ready.
         if event.found is Found.CREATED and event.state >= types.TASK_STATE_READY and not is_stop(event.desired):
             if event.state >= types.TASK_STATE_STARTING:
                 return self._start()
             return self._on_prepared(Prepared("", event.has_health))
         if event.state >= types.TASK_STATE_STARTING:
-            return self._ended_with_host(
+            return self._stopped_with_host(
                 "the container was lost while the node daemon was not running; did the host restart?"
             )
         if is_stop(event.desired):
@@ -164,10 +164,10 @@ class TaskMachine:
             commands += self._on_desired_while_up(DesiredChanged(event.desired))
         return commands
 
-    # ---------------------------------------------------------------------------------------------- getting ready
+    # ------------------------------------------------------------------------------------------------ preparation
 
-    def _on_progress(self, event: Progress) -> list[Command]:
-        return [Report(max(self.state, types.TASK_STATE_PREPARING), event.message, _short(event.trouble))]
+    def _on_progress(self, event: PrepareProgress) -> list[Command]:
+        return [Report(max(self.state, types.TASK_STATE_PREPARING), event.message, _short(event.delay))]
 
     def _on_prepared(self, event: Prepared) -> list[Command]:
         self._has_health = event.has_health
@@ -218,7 +218,7 @@ class TaskMachine:
         self._outcome = _Outcome(
             Report(types.TASK_STATE_FAILED, "failed", error, health=types.HEALTH_STATE_UNHEALTHY, urgent=True)
         )
-        # Report the bad health now, so that the task gets no new connections. The final state follows later.
+        # Report that it is unhealthy now, so that the task gets no new connections. The final state follows later.
         withdrawn = Report(
             self.state, "unhealthy, stopping", health=types.HEALTH_STATE_UNHEALTHY, urgent=self.phase is Phase.RUNNING
         )
@@ -230,15 +230,15 @@ class TaskMachine:
 
     def _on_exited(self, event: Exited) -> list[Command]:
         if event.before_boot:  # whatever the exit code: a host that shuts down sends SIGTERM to all processes
-            return self._ended_with_host("the host restarted", event.exit_code)
+            return self._stopped_with_host("the host restarted", event.exit_code)
         if event.exit_code == 0:
-            return self._ended(Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True))
+            return self._finished(Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True))
         reason = f"exit code {event.exit_code}"
         if event.out_of_memory or event.reason:
             reason += f" ({event.reason or 'out of memory'})"
         if event.last_output:
             reason += f": {event.last_output}"
-        return self._ended(
+        return self._finished(
             Report(
                 types.TASK_STATE_FAILED,
                 "failed",
@@ -250,18 +250,18 @@ class TaskMachine:
             )
         )
 
-    def _ended_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
+    def _stopped_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
         """The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
         self._outcome = _Outcome(Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True))
         self.phase = Phase.CLEANING
         return [CleanUp()]
 
-    def _ended(self, report: Report) -> list[Command]:
+    def _finished(self, report: Report) -> list[Command]:
         self._outcome = _Outcome(report, reported=True)
         self.phase = Phase.CLEANING
         return [report, CleanUp()]
 
-    # ------------------------------------------------------------------------------------------------------ ending
+    # ------------------------------------------------------------------------------------------------------ stopping
 
     def _on_desired(self, event: DesiredChanged) -> list[Command]:
         """In these phases a new desired state changes nothing, so only store it."""
@@ -299,11 +299,11 @@ class TaskMachine:
         return [CleanUp()]
 
     def _on_exited_while_stopping(self, event: Exited) -> list[Command]:
-        if self._outcome is None:  # the process ended during draining, before the stop signal
+        if self._outcome is None:  # the process exited during draining, before the stop signal
             self._stop_now()
         assert self._outcome is not None
         report = self._outcome.report
-        ended = Report(
+        final = Report(
             report.state,
             report.message,
             report.error,
@@ -313,10 +313,10 @@ class TaskMachine:
             urgent=True,
         )
         if report.state == types.TASK_STATE_SHUTDOWN:
-            self._outcome = _Outcome(ended)
+            self._outcome = _Outcome(final)
             self.phase = Phase.CLEANING
             return [CleanUp()]
-        return self._ended(ended)
+        return self._finished(final)
 
     def _on_unassigned(self, event: Unassigned) -> list[Command]:
         self._assigned = False
@@ -329,7 +329,7 @@ class TaskMachine:
                 return self._abandon()
             case Phase.PROBING | Phase.RUNNING | Phase.DRAINING:
                 return self._stop_now()
-            case _:  # STARTING stops after the start; the other phases are already ending
+            case _:  # STARTING stops after the start; the other phases are already stopping
                 return []
 
     def _on_cleaned_up(self, event: CleanedUp) -> list[Command]:
@@ -351,7 +351,7 @@ _M = TaskMachine
 _TABLE: dict[tuple[Phase, type], Callable[..., list[Command]]] = {
     (Phase.NEW, Assigned): _M._on_assigned,
     (Phase.NEW, Recovered): _M._on_recovered,
-    (Phase.PREPARING, Progress): _M._on_progress,
+    (Phase.PREPARING, PrepareProgress): _M._on_progress,
     (Phase.PREPARING, Prepared): _M._on_prepared,
     (Phase.PREPARING, PrepareFailed): _M._on_prepare_failed,
     (Phase.PREPARING, DesiredChanged): _M._on_desired_before_start,
@@ -390,7 +390,7 @@ _IGNORED: frozenset[tuple[Phase, type]] = frozenset(
             (phase, kind)
             for phase in (Phase.CLEANING, Phase.DONE, Phase.FORGOTTEN)
             for kind in (
-                Progress,
+                PrepareProgress,
                 Prepared,
                 PrepareFailed,
                 Started,

@@ -79,7 +79,7 @@ async def partner_exited(task_id: str, directories: Directories) -> None:
     process = processes.find(partner.pid, lambda pid: processes.in_group(pid, f"/{partner.id}")) if partner else None
     if process is not None:
         with process:
-            await process.ended()
+            await process.exited()
 
 
 def _recorded(task_id: str, directories: Directories) -> Partner | None:

@@ -216,7 +216,7 @@ class TaskSupervisor:
 
         A short prefix of an id does not count, because `db` may also be a service."""
         for container in self._engine.all(Owner.STANDALONE):
-            if container.is_running and name in (container.view.name, container.id, container.id[:12]):
+            if container.view.pid and name in (container.view.name, container.id, container.id[:12]):
                 return Partner(container.id, container.view.pid)
         partners = [
             Partner(worker.task_id, worker.status.container.pid)

@@ -207,7 +207,7 @@ class TaskWorker:
             self.task,
             self.spec,
             self._host,
-            lambda message, delay: self._post(events.Progress(message, delay)),
+            lambda message, delay: self._post(events.PrepareProgress(message, delay)),
             partial(self._others.partner, self.task),
         )
         await self.container.create(launch)

@@ -333,7 +333,7 @@ async def test_a_command_is_ended_if_its_runtime_is_killed(bench: Bench) -> None
         await asyncio.gather(running, return_exceptions=True)
         for handle in handles:
             with handle:
-                await handle.ended()
+                await handle.exited()
     assert not list(run.glob("exec-*"))
     assert (await bench.runtime.exec("c", ("true",), timeout=30)).exit_code == 0, "the container goes on"
 

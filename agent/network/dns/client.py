@@ -91,12 +91,12 @@ class ResolverClient:
             raise ConnectionError("the resolver does not answer")
         return set(reply["services"])
 
-    async def ended(self) -> None:
+    async def exited(self) -> None:
         """Waits until the resolver exits. Returns at once if there is none."""
         process = _find(self._run_dir)
         if process is not None:
             with process:
-                await process.ended()
+                await process.exited()
 
     async def refresh(self) -> None:
         """Makes sure that the resolver runs and has the current state."""

@@ -6,6 +6,7 @@ What they hold survives the agent objects of a test, as the real ones' state sur
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
@@ -58,6 +59,7 @@ from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes.store import VolumeStore
 
+ONE_PERCENT_FREE = os.statvfs_result((4096, 4096, 1_000_000, 10_000, 10_000, 0, 0, 0, 0, 255))
 IMAGE = Image("sha256:id", "sha256:digest", "docker.io/library/web:latest", ImageConfig(command=("serve",)))
 
 

@@ -99,7 +99,7 @@ async def test_a_process_that_cannot_be_waited_for_has_not_ended(monkeypatch: py
     with found, monkeypatch.context() as full:
         full.setattr(os, "dup", refused)
         with pytest.raises(InternalError, match="Too many open files"):
-            await found.ended()
+            await found.exited()
 
 
 def test_a_process_that_has_ended_is_not_found() -> None:

@@ -103,10 +103,10 @@ async def test_the_last_line_needs_no_line_feed_once_the_container_ended(
 ) -> None:
     path = tmp_path / "log"
     path.write_text(record(1, "one") + record(2, "two", tag="P"))
-    ended = asyncio.Event()
-    assert await collect(path, ended=ended) == ["one"]
-    ended.set()
-    assert await collect(path, ended=ended, tail=tail) == lines
+    exited = asyncio.Event()
+    assert await collect(path, exited=exited) == ["one"]
+    exited.set()
+    assert await collect(path, exited=exited, tail=tail) == lines
 
 
 async def test_since_and_until_bound_the_time(tmp_path: Path) -> None:
@@ -140,9 +140,9 @@ async def test_the_tail_before_a_time_that_lies_many_chunks_back(tmp_path: Path)
 
 async def test_the_tail_until_a_time_goes_on_over_a_new_file(tmp_path: Path) -> None:
     """As the monitor does it at its limit: what was before is gone, what comes is counted as written after the tail."""
-    path, ended = tmp_path / "log", asyncio.Event()
+    path, exited = tmp_path / "log", asyncio.Event()
     path.write_text(record(1, "one") + record(2, "two"))
-    lines = read(path, tail=1, until_ns=BASE + 4 * SECOND, follow=True, ended=ended)
+    lines = read(path, tail=1, until_ns=BASE + 4 * SECOND, follow=True, exited=exited)
     assert (await anext(lines)).line == b"two"
     new = tmp_path / "log.tmp"
     new.write_text(record(3, "three") + record(4, "four"))
@@ -152,9 +152,9 @@ async def test_the_tail_until_a_time_goes_on_over_a_new_file(tmp_path: Path) -> 
 
 
 async def test_following_goes_on_over_a_new_file_and_ends_with_the_container(tmp_path: Path) -> None:
-    path, ended = tmp_path / "log", asyncio.Event()
+    path, exited = tmp_path / "log", asyncio.Event()
     path.write_text(record(1, "old") + record(1, "first"))
-    lines = read(path, tail=1, follow=True, ended=ended)
+    lines = read(path, tail=1, follow=True, exited=exited)
     assert (await anext(lines)).line == b"first"
 
     with path.open("a") as stream:
@@ -172,7 +172,7 @@ async def test_following_goes_on_over_a_new_file_and_ends_with_the_container(tmp
 
     with path.open("a") as stream:
         stream.write(record(5, "last words"))
-    ended.set()
+    exited.set()
     assert [line.line async for line in lines] == [b"last words"]
 
 
@@ -198,7 +198,7 @@ async def test_the_last_line_is_the_last_one_that_says_something(tmp_path: Path)
 
 
 async def test_following_ends_where_the_watch_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """swarmd had no descriptor left: each log that somebody followed kept a processor busy without waiting."""
+    """swarmd had no descriptor left: each followed log kept a CPU busy without waiting."""
     (tmp_path / "log").write_text("")
     waits = 0
 

@@ -133,45 +133,45 @@ class Server:
 
 
 async def test_shipping_continues_in_a_file_that_was_rotated_meanwhile(tmp_path: Path) -> None:
-    monitor, server, ended = Monitor(tmp_path, 1 << 20, 4), Server(), asyncio.Event()
-    ended.set()
+    monitor, server, exited = Monitor(tmp_path, 1 << 20, 4), Server(), asyncio.Event()
+    exited.set()
     for _ in range(3):
         monitor.write(20)
-        await ship(monitor.log, lambda: server, ended, random.Random(1))
+        await ship(monitor.log, lambda: server, exited, random.Random(1))
         for _ in range(2):
             monitor.write(20)
             await monitor.rotate()
     monitor.write(1)
-    await ship(monitor.log, lambda: server, ended, random.Random(1))
+    await ship(monitor.log, lambda: server, exited, random.Random(1))
     assert numbers(server.lines[:-1]) == list(range(90))
     assert not server.lines[-1].whole, "the last line has no line feed"
 
 
 async def test_a_later_file_with_the_inode_of_a_shipped_one_is_not_skipped(tmp_path: Path) -> None:
-    monitor, server, ended = Monitor(tmp_path, 1 << 20, 4), Server(), asyncio.Event()
-    ended.set()
+    monitor, server, exited = Monitor(tmp_path, 1 << 20, 4), Server(), asyncio.Event()
+    exited.set()
     for _ in range(2):
         monitor.log.write_text("")
         monitor.write(20)
-        await ship(monitor.log, lambda: server, ended, random.Random(1))
+        await ship(monitor.log, lambda: server, exited, random.Random(1))
     assert numbers(server.lines) == list(range(20))
 
 
 async def test_shipping_repeats_only_the_last_line_if_its_file_was_shortened(tmp_path: Path) -> None:
-    monitor, server, ended = Monitor(tmp_path, 30_000, 3), Server(), asyncio.Event()
-    ended.set()
+    monitor, server, exited = Monitor(tmp_path, 30_000, 3), Server(), asyncio.Event()
+    exited.set()
     monitor.write(1000)
-    await ship(monitor.log, lambda: server, ended, random.Random(1))
+    await ship(monitor.log, lambda: server, exited, random.Random(1))
     monitor.write(20)
     await monitor.rotate()
-    await ship(monitor.log, lambda: server, ended, random.Random(1))
+    await ship(monitor.log, lambda: server, exited, random.Random(1))
     assert numbers(server.lines) == [*range(500), *range(499, 510)]
 
 
 async def test_a_log_of_an_older_monitor_is_followed_and_shipped(tmp_path: Path) -> None:
     """It has no numbered files, and the time of `shipped` is that of the last write."""
-    monitor, server, ended = Monitor(tmp_path, 1 << 20, 4), Server(), asyncio.Event()
-    ended.set()
+    monitor, server, exited = Monitor(tmp_path, 1 << 20, 4), Server(), asyncio.Event()
+    exited.set()
     files.remove(monitor.log)
     followed: list[reading.LogLine] = []
     with reading.LogFile(monitor.log) as follower:
@@ -180,7 +180,7 @@ async def test_a_log_of_an_older_monitor_is_followed_and_shipped(tmp_path: Path)
             monitor.write(20)
             followed += follower.next_lines() or []
     (tmp_path / "shipped").write_text("[1, 500]")
-    await ship(monitor.log, lambda: server, ended, random.Random(1))
+    await ship(monitor.log, lambda: server, exited, random.Random(1))
     assert (numbers(followed), numbers(server.lines)) == (list(range(30)), list(range(20, 30)))
 
 
@@ -269,32 +269,32 @@ async def test_the_time_of_the_last_output_survives_rotation(tmp_path: Path, com
 
 
 async def test_shipping_skips_nothing_if_the_shortened_file_has_its_old_inode(tmp_path: Path) -> None:
-    monitor, server, ended = Monitor(tmp_path, 1 << 20, 4), Server(), asyncio.Event()
-    ended.set()
+    monitor, server, exited = Monitor(tmp_path, 1 << 20, 4), Server(), asyncio.Event()
+    exited.set()
     monitor.write(100)
-    await ship(monitor.log, lambda: server, ended, random.Random(1))
+    await ship(monitor.log, lambda: server, exited, random.Random(1))
     monitor.write(100)
     await monitor.rotate()
     closed = tmp_path / "log.1"
     closed.write_text("".join(closed.read_text().splitlines(keepends=True)[40:]))
-    await ship(monitor.log, lambda: server, ended, random.Random(1))
+    await ship(monitor.log, lambda: server, exited, random.Random(1))
     assert numbers(server.lines) == [*range(50), *range(49, 100)]
 
 
 @pytest.mark.parametrize("follow", [False, True])
 async def test_a_tail_ends_and_lets_others_run_while_the_log_grows(tmp_path: Path, follow: bool) -> None:
-    monitor, ended = Monitor(tmp_path, 1 << 30, 4), asyncio.Event()
+    monitor, exited = Monitor(tmp_path, 1 << 30, 4), asyncio.Event()
     monitor.write(2000)
 
     async def flood() -> None:
         for _ in range(20):
             monitor.write(1000)
             await asyncio.sleep(0)
-        ended.set()
+        exited.set()
 
     flooding = asyncio.create_task(flood())
-    batches = [batch async for batch in reading.read(monitor.log, tail=900, follow=follow, ended=ended)]
-    assert monitor.lines > 1000 and ended.is_set() == follow
+    batches = [batch async for batch in reading.read(monitor.log, tail=900, follow=follow, exited=exited)]
+    assert monitor.lines > 1000 and exited.is_set() == follow
     await flooding
     found = numbers([line for batch in batches for line in batch])
     assert found[0] < 5000 and found == list(range(found[0], monitor.lines if follow else found[0] + 900))

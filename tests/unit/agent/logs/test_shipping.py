@@ -66,10 +66,10 @@ class Server:
 
 async def finish(log: Path, destination: Destination) -> None:
     """Ships all that the log holds."""
-    ended = asyncio.Event()
-    ended.set()
+    exited = asyncio.Event()
+    exited.set()
     async with asyncio.timeout(20):
-        await ship(log, lambda: destination, ended, random.Random(1))
+        await ship(log, lambda: destination, exited, random.Random(1))
 
 
 @pytest.fixture
@@ -141,7 +141,7 @@ async def test_fluentd_gets_events_and_confirms_them(log: Path) -> None:
     tag, time, first, _ = events[0]
     assert (tag, time) == ("web", (0, 1769860800, 123456789))
     assert first == {
-        "container_id": ORIGIN.task_id, "container_name": f"/{ORIGIN.name}", "source": "stdout", "log": "one", "zone": "a",
+        "container_id": ORIGIN.container_id, "container_name": f"/{ORIGIN.name}", "source": "stdout", "log": "one", "zone": "a",
     }  # fmt: skip
 
 
@@ -171,10 +171,10 @@ async def test_the_journal_gets_fields_and_large_entries_as_files(tmp_path: Path
 
 
 async def test_lines_wait_for_a_server_that_is_away_and_come_in_order(log: Path) -> None:
-    server, ended = Server(), asyncio.Event()
+    server, exited = Server(), asyncio.Event()
     async with server.listening() as port:
         address = {"syslog-address": f"tcp://127.0.0.1:{port}"}
-        shipping = asyncio.create_task(ship(log, lambda: Syslog(address, ORIGIN), ended, random.Random(1)))
+        shipping = asyncio.create_task(ship(log, lambda: Syslog(address, ORIGIN), exited, random.Random(1)))
         await server.has(b"three\n")
     with log.open("a") as file:
         file.write("".join(record(f"later {number}") for number in range(500)))
@@ -182,7 +182,7 @@ async def test_lines_wait_for_a_server_that_is_away_and_come_in_order(log: Path)
     await asyncio.sleep(0.5)  # long enough to fail; the outcome does not depend on it
     async with again.listening(port):
         await again.has(b"later 499\n")
-        ended.set()
+        exited.set()
         async with asyncio.timeout(20):
             await shipping
     numbers = [int(line.split()[-1]) for line in again.data.decode().splitlines()]

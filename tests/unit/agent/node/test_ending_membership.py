@@ -126,7 +126,7 @@ async def manager(node: Node) -> AsyncIterator[processes.Handle]:
     with process_of(int((node.options.run / manager_process.PID_FILE).read_text())) as process:
         yield process
         process.send(signal.SIGKILL)
-        await process.ended()
+        await process.exited()
 
 
 async def test_a_manager_that_its_daemon_has_not_taken_up_yet_is_not_left_behind(

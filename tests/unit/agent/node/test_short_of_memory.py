@@ -96,7 +96,7 @@ async def test_a_resolver_that_died_is_started_once_there_is_memory(monkeypatch:
     refreshed, refresh = asyncio.Event(), Short(1)
 
     class Resolver:
-        async def ended(self) -> None:
+        async def exited(self) -> None:
             if refreshed.is_set():
                 await asyncio.Event().wait()
 

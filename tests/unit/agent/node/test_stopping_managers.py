@@ -60,7 +60,7 @@ async def test_a_manager_that_is_stopped_while_it_starts_does_not_stay(manager: 
             assert processes.is_zombie(process.pid)
         finally:
             process.send(signal.SIGKILL)
-            await process.ended()
+            await process.exited()
             process.close()
 
 

@@ -7,6 +7,7 @@ import errno
 import gzip
 import io
 import json
+import os
 import tarfile
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import aclosing
@@ -18,14 +19,13 @@ from swarm.errors import InvalidArgument, ResourceExhausted
 from swarm.log_lines import Line
 from swarm.v1 import node_pb2 as node
 
-from agent.host import disk
 from agent.host.disk import scratch
 from agent.images import contexts
-from agent.services import archives, logs
+from agent.services import archives
 from agent.services.images import ImagesService
 from agent.services.logs import NodeAgentService, TaskLog, following, merged
 from tests.support.nesting import nest
-from tests.unit.agent.fakes import FakeHost, FakeImages
+from tests.unit.agent.fakes import ONE_PERCENT_FREE, FakeHost, FakeImages
 
 
 async def pieces(*items: Any) -> AsyncIterator[Any]:
@@ -187,8 +187,7 @@ async def test_an_upload_is_bounded(tmp_path: Path) -> None:
 async def test_an_upload_leaves_room_for_the_daemons_of_its_host(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(disk, "RESERVE", 1.0)
-    monkeypatch.setattr(disk, "MAX_RESERVE", 1 << 60)
+    monkeypatch.setattr(os, "statvfs", lambda _: ONE_PERCENT_FREE)
     with pytest.raises(ResourceExhausted, match="not enough space on the disk"):
         await archives.receive(pieces(b"x"), tmp_path / "file", 1 << 30)
     with pytest.raises(ResourceExhausted, match="not enough space on the disk"):
@@ -295,20 +294,17 @@ async def test_following_ends_with_the_tasks(tmp_path: Path) -> None:
     write(log.path, (3, "after"))
     async with asyncio.timeout(10):
         assert (await first).text == b"after"
-        log.ended.set()
+        log.exited.set()
         with pytest.raises(StopAsyncIteration):
             await anext(reader)
 
 
-async def test_a_reader_that_goes_while_much_is_written_leaves_nothing_behind(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_reader_that_goes_while_much_is_written_leaves_nothing_behind(tmp_path: Path) -> None:
     """`service logs --follow` of a container that writes faster than it is read was ended with Ctrl-C: swarmd kept the call,
     with the lines that waited, until its own end."""
-    monkeypatch.setattr(logs, "QUEUE_BATCHES", 1)
     log = log_of(tmp_path, "a")
     write(log.path, *((second, f"line {second}") for second in range(10)))
-    following_lines = one_by_one(following([log], 0, None))
+    following_lines = one_by_one(following([log], 0, None, queue_size=1))
     assert (await anext(following_lines)).text == b"line 0"
     await asyncio.sleep(0.05)  # the queue is full again
     async with asyncio.timeout(20):
@@ -337,6 +333,6 @@ async def test_a_task_that_is_not_here_is_noted(tmp_path: Path) -> None:
 async def test_a_refused_upload_is_read_to_its_end_so_that_its_sender_gets_the_error(tmp_path: Path) -> None:
     upload = pieces(b"too much", b"more", b"last")
     with pytest.raises(ResourceExhausted):
-        async with archives.heard_out(upload):
+        async with archives.drain_on_error(upload):
             await archives.receive(upload, tmp_path / "file", 1)
     assert await anext(upload, None) is None

@@ -202,7 +202,7 @@ def test_a_task_that_ended_with_its_host_has_neither_failed_nor_finished(exit_co
 def test_progress_after_a_recovery_does_not_move_the_state_back() -> None:
     machine = TaskMachine()
     play(machine, e.Recovered(READY, RUNNING, e.Found.NOTHING, False))
-    assert kinds(play(machine, e.Progress("pulling"))) == ["READY"]
+    assert kinds(play(machine, e.PrepareProgress("pulling"))) == ["READY"]
 
 
 def test_what_cannot_happen_is_a_defect() -> None:
@@ -213,10 +213,10 @@ def test_what_cannot_happen_is_a_defect() -> None:
 def test_what_keeps_an_image_from_coming_is_reported_as_the_tasks_error_and_goes_when_it_came() -> None:
     machine = TaskMachine()
     play(machine, e.Assigned(RUNNING))
-    (waiting,) = play(machine, e.Progress("preparing image web", "the registry has not answered yet"))
+    (waiting,) = play(machine, e.PrepareProgress("preparing image web", "the registry has not answered yet"))
     assert isinstance(waiting, e.Report)
     assert (waiting.state, waiting.error) == (types.TASK_STATE_PREPARING, "the registry has not answered yet")
-    (going_on,) = play(machine, e.Progress("preparing image web"))
+    (going_on,) = play(machine, e.PrepareProgress("preparing image web"))
     assert isinstance(going_on, e.Report) and going_on.error == ""
 
 

@@ -126,7 +126,7 @@ async def test_after_signals_the_guard_stays_until_it_has_killed_the_container(t
             for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
                 process.send(number)
             guard.write(tmp_path, {"c1": guard.Entry(parent, guard.now() + 0.6)})
-            assert await asyncio.wait_for(process.ended(), 30) == "exit code 0"
+            assert await asyncio.wait_for(process.exited(), 30) == "exit code 0"
         assert await asyncio.wait_for(container.wait(), 30) == -signal.SIGKILL
     finally:
         guard.write(tmp_path, {})

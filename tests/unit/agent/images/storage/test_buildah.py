@@ -15,9 +15,9 @@ import pytest
 from swarm.errors import InternalError, ResourceExhausted, SwarmError
 from swarm.identity.peers import TlsFiles
 
-from agent.host import disk
 from agent.images.reference import Reference
 from agent.images.storage.buildah import Buildah
+from tests.unit.agent.fakes import ONE_PERCENT_FREE
 
 DEFAULT = Reference("registry.test", "web", "1", "")
 
@@ -102,8 +102,7 @@ async def test_what_would_fill_the_disk_ends_and_what_frees_it_goes_on(
     tmp_path: Path, buildah: Buildah, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An archive of a few MiB could unpack to more than the disk had, which every daemon of the host needs."""
-    monkeypatch.setattr(disk, "RESERVE", 1.0)
-    monkeypatch.setattr(disk, "MAX_RESERVE", 1 << 60)
+    monkeypatch.setattr(os, "statvfs", lambda _: ONE_PERCENT_FREE)
     program = tmp_path / "bin" / "buildah"
     program.parent.mkdir()
     program.write_text('#!/bin/sh\ncase "$*" in *pull*) sleep 5; echo unpacked ;; *) echo done ;; esac\n')
