@@ -109,6 +109,10 @@ NO_INPUTS = BuildInputs()
 HOST_NETWORK = Path("host")
 
 
+class Result(str):
+    """The last item of a build's or a push's progress: the image's id, or its digest in the registry."""
+
+
 class ErrorLine(str):
     """A line of progress that came from standard error."""
 

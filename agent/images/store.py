@@ -37,6 +37,7 @@ from agent.images import confined
 from agent.images.build.builder import Builds
 from agent.images.build.steps import Steps
 from agent.images.container_files import ContainerFiles
+from agent.images.interface import Result
 from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, StoredImage
 from agent.images.messages import NoVariant, explain_login
 from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_mirror, watched
@@ -250,7 +251,7 @@ class BuildahImages:
         return await unreachable(wanted.registry)
 
     async def push(self, reference: str, auth: str = "") -> AsyncIterator[str]:
-        """Pushes an image. The last line is its digest in the registry, `sha256:…`."""
+        """Pushes an image. The `Result` is its digest in the registry, `sha256:…`."""
         wanted = self.storage.reference(reference)
         layers, _ = await self.storage.open()
         if lookup.by_reference(layers, wanted) is None:
@@ -263,7 +264,7 @@ class BuildahImages:
                 words.append(f"docker://{wanted.pullable}")
                 async for line in self.storage.stream(words, f"image {wanted}", PULL_TIMEOUT):
                     yield line
-            yield digest_file.read_text().strip()
+            yield Result(digest_file.read_text().strip())
         finally:
             digest_file.unlink(missing_ok=True)
 

@@ -21,7 +21,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
 from agent.images import confined
-from agent.images.interface import BuildInputs, ErrorLine, ImageStore, StoredImage
+from agent.images.interface import BuildInputs, ErrorLine, ImageStore, Result, StoredImage
 from agent.images.limits import MAX_CONTEXT_BYTES
 from agent.images.reference import is_image_id
 from agent.services import archives
@@ -61,7 +61,7 @@ class ImagesService(ImagesServicer):
             archive.unlink()
             joined = self._network(options.network) if options.network else nullcontext()
             async with joined as network, self._images.holding():
-                last = ""
+                image_id = ""
                 async for line in self._images.build(
                     unpacked,
                     tags=list(options.tags),
@@ -81,13 +81,14 @@ class ImagesService(ImagesServicer):
                         network=network,
                     ),
                 ):
-                    last = line
-                    if not is_image_id(line):  # the last message contains the id
+                    if isinstance(line, Result):
+                        image_id = str(line)
+                    else:
                         yield node.ImageProgress(line=line, stderr=isinstance(line, ErrorLine))
                 for tag in options.tags:
-                    self._emit("tag", last, tag)
+                    self._emit("tag", image_id, tag)
                 async for message in self._pushed_and_named(
-                    list(options.tags) or [last], options.push, options.registry_auth
+                    list(options.tags) or [image_id], options.push, options.registry_auth
                 ):
                     yield message
 
@@ -108,9 +109,10 @@ class ImagesService(ImagesServicer):
         """
         digest = ""
         async for line in self._images.push(reference, auth):
-            if digest:
-                yield node.ImageProgress(line=digest)
-            digest = line
+            if isinstance(line, Result):
+                digest = str(line)
+            else:
+                yield node.ImageProgress(line=line)
         image = await self._images.ensure(reference)
         self._emit("push", reference, reference)
         yield node.ImageProgress(

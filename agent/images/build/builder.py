@@ -25,7 +25,7 @@ from agent.images.build.instructions import (
     without_build_id,
 )
 from agent.images.build.steps import Steps
-from agent.images.interface import NO_INPUTS, BuildInputs, ErrorLine
+from agent.images.interface import NO_INPUTS, BuildInputs, ErrorLine, Result
 from agent.images.messages import PULLED, explain_build
 from agent.images.reference import Reference
 from agent.images.storage.buildah import BUILD_TIMEOUT
@@ -127,7 +127,7 @@ class Builds:
                 self._running -= 1
                 await asyncio.shield(self._remove_unfinished(layers))
             if not stale:
-                yield id_file.read_text().strip()
+                yield Result(id_file.read_text().strip())
                 return
         yield "An ONBUILD step has a bind mount, so the build starts again without the cache"
         async for line in self.build(

@@ -35,6 +35,7 @@ from agent.images.interface import (
     MayPrune,
     Pruned,
     ResolvedImage,
+    Result,
     StoredImage,
 )
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
@@ -239,6 +240,7 @@ class FakeImages:
     ) -> AsyncIterator[str]:
         self.calls.append(f"build {sorted(path.name for path in context.iterdir())} {tags}")
         yield "STEP 1"
+        yield Result(self.image.id)
 
     async def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]:
         yield f"pulling {reference}"
@@ -246,7 +248,7 @@ class FakeImages:
     async def push(self, reference: str, auth: str = "") -> AsyncIterator[str]:
         self.calls.append(f"push {reference}" + (f" as {auth}" if auth else ""))
         yield f"pushing {reference}"
-        yield "sha256:in-the-registry"
+        yield Result("sha256:in-the-registry")
 
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         return []
