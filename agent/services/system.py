@@ -11,7 +11,7 @@ from swarm.clock import seconds_of, timestamp
 from swarm.names import VXLAN_PORT
 from swarm.specs.fields import label_matches
 from swarm.specs.ports import conflict_messages, port_key
-from swarm.specs.volumes import keepers
+from swarm.specs.volumes import copy_holders
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 from swarm.v1.system_pb2_grpc import NodeSystemServicer
@@ -126,7 +126,9 @@ class SystemService(NodeSystemServicer):
         member = self._member()
         stored = await member.volumes.copies.listed(sizes=True)
         volumes = member.assigned.mirror.every(types.Volume) if stored else ()
-        users = {one.spec.name: [f"volume {one.spec.name}"] for one in volumes if member.record.node_id in keepers(one)}
+        users = {
+            one.spec.name: [f"volume {one.spec.name}"] for one in volumes if member.record.node_id in copy_holders(one)
+        }
         return [system.DiskItem(name=one.name, size_bytes=one.size_bytes, tasks=users.get(one.name)) for one in stored]
 
     async def Prune(self, request: system.PruneRequest, context: Any) -> system.PruneResponse:

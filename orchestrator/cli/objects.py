@@ -24,7 +24,7 @@ SELF = "self"
 
 
 def self_id(managers: Caller[ControlStub]) -> str:
-    """The node that answers us."""
+    """The node that serves our requests."""
     return managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).node_id
 
 
@@ -49,7 +49,7 @@ class Changed(NamedTuple):
     """A change of a service, or the result of a dry run."""
 
     before: types.Service
-    answer: control.UpdateServiceResponse
+    response: control.UpdateServiceResponse
 
 
 def change_service(
@@ -77,7 +77,7 @@ def change_service(
         return Changed(read, managers.call(lambda stub: stub.UpdateService, request, timeout=RESOLVE_TIMEOUT))
 
     changed = retry_conflicts(attempt)
-    show_warnings(changed.answer.warnings)
+    show_warnings(changed.response.warnings)
     return changed
 
 
@@ -85,9 +85,9 @@ def roll_back(managers: Caller[ControlStub], reference: str, *, revision: int = 
     """Returns a service to its previous revision, or to the given one."""
     read = _read(managers, reference) if dry_run else types.Service()
     request = control.UpdateServiceRequest(reference=reference, rollback=True, revision=revision, dry_run=dry_run)
-    answer = managers.call(lambda stub: stub.UpdateService, request)
-    show_warnings(answer.warnings)
-    return Changed(read, answer)
+    response = managers.call(lambda stub: stub.UpdateService, request)
+    show_warnings(response.warnings)
+    return Changed(read, response)
 
 
 def _read(managers: Caller[ControlStub], reference: str) -> types.Service:
@@ -113,7 +113,7 @@ def resumed_logs(
     request: control.ServiceLogsRequest | node_pb2.TaskLogsRequest,
     method: Callable[[Any], Any] = lambda stub: stub.ServiceLogs,
 ) -> Iterator[Line]:
-    """The lines that the request asks for. After a lost connection, it continues behind the last line."""
+    """The lines that the request asks for. After a lost connection, it continues after the last line."""
     request.in_runs = True
     last = 0
     records: Iterator[control.LogRecord] = caller.stream(method, lambda: request)

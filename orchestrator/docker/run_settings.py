@@ -21,7 +21,7 @@ from swarm.specs.log_drivers import LogDriver
 from swarm.specs.ports import MAX_CONTAINER_PORTS, at_most, published
 from swarm.specs.restart_rules import check_restart_rule
 from swarm.specs.services import settings
-from swarm.specs.setting import Field, Flag, Given, Many, One, Setting, Surroundings, Switch
+from swarm.specs.setting import Field, Flag, Given, Many, One, Setting, SettingContext, Switch
 from swarm.specs.values import Count, Memory, Text
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -68,7 +68,7 @@ class TotalSwap(Setting):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (Flag("memory-swap", "BYTES", "Memory and swap together (-1: unlimited swap)"),)
 
-    def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: Any, given: Given, around: SettingContext) -> None:
         if "memory-swap" not in given:
             return
         limits, text = spec.task.limits, given["memory-swap"]
@@ -84,7 +84,7 @@ class TotalSwap(Setting):
 class Ports(Many):
     """Without a port of the host, the container gets a free one at each start. With `8080-8089:80`, one of these."""
 
-    def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
+    def parsed(self, texts: Iterable[str], where: str, around: SettingContext) -> list[Any]:
         return at_most(self._maximum, (port for text in texts for port in _ports(text, where)), where)
 
 
@@ -107,7 +107,7 @@ def _ports(text: str, where: str) -> list[containers.LocalPort]:
 class Exposed(Many):
     """A range gives several ports."""
 
-    def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
+    def parsed(self, texts: Iterable[str], where: str, around: SettingContext) -> list[Any]:
         from orchestrator.docker.container_parts import read_exposed
 
         return read_exposed(texts, where)
@@ -117,7 +117,7 @@ class Restart(Setting):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (Flag("restart", "no|on-failure[:MAX]|always|unless-stopped", "Restart policy (default no)"),)
 
-    def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: Any, given: Given, around: SettingContext) -> None:
         if "restart" not in given:
             return
         name, colon, maximum = given["restart"].partition(":")
@@ -141,7 +141,7 @@ class Networks(Setting):
             Flag("link", "CONTAINER[:NAME]", "Add a link to another container", repeated=True),
         )  # fmt: skip
 
-    def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: Any, given: Given, around: SettingContext) -> None:
         found = [_endpoint(text) for flag in ("network", "net") for text in given.get(flag) or ()]
         special = containers.LocalEndpointSpec(
             aliases=given.get("network-alias") or (),
@@ -179,7 +179,7 @@ class Gpus(Setting):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (Flag("gpus", "all|N|device=ID", "GPUs of the host"),)
 
-    def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: Any, given: Given, around: SettingContext) -> None:
         if "gpus" not in given:
             return
         text = given["gpus"].strip('"')
@@ -195,7 +195,7 @@ class Security(Setting):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (Flag("security-opt", "OPTION", "For example no-new-privileges or seccomp=unconfined", repeated=True),)
 
-    def apply(self, spec: Any, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: Any, given: Given, around: SettingContext) -> None:
         for option in given.get("security-opt") or ():
             if option.replace("=", ":") in ("no-new-privileges", "no-new-privileges:true"):
                 spec.task.container.no_new_privileges = True
@@ -285,7 +285,7 @@ def _flags(chosen: Iterable[Setting]) -> list[Flag]:
 
 
 def new_container(
-    image: str, arguments: Sequence[str], given: Given, around: Surroundings
+    image: str, arguments: Sequence[str], given: Given, around: SettingContext
 ) -> containers.LocalContainerSpec:
     """Raises InvalidArgument."""
     spec = containers.LocalContainerSpec()
@@ -304,11 +304,11 @@ def changed_limits(spec: containers.LocalContainerSpec, given: Given) -> contain
     changed = containers.LocalContainerSpec()
     changed.CopyFrom(spec)
     changed.document = ""
-    _apply(changed, _LIMITS, given, Surroundings())
+    _apply(changed, _LIMITS, given, SettingContext())
     return changed
 
 
-def _apply(spec: Any, chosen: Iterable[Setting], given: Given, around: Surroundings) -> None:
+def _apply(spec: Any, chosen: Iterable[Setting], given: Given, around: SettingContext) -> None:
     for setting in chosen:
         setting.apply(spec, given, around)
     for setting in chosen:

@@ -22,7 +22,7 @@ def refusals(stack: Stack, present: Present, *, prune: bool) -> Iterator[SwarmEr
     for kind, name in dict.fromkeys(stack.external):
         if name not in present.by_name(kind):
             yield NotFound(
-                f'{kind} "{name}" is external, and it is not there; create it first (`swarmctl {kind} create`)'
+                f'{kind} "{name}" is external, but does not exist; create it first (`swarmctl {kind} create`)'
             )
     yield from _network_refusals(stack, present, prune=prune)
     for secret in stack.secrets:

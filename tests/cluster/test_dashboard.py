@@ -49,7 +49,7 @@ def test_a_service_grows_and_breaks_before_the_users_eyes(lab: TestLab) -> None:
         page.get_by_label("Replicas").fill("3")
         page.get_by_role("button", name="Scale…").click()
         expect(page.get_by_text("Adds 2 tasks")).to_be_visible()
-        page.get_by_role("button", name="Yes, do it").click()
+        page.get_by_role("button", name="Confirm").click()
         expect(page.get_by_role("button", name="Scale…")).to_be_visible()  # the change is made
         page.get_by_role("link", name="swarm").click()
         expect(healthy).to_have_count(3)

@@ -16,7 +16,7 @@ from swarm.host.restic import METADATA_TIMEOUT
 from swarm.names import and_more, is_volume_name, some_of
 from swarm.rpc.streams import first_of, relayed
 from swarm.specs.fields import label_matches
-from swarm.specs.volumes import DRIVER, keepers
+from swarm.specs.volumes import DRIVER, copy_holders
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.volume_versions import Relation, compare
@@ -273,7 +273,7 @@ def _add_unused_copies(
         for at in copy.earlier:
             _entry(found, copy.name).earlier_copies.add(node_id=node.id, node_name=node_name(node), contents_at=at)
         volume = snapshot.table(kinds.VOLUME).by_name(copy.name) or types_pb2.Volume()
-        if node.id in keepers(volume):
+        if node.id in copy_holders(volume):
             continue
         summary = _entry(found, copy.name)
         is_on_primary = any(one.node_id == volume.home.node_id for one in summary.nodes) and not is_lost(

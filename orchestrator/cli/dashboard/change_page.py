@@ -1,4 +1,4 @@
-"""The question before a change, and the page that says why something did not work. Pure."""
+"""The confirmation before a change, and the error page. Pure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from orchestrator.cli.dashboard.markup import Page, tag
 
 
 def question_page(effect: Effect, form: Form) -> Page:
-    """`form` is sent again with the answer yes."""
+    """`form` is sent again when the user confirms."""
     title = effect.question
     return Page(
         title,
@@ -17,7 +17,7 @@ def question_page(effect: Effect, form: Form) -> Page:
             tag(
                 "form",
                 *(tag("input", type="hidden", name=name, value=value) for name, value in form.items()),
-                tag("button", "Yes, do it", class_="primary"),
+                tag("button", "Confirm", class_="primary"),
                 tag("a", "Cancel", href=effect.back, class_="button"),
                 method="post",
                 action="change",
@@ -27,12 +27,12 @@ def question_page(effect: Effect, form: Form) -> Page:
     )
 
 
-def error_page(title: str, sentence: str, back: str) -> Page:
+def error_page(title: str, message: str, back: str) -> Page:
     return Page(
         title,
         (
             tag("h1", title),
-            tag("p", sentence, class_="problem", role="alert"),
+            tag("p", message, class_="problem", role="alert"),
             tag("p", tag("a", "Back", href=back)),
         ),
     )

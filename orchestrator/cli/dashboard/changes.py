@@ -1,4 +1,4 @@
-"""What people can change on the page. Each change can be tried first, so that the question before it says what would happen."""
+"""What users can change in the dashboard. Each change has a dry run, whose result the confirmation shows."""
 
 from __future__ import annotations
 
@@ -52,8 +52,8 @@ def _scale(managers: Caller[ControlStub], form: Form, dry_run: bool) -> Effect:
     set_mode(request.spec, "replicated")
     set_replicas(request.spec, replicas)
     before = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=name)).summary.service
-    answer = managers.call(lambda stub: stub.UpdateService, request)
-    return _of_service(Changed(before, answer), f"Scale {name} to {replicas}?")
+    response = managers.call(lambda stub: stub.UpdateService, request)
+    return _of_service(Changed(before, response), f"Scale {name} to {replicas}?")
 
 
 def _update_image(managers: Caller[ControlStub], form: Form, dry_run: bool) -> Effect:
@@ -73,13 +73,13 @@ def _roll_back(managers: Caller[ControlStub], form: Form, dry_run: bool) -> Effe
 
 
 def _of_service(changed: Changed, question: str) -> Effect:
-    before, answer = changed
+    before, response = changed
     lines = [
         f"{title}: {', '.join(old) or 'none'} → {', '.join(new) or 'none'}"
-        for title, old, new in differences(before.spec, answer.service.spec, {})
+        for title, old, new in differences(before.spec, response.service.spec, {})
     ]
     return Effect(
-        question, [*lines, *answer.warnings, *effects(answer.preview)], service_path(answer.service.spec.name)
+        question, [*lines, *response.warnings, *effects(response.preview)], service_path(response.service.spec.name)
     )
 
 

@@ -1,4 +1,4 @@
-"""Compresses answers. The page of a large swarm has more than a megabyte, and people often read it through a tunnel."""
+"""Compresses responses. The page of a large swarm has more than a megabyte, and users often read it through a tunnel."""
 
 from __future__ import annotations
 

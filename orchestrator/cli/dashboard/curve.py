@@ -1,7 +1,7 @@
 """Draws the health of a service over time. Pure.
 
 The height is the number of tasks that the service should have. The healthy ones are below. The missing ones hang from above,
-pale if they only start. A vertical line marks each update.
+pale if they are just starting. A vertical line marks each update.
 """
 
 from __future__ import annotations

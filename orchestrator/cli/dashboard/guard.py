@@ -1,10 +1,10 @@
 """Decides who may send requests to the dashboard. Pure, except for the tokens and the event.
 
-The dashboard acts with the rights of the person who started it, so nobody else may use it:
+The dashboard acts with the rights of the user who started it, so nobody else may use it:
 
 * Other users of this machine can connect to the port. They do not have the token of the link, which works until one browser
   has used it. This browser gets a cookie.
-* Other users can serve pages on other ports, and browsers send a cookie to all ports of a host. So all pages stand below a
+* Other users can serve pages on other ports, and browsers send a cookie to all ports of a host. So all pages are below a
   random path, and the cookie is only for this path.
 * Other web sites can make the browser send requests. Their forms have another `Origin`, and names that they point to this
   machine show in `Host`.
@@ -35,7 +35,7 @@ HEADERS = {
 
 
 class Guard:
-    """`new_token` returns another unguessable word each time."""
+    """`new_token` returns another unguessable token each time."""
 
     def __init__(self, new_token: Callable[[], str]) -> None:
         self._link_token = new_token()
@@ -52,7 +52,7 @@ class Guard:
         return request.path.removeprefix(self._front)
 
     def refusal(self, request: Request) -> Document | None:
-        """The answer to a request that is not allowed, or that opens the dashboard. None if the request is allowed."""
+        """The response to a request that is not allowed, or that opens the dashboard. None if the request is allowed."""
         host = request.headers.get("host", "")
         if host.rpartition(":")[0] not in HOSTS:
             return plain("403 Forbidden", "open the dashboard at 127.0.0.1, as its link says")
@@ -60,7 +60,7 @@ class Guard:
         if request.path == f"{self._front}{OPEN}":
             return self._opened(request, host.rpartition(":")[2], is_known)
         if not is_known and request.headers.get("sec-fetch-site") == "cross-site":
-            # Browsers send the cookie only if one of our own pages, or the user, asks. So let this answer ask again.
+            # Browsers send the cookie only if one of our own pages, or the user, asks. So let this response ask again.
             return plain("200 OK", "the dashboard opens", Refresh="0")
         if not is_known:
             return plain(

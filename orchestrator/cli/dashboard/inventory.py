@@ -15,7 +15,7 @@ from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.dashboard.health import BAD
-from orchestrator.cli.dashboard.overview import service_look
+from orchestrator.cli.dashboard.overview import service_badge
 from orchestrator.cli.formatting import words
 from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, listed, pages
 
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from orchestrator.client.caller import Caller
 
 VOLUMES_PERIOD = 30.0  # seconds; all nodes are asked
-DISK_PERIOD = 600.0  # seconds; the nodes look at every file
+DISK_PERIOD = 600.0  # seconds; the nodes scan every file
 DISK_TIMEOUT = 330.0
-MAX_NAMED = 5  # nodes or tasks in one sentence
+MAX_NAMED = 5  # nodes or tasks in one message
 
 
 @dataclass(frozen=True)
@@ -47,7 +47,7 @@ class Disk:
 
     nodes: Sequence[Item]
     images: Sequence[Item]
-    missing: Sequence[str] = ()  # a sentence for each node that did not answer
+    missing: Sequence[str] = ()  # a message for each node that did not respond
 
 
 def read_stacks(managers: Caller[ControlStub]) -> list[Item]:
@@ -58,7 +58,7 @@ def read_stacks(managers: Caller[ControlStub]) -> list[Item]:
 
 
 def _stack(name: str, summaries: Sequence[control.ServiceSummary]) -> Item:
-    failing = [each.service.spec.name for each in summaries if service_look(each).kind == BAD]
+    failing = [each.service.spec.name for each in summaries if service_badge(each).kind == BAD]
     return Item(
         name,
         [words.plural(len(summaries), "service")],
@@ -87,15 +87,15 @@ def _file(file: types.Secret | types.Config, services: Sequence[str], now: float
 
 
 def read_volumes(managers: Caller[ControlStub]) -> tuple[list[Item], list[str]]:
-    """Asks all nodes. Returns the volumes, and a sentence for each node that did not answer."""
+    """Asks all nodes. Returns the volumes, and a message for each node that did not respond."""
 
     def fetch(token: str) -> control.ListVolumesResponse:
         request = control.ListVolumesRequest(page_token=token)
         return managers.call(lambda stub: stub.ListVolumes, request, timeout=ALL_NODES_TIMEOUT)
 
-    answers = list(pages(fetch))
-    missing = {sentence for answer in answers for sentence in answer.missing}
-    return [_volume(volume) for answer in answers for volume in answer.volumes], sorted(missing)
+    responses = list(pages(fetch))
+    missing = {message for response in responses for message in response.missing}
+    return [_volume(volume) for response in responses for volume in response.volumes], sorted(missing)
 
 
 def _volume(volume: control.VolumeSummary) -> Item:
@@ -110,17 +110,17 @@ def read_disk(managers: Caller[SystemStub]) -> Disk:
     return disk(managers.call(lambda stub: stub.GetDiskUsage, request, timeout=DISK_TIMEOUT))
 
 
-def disk(answer: system.DiskUsageResponse) -> Disk:
+def disk(response: system.DiskUsageResponse) -> Disk:
     nodes: dict[str, list[system.DiskUsage]] = defaultdict(list)
     images: dict[str, list[tuple[str, system.DiskItem]]] = defaultdict(list)
-    for usage in answer.usage:
+    for usage in response.usage:
         nodes[usage.node_name].append(usage)
         for item in usage.items if usage.type == "Images" else ():
             images[item.name].append((usage.node_name, item))
     return Disk(
         [Item(name, _space(usages)) for name, usages in sorted(nodes.items())],
         [_image(name, copies) for name, copies in sorted(images.items())],
-        answer.missing,
+        response.missing,
     )
 
 

@@ -12,16 +12,16 @@ from orchestrator.cli.dashboard.paths import service_path
 
 MAX_SERVICES = 20  # that one row names
 _NONE = {
-    "stacks": "There is no stack. `swarmctl stack deploy` makes one from a Compose file.",
-    "volumes": "There is no volume. Services make theirs when they start.",
-    "secrets": "There is no secret. `swarmctl secret create` makes one.",
-    "configs": "There is no config. `swarmctl config create` makes one.",
+    "stacks": "There is no stack. `swarmctl stack deploy` creates one from a Compose file.",
+    "volumes": "There is no volume. Services create theirs when they start.",
+    "secrets": "There is no secret. `swarmctl secret create` creates one.",
+    "configs": "There is no config. `swarmctl config create` creates one.",
 }
-_ASKING = "The nodes are being asked. This page shows their answers as soon as they come."
+_ASKING = "Querying the nodes. This page updates when they respond."
 
 
 def items_page(kind: str, items: Sequence[Item] | None, missing: Sequence[str] = ()) -> Page:
-    """`kind` as in "stacks". `items` is None while the nodes are being asked. `missing` names those that did not answer."""
+    """`kind` as in "stacks". `items` is None while the nodes are being asked. `missing` names those that did not respond."""
     title = kind.capitalize()
     return Page(
         title, (tag("h1", title), _missing(missing), _region(kind, items, _ASKING if items is None else _NONE[kind]))
@@ -38,13 +38,13 @@ def images_page(disk: Disk | None) -> Page:
             _missing(missing),
             _region("images", disk.images if disk else (), _ASKING if disk is None else "No node has an image."),
             tag("h2", "Disk space of the nodes"),
-            _region("space", disk.nodes if disk else (), "Not known yet." if disk is None else "No node answered."),
+            _region("space", disk.nodes if disk else (), "Not known yet." if disk is None else "No node responded."),
         ),
     )
 
 
-def _missing(sentences: Sequence[str]) -> Region:
-    rows = {f"m-{at}": tag("p", each, id=f"m-{at}", class_="problem") for at, each in enumerate(sentences)}
+def _missing(messages: Sequence[str]) -> Region:
+    rows = {f"m-{at}": tag("p", each, id=f"m-{at}", class_="problem") for at, each in enumerate(messages)}
     return Region("missing", rows)
 
 

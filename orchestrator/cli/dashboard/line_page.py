@@ -58,8 +58,8 @@ def event_lines(session: Session, service: str, after: int, now: float) -> Itera
     request = overview.ListEventsRequest(follow=True, since=timestamp(now - EVENTS_SINCE), after=after)
     if service:
         request.filters.add(key="service", value=service)
-    answers: Any = session.overview().stream(lambda stub: stub.ListEvents, lambda: request)
-    for answer in answers:
-        request.after = answer.index  # after a lost connection, continue from here
-        for left, event in zip(reversed(range(len(answer.events))), answer.events, strict=True):
-            yield Line(tag("li", short_line(event)), 0 if left else answer.index)
+    responses: Any = session.overview().stream(lambda stub: stub.ListEvents, lambda: request)
+    for response in responses:
+        request.after = response.index  # after a lost connection, continue from here
+        for left, event in zip(reversed(range(len(response.events))), response.events, strict=True):
+            yield Line(tag("li", short_line(event)), 0 if left else response.index)

@@ -12,13 +12,15 @@ from swarm.errors import SwarmError, Unavailable
 
 from orchestrator.cli.dashboard.markup import Markup, Page, tag
 
-PAUSE = 0.5  # seconds between two looks at the state
-SHARE = 4  # at most one of so many seconds is spent on reading a state that keeps changing
-REFRESH = 15.0  # seconds after which a page is made anew because of the ages on it
-SILENCE = 15.0  # seconds until a browser that has left is noticed; a caller gives up the search for managers earlier
-GATHERING = 0.05  # seconds in which lines come together in one event
+POLL_INTERVAL = 0.5  # seconds
+LOAD_FACTOR = 4  # waits this many times the duration of a read, which limits the load if the state keeps changing
+REFRESH_INTERVAL = 15.0  # seconds after which a page is rendered again, to update the ages on it
+KEEPALIVE_INTERVAL = (
+    15.0  # seconds until a browser that has left is noticed; a caller gives up the search for managers earlier
+)
+BATCH_DELAY = 0.05  # seconds for which lines are collected into one event
 MAX_LINES = 500  # log lines in one event
-_NOTHING = b": \n\n"
+_KEEPALIVE = b": \n\n"
 
 
 class Line(NamedTuple):
@@ -49,7 +51,7 @@ async def page_events(
     page: Callable[[], Awaitable[Page]],
     shown: Page | None = None,
     *,
-    pause: float = PAUSE,
+    pause: float = POLL_INTERVAL,
 ) -> AsyncGenerator[bytes, None]:
     """`state` returns another value after each change of the swarm. `page` makes the page, and `shown` is what the browser
     has already."""
@@ -59,8 +61,8 @@ async def page_events(
         began = time.monotonic()
         try:
             found = await state()
-            if found == seen and began - shown_at < REFRESH:
-                yield _NOTHING
+            if found == seen and began - shown_at < REFRESH_INTERVAL:
+                yield _KEEPALIVE
             else:
                 made = await page()
                 yield _event({"notice": "", "regions": changes(shown, made)})
@@ -68,7 +70,7 @@ async def page_events(
         except SwarmError as error:
             seen = None
             yield notice(error)
-        await asyncio.sleep(max(pause, SHARE * (time.monotonic() - began)))
+        await asyncio.sleep(max(pause, LOAD_FACTOR * (time.monotonic() - began)))
 
 
 def notice(error: SwarmError) -> bytes:
@@ -80,7 +82,7 @@ async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable
     """Sends lines as they come, and together if there are many. `in_thread` runs a blocking function.
 
     Raises Unavailable if the managers cannot be reached."""
-    lines: asyncio.Queue[Line | Unavailable | None] = asyncio.Queue(MAX_LINES)  # the last one is no line
+    lines: asyncio.Queue[Line | Unavailable | None] = asyncio.Queue(MAX_LINES)  # the last item marks the end
 
     async def read() -> None:
         end = None
@@ -97,12 +99,12 @@ async def line_events(source: Iterator[Line], in_thread: Callable[..., Awaitable
     try:
         while True:
             try:
-                async with asyncio.timeout(SILENCE):
+                async with asyncio.timeout(KEEPALIVE_INTERVAL):
                     found = [await lines.get()]
             except TimeoutError:
                 yield _event({"notice": ""})
                 continue
-            await asyncio.sleep(GATHERING)
+            await asyncio.sleep(BATCH_DELAY)
             while not lines.empty():
                 found.append(lines.get_nowait())
             new = [line for line in found if isinstance(line, Line)]

@@ -7,7 +7,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, tag
 from orchestrator.cli.dashboard.overview import cells, node_words
 from orchestrator.cli.dashboard.reading import NodeDetails
-from orchestrator.cli.dashboard.service_page import ONLY_VIEWING, form
+from orchestrator.cli.dashboard.service_page import READ_ONLY, form
 from orchestrator.cli.dashboard.usage import meters
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.rows import name_of
@@ -23,7 +23,7 @@ def node_page(details: NodeDetails) -> Page:
             Region("state", {"now": facts(details)}),
             Region("actions", {"availability": availability(details)}, attributes={"class": "actions"}),
             tag("h2", "Tasks"),
-            Region("tasks", {"cells": tag("div", cells(details.tasks, roomy=True), id="cells")}),
+            Region("tasks", {"cells": tag("div", cells(details.tasks, labelled=True), id="cells")}),
         ),
     )
 
@@ -47,4 +47,4 @@ def availability(details: NodeDetails) -> Markup:
     node = details.node
     drained = node.spec.availability in (types.AVAILABILITY_DRAIN, types.AVAILABILITY_PAUSE)
     made = form("activate", node.id, "Make active…") if drained else form("drain", node.id, "Drain…")
-    return tag("div", made if details.may_change else ONLY_VIEWING, id="availability")
+    return tag("div", made if details.may_change else READ_ONLY, id="availability")

@@ -13,15 +13,15 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.cli.dashboard.curve import Curves
-from orchestrator.cli.dashboard.health import BAD, DONE, GOOD, WAIT, Look, look
+from orchestrator.cli.dashboard.health import BAD, DONE, GOOD, WAIT, Badge, badge_of
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag
 from orchestrator.cli.dashboard.paths import node_path, service_path
 from orchestrator.cli.dashboard.reading import Cluster, NamedTask, by_node
-from orchestrator.cli.dashboard.usage import Use, meters
+from orchestrator.cli.dashboard.usage import TaskUsage, meters
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.rows import name_of, problem_of
 
-ROOMY = 16  # nodes with at most this many tasks show their names; the others only their signs
+MAX_LABELLED = 16  # nodes with at most this many tasks show their names; the others only their signs
 MAX_FINDINGS = 6
 _UPDATES = {
     types.UPDATE_STATE_UPDATING: "updating",
@@ -35,15 +35,15 @@ def overview(cluster: Cluster, wanted: str = "") -> Page:
     """The page shows only services whose names contain `wanted`."""
     placed = by_node(sorted(cluster.tasks, key=lambda each: (each.task.service_name, each.task.slot)))
     nodes = sorted(cluster.nodes, key=lambda node: (node.role != types.NODE_ROLE_MANAGER, name_of(node), node.id))
-    roomy = max(map(len, placed.values()), default=0) <= ROOMY
-    columns = {f"n-{node.id}": node_column(node, cluster, placed.pop(node.id, []), roomy) for node in nodes}
+    labelled = max(map(len, placed.values()), default=0) <= MAX_LABELLED
+    columns = {f"n-{node.id}": node_column(node, cluster, placed.pop(node.id, []), labelled) for node in nodes}
     waiting = [each for tasks in placed.values() for each in tasks]
     if waiting:
         columns["n-none"] = tag(
             "li",
             tag("h3", "No node yet"),
             tag("p", "These tasks wait", class_="note"),
-            cells(waiting, roomy),
+            cells(waiting, labelled),
             id="n-none",
             class_="node",
         )
@@ -73,17 +73,17 @@ def cluster_name(cluster: Cluster) -> str:
 
 
 def verdict(cluster: Cluster) -> Markup:
-    """The most important sentence. Screen readers say it when it changes."""
+    """The most important message. Screen readers say it when it changes."""
     problems = [finding for finding in cluster.findings or () if not finding.note]
     if not cluster.info.leader_id:
-        kind, sign, sentence = BAD, "!", "The managers have no leader: nothing can change until most of them run"
+        kind, sign, message = BAD, "!", "The managers have no leader: nothing can change until most of them run"
     elif cluster.findings is None:
-        kind, sign, sentence = WAIT, "?", "The leader does not say whether all is well"
+        kind, sign, message = WAIT, "?", "The leader does not report the swarm's health"
     elif problems:
-        kind, sign, sentence = BAD, "!", words.plural(len(problems), "problem")
+        kind, sign, message = BAD, "!", words.plural(len(problems), "problem")
     else:
-        kind, sign, sentence = GOOD, "✓", "All is well"
-    return tag("h1", tag("span", sign, class_=f"sign {kind}", aria_hidden="true"), sentence, id="verdict-text")
+        kind, sign, message = GOOD, "✓", "The swarm is healthy"
+    return tag("h1", tag("span", sign, class_=f"sign {kind}", aria_hidden="true"), message, id="verdict-text")
 
 
 def headline(cluster: Cluster) -> Markup:
@@ -107,8 +107,8 @@ def headline(cluster: Cluster) -> Markup:
 
 def findings_page(findings: Sequence[Finding] | None) -> Page:
     """All findings."""
-    title = "What is not well"
-    nothing = "The leader does not answer." if findings is None else "All is well."
+    title = "Findings"
+    nothing = "The leader does not respond." if findings is None else "The swarm is healthy."
     rows = (
         tag("ul", *map(finding_row, findings), id="all", class_="findings") if findings else tag("p", nothing, id="all")
     )
@@ -163,14 +163,14 @@ def search(wanted: str) -> Markup:
 # ---------------------------------------------------------------------------------------------------------------- nodes
 
 
-def node_column(node: types.Node, cluster: Cluster, tasks: Sequence[NamedTask], roomy: bool) -> Markup:
+def node_column(node: types.Node, cluster: Cluster, tasks: Sequence[NamedTask], labelled: bool) -> Markup:
     status = cluster.manager_statuses.get(node.id, "")
     return tag(
         "li",
         tag("h3", tag("a", breakable(name_of(node)), href=node_path(node.id))),
         tag("p", *node_words(node, status), class_="note"),
         meters(cluster.usage.hosts.get(node.id)),
-        cells(tasks, roomy),
+        cells(tasks, labelled),
         id=f"n-{node.id}",
         class_="node down" if node.status.state == types.NODE_STATE_DOWN else "node",
     )
@@ -190,22 +190,24 @@ def node_words(node: types.Node, manager_status: str) -> list[Markup | str]:
     return found
 
 
-def cells(tasks: Sequence[NamedTask], roomy: bool) -> Markup:
+def cells(tasks: Sequence[NamedTask], labelled: bool) -> Markup:
     if not tasks:
         return tag("p", "no tasks", class_="note")
-    return tag("ul", *(tag("li", cell(each, roomy)) for each in tasks), class_="cells named" if roomy else "cells")
+    return tag(
+        "ul", *(tag("li", cell(each, labelled)) for each in tasks), class_="cells named" if labelled else "cells"
+    )
 
 
-def cell(each: NamedTask, roomy: bool) -> Markup:
+def cell(each: NamedTask, labelled: bool) -> Markup:
     """A task, as a link to the reason why it looks like this."""
     task, names = each
-    seen = look(task, names.node_problem)
+    seen = badge_of(task, names.node_problem)
     problem = words.shorten(problem_of(task) or names.node_problem, 200)
     title = f"{short_name(each)}: {seen.word}{f' – {problem}' if problem else ''}"
     return tag(
         "a",
         sign_of(seen),
-        tag("span", breakable(short_name(each))) if roomy else None,
+        tag("span", breakable(short_name(each))) if labelled else None,
         id=f"c-{task.id}",
         class_=seen.kind,
         href=f"{service_path(task.service_name)}#t-{task.id}",
@@ -220,7 +222,7 @@ def short_name(each: NamedTask) -> str:
     return names.task if task.slot else task.service_name
 
 
-def sign_of(seen: Look) -> Markup:
+def sign_of(seen: Badge) -> Markup:
     return tag("i", seen.sign, class_="sign", aria_hidden="true")
 
 
@@ -228,7 +230,7 @@ def sign_of(seen: Look) -> Markup:
 
 
 def service_problem(summary: control.ServiceSummary) -> str:
-    """Why tasks are missing, or why an update is paused. Empty if all is well, or if tasks only start."""
+    """Why tasks are missing, or why an update is paused. Empty if the service is healthy, or if tasks are just starting."""
     service = summary.service
     if service.removing or service.stopped:
         return ""
@@ -236,21 +238,21 @@ def service_problem(summary: control.ServiceSummary) -> str:
     return summary.problem or (service.update_status.message if paused else "")
 
 
-def service_look(summary: control.ServiceSummary) -> Look:
+def service_badge(summary: control.ServiceSummary) -> Badge:
     service = summary.service
     if service.removing or service.stopped:
-        return Look(DONE, "■", "being removed" if service.removing else "stopped")
+        return Badge(DONE, "■", "being removed" if service.removing else "stopped")
     if service_problem(summary):
-        return Look(BAD, "✕", "failing" if summary.problem else _UPDATES[service.update_status.state])
+        return Badge(BAD, "✕", "failing" if summary.problem else _UPDATES[service.update_status.state])
     if summary.completed >= summary.desired > 0:
-        return Look(DONE, "■", "completed")
+        return Badge(DONE, "■", "completed")
     if is_job(service.spec):
-        return Look(DONE, "■", "job")
+        return Badge(DONE, "■", "job")
     is_whole = summary.healthy + summary.completed >= summary.desired
-    return Look(GOOD, "✓", "healthy") if is_whole else Look(WAIT, "…", "starting")
+    return Badge(GOOD, "✓", "healthy") if is_whole else Badge(WAIT, "…", "starting")
 
 
-def usage_of_services(cluster: Cluster) -> dict[str, Use]:
+def usage_of_services(cluster: Cluster) -> dict[str, TaskUsage]:
     """What the tasks of each service use together, by its id."""
     tasks: dict[str, list[str]] = {}
     for task, _ in cluster.tasks:
@@ -258,9 +260,9 @@ def usage_of_services(cluster: Cluster) -> dict[str, Use]:
     return {service: use for service, ids in tasks.items() if (use := cluster.usage.of(ids)) is not None}
 
 
-def service_row(summary: control.ServiceSummary, curves: Curves, use: Use | None = None) -> Markup:
+def service_row(summary: control.ServiceSummary, curves: Curves, use: TaskUsage | None = None) -> Markup:
     service = summary.service
-    seen = service_look(summary)
+    seen = service_badge(summary)
     stack = service.spec.labels.get(STACK_LABEL, "")
     problem = service_problem(summary)
     under_way = "" if problem else _UPDATES.get(service.update_status.state, "")

@@ -1,4 +1,4 @@
-"""The addresses of the pages. All are relative and in one directory, because the pages stand below a random path."""
+"""The addresses of the pages. All are relative and in one directory, because the pages are below a random path."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Asks the managers for what a page shows.
 
-All reads accept the answer of one manager's own copy of the state. So the page also works while there is no leader, and does
+All reads accept the response of one manager's own copy of the state. So the page also works while there is no leader, and does
 not burden the leader.
 """
 
@@ -37,7 +37,7 @@ CURVES_PERIOD = 60  # seconds; the managers add a point to each curve at most on
 class Managers(NamedTuple):
     """Connections to the managers."""
 
-    control: Caller[ControlStub]  # any manager's own copy of the state will do
+    control: Caller[ControlStub]  # reads may be stale
     overview: Caller[OverviewStub]
     may_change: bool = True  # whether they accept changes from this user
 
@@ -63,7 +63,7 @@ class Cluster:
     services: Sequence[control.ServiceSummary] = ()
     tasks: Sequence[NamedTask] = ()  # those that should run
     curves: Curves = Curves(SPANS[0], {})  # noqa: RUF009 – immutable
-    findings: Sequence[overview.Finding] | None = ()  # the findings; None: unknown
+    findings: Sequence[overview.Finding] | None = ()  # None: unknown
     usage: Usage = Usage()  # noqa: RUF009 – immutable
 
 
@@ -73,7 +73,7 @@ class ServiceDetails:
 
     now: float  # wall clock
     summary: control.ServiceSummary
-    tasks: Sequence[NamedTask] = ()  # also those that ended
+    tasks: Sequence[NamedTask] = ()  # also those that exited
     revisions: Sequence[types.ServiceRevision] = ()  # the newest first
     health: Points = ()
     neighbours: Mapping[str, Sequence[str]] = field(default_factory=dict)  # the other services on each of its networks
@@ -93,7 +93,7 @@ class NodeDetails:
 
 
 def state_index(connections: Managers) -> tuple[str, int, str]:
-    """Changes if and only if the state of the swarm has changed, or another manager answers, or leads."""
+    """Changes if and only if the state of the swarm has changed, or another manager responds, or leads."""
     info = connections.control.call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     return info.node_id, info.raft.applied_index, info.leader_id
 
@@ -164,8 +164,8 @@ def _tasks(managers: Caller[ControlStub], *filters: control.Filter) -> list[Name
 def _health(managers: Caller[ControlStub], *service_ids: str) -> dict[str, Points]:
     with suppress(FailedPrecondition):  # managers of the previous version do not have this call
         request = control.ListServiceHealthRequest(service_ids=service_ids)
-        answer = managers.call(lambda stub: stub.ListServiceHealth, request)
-        return {each.service_id: each.points for each in answer.services}
+        response = managers.call(lambda stub: stub.ListServiceHealth, request)
+        return {each.service_id: each.points for each in response.services}
     return {}
 
 
@@ -196,7 +196,7 @@ def _networks(service: types.Service, names: Mapping[str, str]) -> set[str]:
 
 
 def without_past_runs(tasks: Sequence[NamedTask]) -> list[NamedTask]:
-    """Without the tasks that ended in earlier runs of jobs. Managers keep them for their logs."""
+    """Without the tasks that exited in earlier runs of jobs. Managers keep them for their logs."""
     newest: dict[str, int] = {}
     for task, _ in tasks:
         newest[task.service_id] = max(task.run, newest.get(task.service_id, 0))

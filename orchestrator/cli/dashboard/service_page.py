@@ -7,23 +7,23 @@ from collections.abc import Iterable, Iterator, Sequence
 from swarm.clock import seconds_of
 from swarm.names import and_more
 from swarm.specs import ports
-from swarm.specs.modes import replicas_of
+from swarm.specs.modes import MAX_REPLICAS, replicas_of
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.dashboard import curve
-from orchestrator.cli.dashboard.health import DONE, look
+from orchestrator.cli.dashboard.health import DONE, badge_of
 from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag
-from orchestrator.cli.dashboard.overview import counted, service_look, service_problem, short_name, sign_of
+from orchestrator.cli.dashboard.overview import counted, service_badge, service_problem, short_name, sign_of
 from orchestrator.cli.dashboard.paths import event_path, log_path, service_path
 from orchestrator.cli.dashboard.reading import NamedTask, ServiceDetails, without_past_runs
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.rows import problem_of
 
-MAX_ENDED = 20  # tasks that ended and are listed, the newest first
+MAX_ENDED = 20  # exited tasks that are listed, the newest first
 MAX_UPDATES = 10
 MAX_NEIGHBOURS = 20
-LARGEST = 20_000  # replicas
-ONLY_VIEWING = tag("p", "You can only look: the certificate of this dashboard is a viewer's.", class_="note")
+
+READ_ONLY = tag("p", "Read-only: this dashboard uses a viewer's certificate.", class_="note")
 
 
 def service_page(details: ServiceDetails) -> Page:
@@ -42,7 +42,7 @@ def service_page(details: ServiceDetails) -> Page:
             actions(service, may_change=details.may_change),
             tag("h2", "Tasks"),
             Region("tasks", _rows(current, details, "The service has no tasks."), "ul", {"class": "tasks"}),
-            tag("h2", "Ended tasks"),
+            tag("h2", "Exited tasks"),
             Region("ended", _rows(ended[:MAX_ENDED], details, "None."), "ul", {"class": "tasks"}),
             tag("h2", "Connections"),
             Region("connections", dict(_connections(details)), "ul", {"class": "updates"}),
@@ -55,7 +55,7 @@ def service_page(details: ServiceDetails) -> Page:
 def state(details: ServiceDetails) -> Markup:
     """The health, now and in the last hours."""
     summary = details.summary
-    seen = service_look(summary)
+    seen = service_badge(summary)
     used = details.usage.of(each.task.id for each in details.tasks)
     span = curve.span_of([details.health], details.now)
     update, problem = summary.service.update_status, service_problem(summary)
@@ -78,10 +78,10 @@ def state(details: ServiceDetails) -> Markup:
 
 
 def actions(service: types.Service, *, may_change: bool) -> Markup:
-    """What can be changed. Each button leads to a question first."""
+    """What can be changed. Each button leads to a confirmation first."""
     name = service.spec.name
     replicas = replicas_of(service.spec)
-    number = tag("input", type="number", name="replicas", value=replicas, min=0, max=LARGEST, required=True)
+    number = tag("input", type="number", name="replicas", value=replicas, min=0, max=MAX_REPLICAS, required=True)
     image = tag(
         "input", name="image", value=service.spec.task.container.image, required=True, size=32, spellcheck="false"
     )
@@ -92,7 +92,7 @@ def actions(service: types.Service, *, may_change: bool) -> Markup:
     )
     return tag(
         "div",
-        forms if may_change else ONLY_VIEWING,
+        forms if may_change else READ_ONLY,
         tag("a", "Logs", class_="button", href=log_path(name)),
         tag("a", "Events", class_="button", href=event_path(name)),
         class_="actions",
@@ -120,7 +120,7 @@ def task_row(each: NamedTask, details: ServiceDetails) -> Markup:
     """A task, with the reason if something is wrong with it."""
     task, names = each
     used = details.usage.of([task.id])
-    seen = look(task, names.node_problem)
+    seen = badge_of(task, names.node_problem)
     problem = problem_of(task) or names.node_problem or names.held_up
     since = f", {words.ago(_rounded(details.now - seconds_of(task.status.at)))}" if task.status.HasField("at") else ""
     return tag(

@@ -1,4 +1,4 @@
-"""Answers the browser's requests."""
+"""Handles the browser's requests."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from swarm.errors import NotFound, SwarmError
 from swarm.http.messages import Document, Request, plain
 
 from orchestrator.cli.dashboard import layout
+from orchestrator.cli.dashboard.cache import BackgroundCache
 from orchestrator.cli.dashboard.change_page import error_page, question_page
 from orchestrator.cli.dashboard.changes import Effect, effect_of
 from orchestrator.cli.dashboard.compression import compressed
@@ -37,7 +38,6 @@ from orchestrator.cli.dashboard.reading import (
     read_service,
     state_index,
 )
-from orchestrator.cli.dashboard.refreshed import Refreshed
 from orchestrator.cli.dashboard.service_page import service_page
 from orchestrator.cli.dashboard.usage import PERIOD as USAGE_PERIOD
 from orchestrator.cli.dashboard.usage import Usage, measure
@@ -56,12 +56,12 @@ class Shared:
     """What all pages use, because reading it takes long. `start` runs a function in another thread."""
 
     def __init__(self, connect: Callable[[], Session], start: Callable[[Callable[[], None]], object]) -> None:
-        def reading(read: Callable[[Session], T], period: float) -> Refreshed[T]:
+        def reading(read: Callable[[Session], T], period: float) -> BackgroundCache[T]:
             def connected() -> T:
                 with closing(connect()) as session:
                     return read(session)
 
-            return Refreshed(connected, start, period)
+            return BackgroundCache(connected, start, period)
 
         self.curves = CurveReader()
         self.usage = reading(lambda session: measure(session.inside()), USAGE_PERIOD)
@@ -107,17 +107,17 @@ class Site:
         self._guard = guard
         self._connect = connect
         self._now = now
-        # Not the event loop's own threads: these would have to end before the program can.
+        # Not the event loop's own threads: the process could not exit while one of those is blocked.
         self._threads = ThreadPoolExecutor(THREADS)
         self._loaded: dict[str, Page] = {}  # pages that were just sent, so that their changes can follow; oldest first
         self._numbers = itertools.count()
         self._shared = Shared(connect, self._threads.submit)
 
-    async def answer(self, request: Request) -> Document:
+    async def handle(self, request: Request) -> Document:
         found = self._guard.refusal(request)
         if found is None:
             try:
-                found = await self._answer(request, self._guard.path(request))
+                found = await self._route(request, self._guard.path(request))
             except SwarmError as error:
                 status = "404 Not Found" if isinstance(error, NotFound) else "502 Bad Gateway"
                 before = urlsplit(request.headers.get("referer", ""))
@@ -125,7 +125,7 @@ class Site:
                 found = layout.document(error_page("That did not work", str(error), back), status=status)
         return compressed(replace(found, headers={**HEADERS, **found.headers}), request)
 
-    async def _answer(self, request: Request, path: str) -> Document:
+    async def _route(self, request: Request, path: str) -> Document:
         query = request.query
         if path == "change":
             return await self._change(request)

@@ -1,4 +1,4 @@
-"""What nodes and tasks use of processors, memory and disks."""
+"""The CPU, memory and disk usage of nodes and tasks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from orchestrator.client.caller import Caller
 
 PERIOD = 30.0  # seconds between two measurements while a page is open
-MEASURED = 2.0  # seconds in which the use of processors is measured
+SAMPLE_SECONDS = 2.0  # seconds over which CPU usage is measured
 STEP = 5  # percent; smaller changes would redraw the first page for nothing
 HIGH, FULL = 75, 90  # percent
 
@@ -38,14 +38,14 @@ class Share(NamedTuple):
 
 @dataclass(frozen=True)
 class Host:
-    """What a node uses, with all its programs."""
+    """What a node uses, with all its processes."""
 
     cpus: Share
     memory: Share  # bytes
     disk: Share
 
 
-class Use(NamedTuple):
+class TaskUsage(NamedTuple):
     """What tasks use."""
 
     cpus: float = 0.0
@@ -58,23 +58,23 @@ class Use(NamedTuple):
 @dataclass(frozen=True)
 class Usage:
     hosts: Mapping[str, Host] = field(default_factory=dict)  # by node id
-    tasks: Mapping[str, Use] = field(default_factory=dict)  # by task id
+    tasks: Mapping[str, TaskUsage] = field(default_factory=dict)  # by task id
 
-    def of(self, task_ids: Iterable[str]) -> Use | None:
+    def of(self, task_ids: Iterable[str]) -> TaskUsage | None:
         """What these tasks use together. None if nothing is known of them."""
         known = [self.tasks[id_] for id_ in task_ids if id_ in self.tasks]
-        return Use(sum(use.cpus for use in known), sum(use.memory for use in known)) if known else None
+        return TaskUsage(sum(use.cpus for use in known), sum(use.memory for use in known)) if known else None
 
 
 def measure(managers: Caller[InsideStub]) -> Usage:
     request = inside.LookRequest(hosts=True)
     before = managers.call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT)
-    time.sleep(MEASURED)
+    time.sleep(SAMPLE_SECONDS)
     return between(before, managers.call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
 
 
 def between(before: inside.LookResponse, now: inside.LookResponse) -> Usage:
-    """Measures the use of processors since `before`. Leaves out nodes and tasks that `before` lacks."""
+    """Measures CPU usage since `before`. Leaves out nodes and tasks that `before` lacks."""
     hosts, tasks = {each.node_id: each for each in before.hosts}, {each.task_id: each for each in before.tasks}
     return Usage(
         {
@@ -87,7 +87,7 @@ def between(before: inside.LookResponse, now: inside.LookResponse) -> Usage:
             if each.node_id in hosts
         },
         {
-            each.task_id: Use(_cpus(tasks[each.task_id], each), each.memory_bytes)
+            each.task_id: TaskUsage(_cpus(tasks[each.task_id], each), each.memory_bytes)
             for each in now.tasks
             if each.task_id in tasks
         },

@@ -16,17 +16,17 @@ _STATUS_STYLES = {types.NODE_STATE_READY: "green", types.NODE_STATE_DOWN: "red"}
 _PAUSED = {types.UPDATE_STATE_PAUSED: "update", types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback"}
 
 
-def manager_statuses(answer: control.ListNodesResponse) -> dict[str, str]:
+def manager_statuses(response: control.ListNodesResponse) -> dict[str, str]:
     """By node id: Leader, Reachable or Unreachable."""
-    found = {member.node_id: "Reachable" if member.reachable else "Unreachable" for member in answer.members}
-    found.update({member.node_id: "Leader" for member in answer.members if member.leader})
-    if answer.leader_id:
-        found[answer.leader_id] = "Leader"
+    found = {member.node_id: "Reachable" if member.reachable else "Unreachable" for member in response.members}
+    found.update({member.node_id: "Leader" for member in response.members if member.leader})
+    if response.leader_id:
+        found[response.leader_id] = "Leader"
     return found
 
 
 def node_row(node: types.Node, manager_status: str, here: str) -> list[str | Cell]:
-    """A line of `node ls`; `here` is the id of the node that answered."""
+    """A line of `node ls`; `here` is the id of the node that responded."""
     state = words.enum_word(types.NodeState.DESCRIPTOR, node.status.state).capitalize() or "Unknown"
     availability = words.enum_word(types.Availability.DESCRIPTOR, node.spec.availability).capitalize() or "Active"
     mark = "*" if node.id == here else " "
@@ -92,7 +92,7 @@ def _ports(service: types.Service) -> list[types.PortConfig]:
 
 
 def short_line(event: types.Event) -> str:
-    """For people: `12-17 12:00:00  service web update (replicas 1 → 3)`."""
+    """The short form: `12-17 12:00:00  service web update (replicas 1 → 3)`."""
     attributes = dict(event.attributes)
     name = attributes.pop("name", event.id)
     local = datetime.fromtimestamp(event.at.seconds)

@@ -57,11 +57,11 @@ def shown_differences(old: types.ServiceSpec, new: types.ServiceSpec, names: Map
                 yield f"{colours[sign]}{shown}\x1b[0m" if colours else shown
 
 
-def print_preview(old: types.ServiceSpec, answer: control.UpdateServiceResponse, names: Mapping[str, str]) -> None:
-    """The answer to a dry run."""
-    print_differences(old, answer.service.spec, names)
+def print_preview(old: types.ServiceSpec, response: control.UpdateServiceResponse, names: Mapping[str, str]) -> None:
+    """The response to a dry run."""
+    print_differences(old, response.service.spec, names)
     output.line()
-    for text in effects(answer.preview):
+    for text in effects(response.preview):
         output.line(text)
     output.note("Nothing was changed: this was a dry run")
 

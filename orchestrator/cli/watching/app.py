@@ -14,16 +14,16 @@ from textual.binding import Binding, BindingType
 from textual.widgets import DataTable, Footer, Input, Static
 
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.formatting.words import shorten, visible
+from orchestrator.cli.formatting.words import plural, shorten, visible
 from orchestrator.cli.watching.logs import LogScreen
-from orchestrator.cli.watching.source import COLUMNS, MAX_ROWS, Look, Row, Wanted, summary
+from orchestrator.cli.watching.source import COLUMNS, MAX_ROWS, Query, Row, ViewData, summary
 
 VIEWS = tuple(COLUMNS)
 MAX_CELL, MAX_LAST_CELL = 30, 200  # characters; the line below the table shows a problem in full
 
 
 class Source(Protocol):
-    def look(self, wanted: Wanted) -> Look: ...
+    def fetch(self, query: Query) -> ViewData: ...
 
     def close(self) -> None: ...
 
@@ -67,9 +67,9 @@ class WatchApp(App[None]):
         self._command = command
         self._shell = shell
         self._interval = interval
-        self._wanted = Wanted(VIEWS[0])
-        self._look: Look | None = None
-        self._looking = False
+        self._query = Query(VIEWS[0])
+        self._data: ViewData | None = None
+        self._is_fetching = False
         self._sort: dict[str, int] = {}  # by view: the number of the column
         self._reverse = False
 
@@ -78,74 +78,76 @@ class WatchApp(App[None]):
         self._tabs = Static(id="tabs")
         self._table = Table(cursor_type="row")
         self._detail = Static(id="detail")
-        self._field = Input(placeholder="Show only lines with this text; Enter keeps it, Esc ends it", id="filter")
+        self._field = Input(placeholder="Show only lines with this text; Enter keeps it, Esc clears it", id="filter")
         yield from (self._summary, self._tabs, self._table, self._detail, self._field)
         yield Footer(show_command_palette=False)
 
     def on_mount(self) -> None:
         self.set_interval(self._interval, self._refresh)
-        self._switch(self._wanted)
+        self._switch(self._query)
         self._table.focus()
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         """The keys belong to the table. Other screens have their own."""
         return len(self.screen_stack) == 1 or f"action_{action}" not in vars(WatchApp)
 
-    # ------------------------------------------------------------------------------------------------------- asking
+    # ------------------------------------------------------------------------------------------------------- fetching
 
     def _refresh(self) -> None:
-        if not self._looking:
-            self._looking = True
-            self._ask(self._wanted)
+        if not self._is_fetching:
+            self._is_fetching = True
+            self._fetch(self._query)
 
     @work(thread=True)
-    def _ask(self, wanted: Wanted) -> None:
+    def _fetch(self, query: Query) -> None:
         try:
-            found: Look | SwarmError = self._source.look(wanted)
+            found: ViewData | SwarmError = self._source.fetch(query)
         except SwarmError as error:
             found = error
-        self.call_from_thread(self._answered, wanted, found)
+        self.call_from_thread(self._received, query, found)
 
-    def _answered(self, wanted: Wanted, found: Look | SwarmError) -> None:
-        self._looking = False
-        if wanted != self._wanted:  # the user has switched meanwhile
+    def _received(self, query: Query, found: ViewData | SwarmError) -> None:
+        self._is_fetching = False
+        if query != self._query:  # the user has switched meanwhile
             self._refresh()
         elif isinstance(found, SwarmError):
-            self._summary.update(Text(visible(f"No news: {found}"), "red"))
+            self._summary.update(Text(visible(f"Update failed: {found}"), "red"))
         else:
-            self._look = found
+            self._data = found
             self._show()
 
     # ------------------------------------------------------------------------------------------------------ showing
 
-    def _switch(self, wanted: Wanted) -> None:
-        self._wanted, self._look = wanted, None
+    def _switch(self, query: Query) -> None:
+        self._query, self._data = query, None
         tabs = Text()
         for number, view in enumerate(VIEWS, 1):
             title = f" {number} {view.capitalize()} "
-            if view == wanted.view == "tasks" and (wanted.service or wanted.node):
-                title = visible(f" {number} Tasks of {wanted.service or wanted.node} ")
-            tabs.append(title, "reverse bold" if view == wanted.view else "")
+            if view == query.view == "tasks" and (query.service or query.node):
+                title = visible(f" {number} Tasks of {query.service or query.node} ")
+            tabs.append(title, "reverse bold" if view == query.view else "")
             tabs.append(" ")
         self._tabs.update(tabs)
         self._table.clear(columns=True)
-        self._table.add_columns(*COLUMNS[wanted.view])
+        self._table.add_columns(*COLUMNS[query.view])
         self._refresh()
 
     def _show(self) -> None:
         """Fills the table. The cursor stays on its object."""
-        look = self._look
-        if look is None:
+        data = self._data
+        if data is None:
             return
-        problems = sum(not finding.note for finding in look.status.findings)
-        text = Text(f"{visible(look.status.leader)} leads: {summary(look.status)}")
-        text.append(f", {problems} not well" if problems else ", all is well", "red bold" if problems else "green")
-        if len(look.rows) == MAX_ROWS:
+        problems = sum(not finding.note for finding in data.status.findings)
+        text = Text(f"{visible(data.status.leader)} leads: {summary(data.status)}")
+        text.append(
+            f", {plural(problems, 'problem')}" if problems else ", healthy", "red bold" if problems else "green"
+        )
+        if len(data.rows) == MAX_ROWS:
             text.append(f" (the first {MAX_ROWS} lines)", "yellow")
         self._summary.update(text)
         table, selected, scrolled = self._table, self._selected(), self._table.scroll_y
         table.clear()
-        rows = self._arranged(look.rows)
+        rows = self._arranged(data.rows)
         for row in rows:
             table.add_row(*map(_shown, row.cells[:-1]), _shown(row.cells[-1], MAX_LAST_CELL), key=row.id)
         if selected is not None and selected.id in (ids := [row.id for row in rows]):
@@ -155,18 +157,18 @@ class WatchApp(App[None]):
 
     def _arranged(self, rows: Sequence[Row]) -> list[Row]:
         """Filtered and sorted as the user wants it."""
-        wanted = self._field.value.lower()
-        found = [row for row in rows if any(wanted in cell.text.lower() for cell in row.cells)]
-        column = self._sort.get(self._wanted.view)
+        text = self._field.value.lower()
+        found = [row for row in rows if any(text in cell.text.lower() for cell in row.cells)]
+        column = self._sort.get(self._query.view)
         if column is not None:
             found.sort(key=lambda row: natural(row.cells[column].text), reverse=self._reverse)
         return found
 
     def _selected(self) -> Row | None:
-        if self._look is None or not self._table.row_count:
+        if self._data is None or not self._table.row_count:
             return None
         key = self._table.coordinate_to_cell_key(self._table.cursor_coordinate).row_key.value
-        return next((row for row in self._look.rows if row.id == key), None)
+        return next((row for row in self._data.rows if row.id == key), None)
 
     def _explain(self) -> None:
         selected = self._selected()
@@ -178,28 +180,28 @@ class WatchApp(App[None]):
     # --------------------------------------------------------------------------------------------------------- keys
 
     def action_view(self, view: str) -> None:
-        self._switch(Wanted(view))
+        self._switch(Query(view))
 
     def on_data_table_row_selected(self, _: DataTable.RowSelected) -> None:
         """Enter leads from a service or node to its tasks, and from a task to its logs."""
         selected = self._selected()
         if selected is None or not selected.reference:
             return
-        if self._wanted.view == "tasks":
+        if self._query.view == "tasks":
             self.action_logs()
-        elif self._wanted.view == "nodes":
-            self._switch(Wanted("tasks", node=selected.reference))
+        elif self._query.view == "nodes":
+            self._switch(Query("tasks", node=selected.reference))
         else:
-            self._switch(Wanted("tasks", service=selected.reference))
+            self._switch(Query("tasks", service=selected.reference))
 
     def action_leave(self) -> None:
-        """Ends the filter, else leaves the tasks of one service or node."""
+        """Clears the filter, else leaves the tasks of one service or node."""
         field = self._field
         if field.display:
             field.value, field.display = "", False
             self._table.focus()
-        elif self._wanted.service or self._wanted.node:
-            self._switch(Wanted("services" if self._wanted.service else "nodes"))
+        elif self._query.service or self._query.node:
+            self._switch(Query("services" if self._query.service else "nodes"))
 
     def action_filter(self) -> None:
         field = self._field
@@ -214,14 +216,14 @@ class WatchApp(App[None]):
 
     def action_sort(self) -> None:
         """Sorts by the next column."""
-        view = self._wanted.view
+        view = self._query.view
         self._sort_by((self._sort.get(view, 0) + 1) % len(COLUMNS[view]))
 
     def on_data_table_header_selected(self, event: DataTable.HeaderSelected) -> None:
         self._sort_by(event.column_index)
 
     def _sort_by(self, column: int) -> None:
-        view = self._wanted.view
+        view = self._query.view
         self._reverse = self._sort.get(view) == column and not self._reverse
         self._sort[view] = column
         self.notify(f"Sorted by {COLUMNS[view][column]}", timeout=2)
@@ -244,7 +246,7 @@ class WatchApp(App[None]):
     def _of_service(self, what: str) -> str:
         """The selected service or task. Empty, with a hint, if there is none."""
         selected = self._selected()
-        if selected is None or not selected.reference or self._wanted.view == "nodes":
+        if selected is None or not selected.reference or self._query.view == "nodes":
             self.notify(f"Choose a service or a task for {what}", severity="warning", timeout=3)
             return ""
         return selected.reference

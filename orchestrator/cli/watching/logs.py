@@ -19,7 +19,7 @@ BLOCK = 64 * 1024
 
 
 class LogScreen(Screen[None]):
-    """Shows what `command` prints until the user leaves. A process of its own can be ended at any time."""
+    """Shows what `command` prints until the user leaves. It runs as a subprocess, so that it can be stopped at any time."""
 
     CSS = "#title { height: 1; text-style: bold; }"
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape,q", "leave", "Back")]

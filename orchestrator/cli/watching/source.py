@@ -1,4 +1,4 @@
-"""What the live view shows: asks the managers and makes rows of their answers. Knows nothing of the screen."""
+"""What the live view shows: queries the managers and converts their responses to rows. Knows nothing of the screen."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from orchestrator.cli.task_table import in_order, task_row
 from orchestrator.client.session import Session
 
 MAX_ROWS = 1000  # one page of the managers' lists
-TIMEOUT = 5.0  # seconds for an answer
+TIMEOUT = 5.0  # seconds for a response
 
 
 @dataclass(frozen=True)
@@ -26,12 +26,12 @@ class Row:
     id: str
     cells: tuple[Cell, ...]
     reference: str = ""
-    detail: str = ""  # why it is not well, in full
+    detail: str = ""  # the full text of its problem
 
 
 @dataclass(frozen=True)
-class Wanted:
-    """What is to be shown. The tasks may be those of one service or one node."""
+class Query:
+    """What to show. The tasks may be those of one service or one node."""
 
     view: str
     service: str = ""
@@ -39,10 +39,10 @@ class Wanted:
 
 
 @dataclass(frozen=True)
-class Look:
-    """The answer to `wanted`."""
+class ViewData:
+    """The response to `query`."""
 
-    wanted: Wanted
+    query: Query
     status: overview.GetStatusResponse
     rows: Sequence[Row]
 
@@ -55,43 +55,43 @@ class Swarm:
         self._control = session.control()
         self._overview = session.overview()
 
-    def look(self, wanted: Wanted) -> Look:
+    def fetch(self, query: Query) -> ViewData:
         """Raises SwarmError."""
         status = self._overview.call(lambda stub: stub.GetStatus, overview.GetStatusRequest(), timeout=TIMEOUT)
-        return Look(wanted, status, _ROWS[wanted.view](self, wanted, status))
+        return ViewData(query, status, _ROWS[query.view](self, query, status))
 
     def close(self) -> None:
-        """Ends a call that is under way, too."""
+        """Also cancels a running call."""
         self._session.close()
 
-    def _services(self, wanted: Wanted, status: overview.GetStatusResponse) -> list[Row]:
+    def _services(self, query: Query, status: overview.GetStatusResponse) -> list[Row]:
         request = control.ListRequest(page_size=MAX_ROWS)
-        answer = self._control.call(lambda stub: stub.ListServices, request, timeout=TIMEOUT)
-        return [service_line(summary) for summary in answer.services]
+        response = self._control.call(lambda stub: stub.ListServices, request, timeout=TIMEOUT)
+        return [service_line(summary) for summary in response.services]
 
-    def _nodes(self, wanted: Wanted, status: overview.GetStatusResponse) -> list[Row]:
+    def _nodes(self, query: Query, status: overview.GetStatusResponse) -> list[Row]:
         request = control.ListRequest(page_size=MAX_ROWS)
-        answer = self._control.call(lambda stub: stub.ListNodes, request, timeout=TIMEOUT)
-        statuses = manager_statuses(answer)
+        response = self._control.call(lambda stub: stub.ListNodes, request, timeout=TIMEOUT)
+        statuses = manager_statuses(response)
         rows = []
-        for node in answer.nodes:
+        for node in response.nodes:
             _, name, state, availability, manager, _, address = _cells(node_row(node, statuses.get(node.id, ""), ""))
             rows.append(Row(node.id, (name, state, availability, manager, address), name_of(node), node.status.message))
         return rows
 
-    def _tasks(self, wanted: Wanted, status: overview.GetStatusResponse) -> list[Row]:
+    def _tasks(self, query: Query, status: overview.GetStatusResponse) -> list[Row]:
         filters = [control.Filter(key="desired-state", value="running")]
-        filters += [control.Filter(key="service", value=wanted.service)] if wanted.service else []
-        filters += [control.Filter(key="node", value=wanted.node)] if wanted.node else []
+        filters += [control.Filter(key="service", value=query.service)] if query.service else []
+        filters += [control.Filter(key="node", value=query.node)] if query.node else []
         request = control.ListTasksRequest(filters=filters, page_size=MAX_ROWS)
-        answer = self._control.call(lambda stub: stub.ListTasks, request, timeout=TIMEOUT)
+        response = self._control.call(lambda stub: stub.ListTasks, request, timeout=TIMEOUT)
         rows, now = [], time.time()
-        for line in in_order(zip(answer.tasks, answer.names, strict=True)):
+        for line in in_order(zip(response.tasks, response.names, strict=True)):
             _, name, image, node, _, state, error, _ = _cells(task_row(line, True, now))
             rows.append(Row(line.task.id, (name, node, state, image, error), line.names.task, error.text))
         return rows
 
-    def _problems(self, wanted: Wanted, status: overview.GetStatusResponse) -> list[Row]:
+    def _problems(self, query: Query, status: overview.GetStatusResponse) -> list[Row]:
         rows = []
         for number, finding in enumerate(status.findings):
             style = "" if finding.note else "red"
@@ -115,7 +115,7 @@ def _cells(row: Sequence[str | Cell]) -> list[Cell]:
     return [Cell(cell.text if cell.short is None else cell.short, cell.style) for cell in cells]
 
 
-_ROWS: Mapping[str, Callable[[Swarm, Wanted, overview.GetStatusResponse], list[Row]]] = {
+_ROWS: Mapping[str, Callable[[Swarm, Query, overview.GetStatusResponse], list[Row]]] = {
     "services": Swarm._services,
     "nodes": Swarm._nodes,
     "tasks": Swarm._tasks,

@@ -11,10 +11,11 @@ from typing import Any
 from swarm.errors import InvalidArgument
 from swarm.names import PREDEFINED_NETWORKS, STACK_LABEL
 from swarm.specs.backups import set_keep
+from swarm.specs.checks import InvalidField
 from swarm.specs.networks import set_options
 from swarm.specs.quantities import duration
 from swarm.specs.services import changed_spec, check_service_spec, new_spec, settings
-from swarm.specs.setting import Field, Surroundings
+from swarm.specs.setting import Field, SettingContext
 from swarm.specs.volumes import DRIVER, check_volume_spec, failover_warning
 from swarm.v1 import types_pb2 as types
 
@@ -40,9 +41,9 @@ def converted(project: Project, environment: Mapping[str, str], files: Files, pr
     """Raises InvalidArgument, which lists everything that the swarm cannot do."""
     model, stack = project.model, Stack(project.name)
     environment = {**project.variables, **environment}
-    makes_sense = not problems.errors
-    _remark(model, MODEL, problems)
-    if not makes_sense:
+    is_valid = not problems.errors
+    _report_unsupported(model, MODEL, problems)
+    if not is_valid:
         problems.check()
 
     def names(kind: str, key: str) -> str:
@@ -85,16 +86,16 @@ def converted(project: Project, environment: Mapping[str, str], files: Files, pr
     return stack
 
 
-def _remark(node: Node, shape: Shape, problems: Problems) -> None:
+def _report_unsupported(node: Node, shape: Shape, problems: Problems) -> None:
     """Reports the keys that the swarm refuses or ignores."""
-    if (shape.refusal or shape.remark) and plain(node) not in shape.harmless:
-        (problems.error if shape.refusal else problems.warn)(node, shape.refusal or f"ignored: {shape.remark}")
+    if (shape.refusal or shape.warning) and plain(node) not in shape.harmless:
+        (problems.error if shape.refusal else problems.warn)(node, shape.refusal or f"ignored: {shape.warning}")
     if isinstance(shape, Record) and isinstance(node.value, dict):
         for key, child in node.value.items():
-            _remark(child, shape.shape_of(key), problems)
+            _report_unsupported(child, shape.shape_of(key), problems)
     elif isinstance(shape, Table | Items):
         for child in node.value.values() if isinstance(node.value, dict) else node.value or ():
-            _remark(child, shape.item, problems)
+            _report_unsupported(child, shape.item, problems)
 
 
 def _check_ports(services: Mapping[str, Node], problems: Problems) -> None:
@@ -188,7 +189,7 @@ def _image(key: str, service: Node, project: Project) -> str:
 
 
 def _mode(key: str, services: Mapping[str, Node]) -> str:
-    """The mode of a service. Without one in the file, a service is a job if another waits for its end."""
+    """The mode of a service. Without one in the file, a service is a job if another waits for it to complete."""
     dependencies = (service.get("depends_on") or {} for service in services.values())
     ends = any(one.get(key, {}).get("condition") == "service_completed_successfully" for one in dependencies)
     return str((services[key].get("deploy") or {}).get("mode") or ("replicated-job" if ends else "replicated"))
@@ -226,7 +227,7 @@ class _Service:
         mode = _mode(self._key, self._project.model.value["services"].value)
         image = _image(self._key, node, self._project)
         if not image:
-            self._problems.error(node, "needs an image, or build with the directory to make one from")
+            self._problems.error(node, "needs an image, or build with a context directory")
             return None
         self._collect(node, SERVICE)
         for key, child in node.value.items():
@@ -236,14 +237,14 @@ class _Service:
                         self._give(flag, child, value)
         command = node.get("command")
         if command == []:
-            self._problems.error(node.value["command"], "the swarm cannot take away the image's command; write one")
-        around = Surroundings()
+            self._problems.error(node.value["command"], "the image's command cannot be cleared; specify a command")
+        context = SettingContext()
         spec = types.ServiceSpec()
         with self._problems.at(node):
-            spec = new_spec(image, command or (), {"name": f"{self._project.name}_{self._key}", "mode": mode}, around)
+            spec = new_spec(image, command or (), {"name": f"{self._project.name}_{self._key}", "mode": mode}, context)
         for flag, (place, value) in sorted(self._given.items(), key=lambda item: item[0]):
             try:
-                spec = changed_spec(spec, {flag: value}, around)
+                spec = changed_spec(spec, {flag: value}, context)
             except InvalidArgument as error:
                 self._problems.error(place, str(error).replace(f"--{flag} ", ""))
         spec.labels.update({STACK_LABEL: self._project.name, IMAGE: image})
@@ -251,22 +252,27 @@ class _Service:
         if len(self._problems.errors) == before:
             try:
                 check_service_spec(spec)
+            except InvalidField as error:
+                self._problems.error(*self._blamed(error))
             except InvalidArgument as error:
-                self._problems.error(*self._blamed(str(error)))
+                self._problems.error(node, str(error))
         return spec
 
-    def _blamed(self, sentence: str) -> tuple[Node, str]:
-        """Splits an error that begins with a field of the spec into the Compose key and the rest of the sentence."""
-        field_, _, reason = sentence.partition(": ")
+    def _blamed(self, error: InvalidField) -> tuple[Node, str]:
+        """The Compose key that set the invalid field, and the message for it."""
         for setting in settings():
-            if isinstance(setting, Field) and setting.path == field_.partition("[")[0] and setting.flag in self._given:
-                return self._given[setting.flag][0], reason
-        if not field_.startswith("task."):
-            return self._node, sentence
-        return self._node.value.get(field_.rpartition(".")[2], self._node), reason
+            if (
+                isinstance(setting, Field)
+                and setting.path == error.field.partition("[")[0]
+                and setting.flag in self._given
+            ):
+                return self._given[setting.flag][0], error.problem
+        if not error.field.startswith("task."):
+            return self._node, str(error)
+        return self._node.value.get(error.field.rpartition(".")[2], self._node), error.problem
 
     def _collect(self, node: Node, record: Record) -> None:
-        """What the table says of the keys."""
+        """Collects the flags that `keys` declares."""
         for key, child in node.value.items():
             shape = record.shape_of(key)
             if shape.flag:
@@ -281,10 +287,10 @@ class _Service:
         if flag in self._given and isinstance(value, list):
             value = [*self._given[flag][1], *value]
         elif flag in self._given and self._given[flag][1] != value:
-            self._problems.error(node, f"says something else than {self._given[flag][0].key}")
+            self._problems.error(node, f"conflicts with {self._given[flag][0].key}")
         self._given[flag] = node, value
 
-    # ------------------------------------------------------------------------- keys that are more than one flag's words
+    # ------------------------------------------------------------------------- keys that do not map to a single flag
 
     def _healthcheck(self, node: Node) -> Iterator[tuple[str, Any]]:
         test = node.get("test") or []
@@ -313,7 +319,7 @@ class _Service:
         for name, dependency in node.value.items():
             condition = _CONDITIONS[dependency.get("condition")]
             if name not in services:
-                continue  # it may be missing: whether it must be there was checked before
+                continue  # it is optional: `finishing` has checked the required ones
             if condition == "completed" and not _mode(name, services).endswith("-job"):
                 self._problems.error(dependency, f"only a job completes; write deploy.mode: replicated-job for {name}")
             found.append(f"{self._project.name}_{name}={condition}")

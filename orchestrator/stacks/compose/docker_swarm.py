@@ -38,7 +38,7 @@ class DockerSwarm:
 
 @dataclass
 class StackFiles:
-    """One stack. `files`: by their path beside the Compose file; None if somebody has to write the content."""
+    """One stack. `files`: by their path beside the Compose file; None if the user must supply the content."""
 
     document: Spec = field(default_factory=lambda: {"services": {}})
     files: dict[str, bytes | None] = field(default_factory=dict)
@@ -57,7 +57,7 @@ def stacks_of(swarm: DockerSwarm) -> dict[str, StackFiles]:
     return {name: stack for name, stack in found.items() if len(stack.document) > 1 or stack.document["services"]}
 
 
-def _home(name: str, labels: Mapping[str, str] | None) -> tuple[str, str]:
+def _stack_and_key(name: str, labels: Mapping[str, str] | None) -> tuple[str, str]:
     """The stack of an object, and its key there."""
     stack = (labels or {}).get(STACK_LABEL, "")
     return (stack, name.removeprefix(f"{stack}_")) if stack else (SHARED, name)
@@ -77,7 +77,7 @@ def _leaves(spec: Spec, path: str = "") -> Iterator[str]:
         here = f"{path}.{key}" if path else key
         if isinstance(value, dict):
             yield from _leaves(value, here)
-        elif is_set(value) and here not in _MEANINGLESS and value != _DEFAULTS.get(here):
+        elif is_set(value) and here not in _IGNORED and value != _DEFAULTS.get(here):
             yield here
 
 
@@ -90,7 +90,7 @@ def span(nanoseconds: int) -> str:
 class _Writer:
     def __init__(self, swarm: DockerSwarm, stacks: dict[str, StackFiles]) -> None:
         self._stacks = stacks
-        self._homes: dict[tuple[str, str], tuple[str, str]] = {}  # (kind, name) → stack and key
+        self._owners: dict[tuple[str, str], tuple[str, str]] = {}  # (kind, name) → stack and key
         self._networks = {network["Id"]: network["Name"] for network in swarm.networks}
 
     def _stack(self, name: str) -> StackFiles:
@@ -102,8 +102,8 @@ class _Writer:
         name = spec["Name"]
         if kind == "networks" and (obj["Scope"] != "swarm" or obj["Driver"] != "overlay" or obj.get("Ingress")):
             return
-        home, key = self._homes[kind, name] = _home(name, spec.get("Labels"))
-        stack = self._stack(home)
+        owner, key = self._owners[kind, name] = _stack_and_key(name, spec.get("Labels"))
+        stack = self._stack(owner)
         entry = _network(obj) if kind == "networks" else _filled({"labels": _without_stack(spec.get("Labels"))})
         if kind == "networks":
             for one in entry.get("ipam", {}).get("config", ()):
@@ -118,15 +118,15 @@ class _Writer:
             stack.files[path] = base64.b64decode(spec.get("Data", "")) if kind == "configs" else None
             if kind == "secrets":
                 stack.notes.append(f"secret {name}: Docker does not show its content; write it into {path}")
-        if name != f"{home}_{key}":
+        if name != f"{owner}_{key}":
             entry = {"name": name, **entry}
         stack.document.setdefault(kind, {})[key] = entry
 
     def _use(self, kind: str, name: str, user: str) -> str:
         """The key under which the stack `user` knows an object."""
-        home, key = self._homes.get((kind, name), (user, name.removeprefix(f"{user}_")))
+        owner, key = self._owners.get((kind, name), (user, name.removeprefix(f"{user}_")))
         declared = self._stack(user).document.setdefault(kind, {})
-        if home != user:
+        if owner != user:
             key = name
             declared.setdefault(key, {"external": True})
         return key
@@ -134,11 +134,11 @@ class _Writer:
     def write_service(self, source: Spec) -> None:
         spec = copy.deepcopy(source)
         name = spec.pop("Name")
-        home, key = _home(name, spec.get("Labels"))
-        stack = self._stack(home)
-        if home == SHARED and not stack.document["services"]:
+        owner, key = _stack_and_key(name, spec.get("Labels"))
+        stack = self._stack(owner)
+        if owner == SHARED and not stack.document["services"]:
             stack.notes.append(
-                f"services get names as {SHARED}_{name}; others on their networks still find them as {name}"
+                f"services get names like {SHARED}_{name}; others on their networks still find them as {name}"
             )
         found: Spec = {}
         for each in FIELDS:
@@ -148,9 +148,9 @@ class _Writer:
                 if is_set(value):
                     put(found, each.compose, value)
         self._write_mode(found, spec.pop("Mode", {}), stack, name)
-        self._write_objects(found, spec, home, key)
+        self._write_objects(found, spec, owner, key)
         for path in _leaves(spec):
-            stack.notes.append(f"service {name}: {path} is not taken over")
+            stack.notes.append(f"service {name}: {path} is not imported")
         stack.document["services"][key] = found
 
     def _write_mode(self, found: Spec, mode: Spec, stack: StackFiles, name: str) -> None:
@@ -165,7 +165,7 @@ class _Writer:
                 most = f"`swarmctl service update --max-concurrent {fields.get('MaxConcurrent', 1)}`"
                 stack.notes.append(f"service {name}: Compose files cannot say how many tasks run at a time; use {most}")
 
-    def _write_objects(self, found: Spec, spec: Spec, home: str, key: str) -> None:
+    def _write_objects(self, found: Spec, spec: Spec, owner: str, key: str) -> None:
         """What a service uses of the swarm's other objects."""
         container = spec["TaskTemplate"]["ContainerSpec"]
         networks: Spec = {}
@@ -175,14 +175,14 @@ class _Writer:
                 found["network_mode"] = name
                 continue
             aliases = [alias for alias in one.get("Aliases") or () if alias != key]
-            networks[self._use("networks", name, home)] = {"aliases": aliases} if aliases else None
+            networks[self._use("networks", name, owner)] = {"aliases": aliases} if aliases else None
         if networks:
             found["networks"] = networks
         for kind, word in (("secrets", "Secret"), ("configs", "Config")):
             for reference in container.pop(f"{word}s", None) or ():
                 file = reference.get("File") or {}
                 used = {
-                    "source": self._use(kind, reference[f"{word}Name"], home),
+                    "source": self._use(kind, reference[f"{word}Name"], owner),
                     "target": file.get("Name"),
                     "uid": file.get("UID") if file.get("UID") != "0" else None,
                     "gid": file.get("GID") if file.get("GID") != "0" else None,
@@ -190,9 +190,9 @@ class _Writer:
                 }
                 found.setdefault(kind, []).append(_filled(used))
         for mount in container.pop("Mounts", None) or ():
-            found.setdefault("volumes", []).append(self._mount(mount, home))
+            found.setdefault("volumes", []).append(self._mount(mount, owner))
 
-    def _mount(self, mount: Spec, home: str) -> Spec:
+    def _mount(self, mount: Spec, owner: str) -> Spec:
         source, options = mount.get("Source"), mount.get("VolumeOptions") or {}
         found = {"type": mount["Type"], "source": source, "target": mount["Target"], "read_only": mount.get("ReadOnly")}
         if mount["Type"] == "tmpfs":
@@ -204,20 +204,20 @@ class _Writer:
         if mount["Type"] == "bind":
             found["bind"] = _filled({"propagation": (mount.get("BindOptions") or {}).get("Propagation")})
         if mount["Type"] == "volume" and source:
-            key = found["source"] = self._use("volumes", source, home)
+            key = found["source"] = self._use("volumes", source, owner)
             driver = options.get("DriverConfig") or {}
             entry = {
-                "name": source if source != f"{home}_{key}" else None,
+                "name": source if source != f"{owner}_{key}" else None,
                 "driver": driver.get("Name"),
                 "driver_opts": driver.get("Options"),
                 "labels": _without_stack(options.get("Labels")),
             }
-            self._stack(home).document["volumes"][key] = _filled(entry)
+            self._stack(owner).document["volumes"][key] = _filled(entry)
             note = (
                 f"volume {source}: its content stays with Docker; `swarmctl volume restore` takes a tar archive of it"
             )
-            if not driver.get("Options") and note not in self._stack(home).notes:
-                self._stack(home).notes.append(note)
+            if not driver.get("Options") and note not in self._stack(owner).notes:
+                self._stack(owner).notes.append(note)
         found["volume"] = _filled({"nocopy": options.get("NoCopy"), "subpath": options.get("Subpath")})
         return _filled(found)
 
@@ -225,7 +225,7 @@ class _Writer:
 def _network(network: Spec) -> Spec:
     options = {key: value for key, value in (network.get("Options") or {}).items() if not key.endswith("vxlanid_list")}
     subnets = [_filled({"subnet": one.get("Subnet")}) for one in (network.get("IPAM") or {}).get("Config") or ()]
-    # Docker hands out 10.0.0.0/24, 10.0.1.0/24 and so on. After 256 networks it goes on with 10.1.0.0/24, which people may
+    # Docker hands out 10.0.0.0/24, 10.0.1.0/24 and so on. After 256 networks it continues with 10.1.0.0/24, which users may
     # also have chosen: those subnets stay, and `declare` says so.
     chosen = [one for one in subnets if not one["subnet"].startswith("10.0.")]
     fields = {
@@ -302,7 +302,7 @@ _DEFAULTS = {
         for key, value in {"Delay": 0, **UPDATE_DEFAULTS}.items()
     },
 }
-_MEANINGLESS = ("TaskTemplate.ForceUpdate", "TaskTemplate.Placement.Platforms")  # Docker finds out platforms by itself
+_IGNORED = ("TaskTemplate.ForceUpdate", "TaskTemplate.Placement.Platforms")  # Docker resolves platforms itself
 # How Compose files write values that differ from the API's, by the last part of their key. All times are written by `span`.
 _WRITTEN: dict[str, Callable[[Any], Any]] = {
     "image": _image,

@@ -32,18 +32,18 @@ def finished(
         if not (wanted := service.get("profiles")) or "*" in profiles or set(wanted) & set(profiles)
     }
     made = {key: _service(service, variables, read_text, problems) for key, service in active.items()}
-    found = {"name": Node(name)} | model.value | {"name": Node(name), "services": services.holding(made)}
+    found = {"name": Node(name)} | model.value | {"name": Node(name), "services": services.with_value(made)}
     if any("default" in service.value["networks"].value for service in made.values() if "networks" in service.value):
         networks = found.get("networks", Node({}))
-        found["networks"] = networks.holding({"default": Node({}), **networks.value})
+        found["networks"] = networks.with_value({"default": Node({}), **networks.value})
     for kind in NAMED:
         if kind in found:
             named = {key: _named(kind, key, entry, name, problems) for key, entry in found[kind].value.items()}
-            found[kind] = found[kind].holding(named)
+            found[kind] = found[kind].with_value(named)
     for key, service in made.items():
         _check_references(key, service, found, problems)
-    _check_circles(made, problems)
-    return model.holding(found)
+    _check_cycles(made, problems)
+    return model.with_value(found)
 
 
 def _service(service: Node, variables: Mapping[str, str], read_text: ReadText, problems: Problems) -> Node:
@@ -53,17 +53,17 @@ def _service(service: Node, variables: Mapping[str, str], read_text: ReadText, p
         with problems.at(entry):
             environment |= _of_file(entry, variables, read_text, problems)
     for key, node in found.get("environment", Node({})).value.items():
-        environment[key] = node if node.value is not None else node.holding(variables.get(key))
+        environment[key] = node if node.value is not None else node.with_value(variables.get(key))
     if environment:
         kept = {key: node for key, node in environment.items() if node.value is not None}
-        found["environment"] = found.get("environment", service).holding(kept)
+        found["environment"] = found.get("environment", service).with_value(kept)
     if found.get("network_mode", service).value in ("bridge", "default"):
         del found["network_mode"]  # one machine's default network becomes that of the stack
     if "network_mode" in found and "networks" in found:
         problems.error(found["network_mode"], "cannot be combined with networks")
     if "network_mode" not in found and not found.get("networks", Node(None)).value:
-        found["networks"] = service.holding({"default": service.holding(None)})
-    return service.holding(found)
+        found["networks"] = service.with_value({"default": service.with_value(None)})
+    return service.with_value(found)
 
 
 def _of_file(entry: Node, variables: Mapping[str, str], read_text: ReadText, problems: Problems) -> dict[str, Node]:
@@ -71,7 +71,7 @@ def _of_file(entry: Node, variables: Mapping[str, str], read_text: ReadText, pro
     text = read_text(path)
     if text is None:
         if entry.get("required"):
-            raise InvalidArgument(f"{path} is not there; write required: false if it may be missing")
+            raise InvalidArgument(f"{path} does not exist; write required: false if it may be missing")
         return {}
     if entry.get("format") == "raw":
         lines = [line for line in text.splitlines() if line.strip() and not line.lstrip().startswith("#")]
@@ -79,7 +79,7 @@ def _of_file(entry: Node, variables: Mapping[str, str], read_text: ReadText, pro
         values: dict[str, str | None] = {key: value if equals else None for key, equals, value in pairs}
     else:
         values = environment_file(text, path, variables, problems)
-    return {key: entry.holding(variables.get(key) if value is None else value) for key, value in values.items()}
+    return {key: entry.with_value(variables.get(key) if value is None else value) for key, value in values.items()}
 
 
 def _named(kind: str, key: str, entry: Node, stack: str, problems: Problems) -> Node:
@@ -92,9 +92,11 @@ def _named(kind: str, key: str, entry: Node, stack: str, problems: Problems) -> 
     if is_external:
         for other in fields:
             if other not in ("name", "external") and not other.startswith("x-"):
-                problems.error(fields[other], "leave it out, or external: the stack does not make what is external")
-    name = fields.get("name", entry.holding(key if is_external else f"{stack}_{key}"))
-    return entry.holding({"name": name, **fields})
+                problems.error(
+                    fields[other], "cannot be combined with external: the stack does not create external objects"
+                )
+    name = fields.get("name", entry.with_value(key if is_external else f"{stack}_{key}"))
+    return entry.with_value({"name": name, **fields})
 
 
 def _check_references(key: str, service: Node, model: Mapping[str, Node], problems: Problems) -> None:
@@ -116,8 +118,8 @@ def _check_references(key: str, service: Node, model: Mapping[str, Node], proble
         if name == key:
             problems.error(dependency, "the service depends on itself")
         elif name not in declared("services"):
-            sentence = f"there is no service {name!r}, or its profile is not active"
-            (problems.error if dependency.get("required") else problems.warn)(dependency, sentence)
+            message = f"there is no service {name!r}, or its profile is not active"
+            (problems.error if dependency.get("required") else problems.warn)(dependency, message)
 
 
 def dependencies(services: Mapping[str, Node]) -> dict[str, set[str]]:
@@ -128,6 +130,6 @@ def dependencies(services: Mapping[str, Node]) -> dict[str, set[str]]:
     }
 
 
-def _check_circles(services: Mapping[str, Node], problems: Problems) -> None:
+def _check_cycles(services: Mapping[str, Node], problems: Problems) -> None:
     for name in services.keys() - set(in_order(dependencies(services))):
         problems.error(services[name], "depends on itself through depends_on, or on services that do")

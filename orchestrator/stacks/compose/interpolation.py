@@ -1,4 +1,4 @@
-"""Variables in Compose files: `$NAME`, `${NAME:-default}` and their like; and the files that hold variables. Pure."""
+"""Variables in Compose files: `$NAME`, `${NAME:-default}` and similar forms, and env files. Pure."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", '"': '"', "\\": "\\", "$": "$$"}
 def interpolated(text: str, variables: Mapping[str, str], unset: Unset = lambda name: None, depth: int = 0) -> str:
     """The text with the values of its variables. `depth`: how many expressions it is inside of. Raises InvalidArgument."""
     if depth > MAX_DEPTH:
-        raise InvalidArgument(f"more than {MAX_DEPTH} variables are nested here; use fewer defaults in one another")
+        raise InvalidArgument(f"more than {MAX_DEPTH} variables are nested here; nest fewer defaults")
     parts: list[str] = []
     position = length = 0
     while (dollar := text.find("$", position)) >= 0:
@@ -97,9 +97,9 @@ def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Proble
     def filled(node: Node) -> Node:
         nonlocal length
         if isinstance(node.value, dict):
-            return node.holding({key: filled(child) for key, child in node.value.items()})
+            return node.with_value({key: filled(child) for key, child in node.value.items()})
         if isinstance(node.value, list):
-            return node.holding([filled(child) for child in node.value])
+            return node.with_value([filled(child) for child in node.value])
         if isinstance(node.value, str) and "$" in node.value:
             with problems.at(node):
                 made = _filled_in(node, variables, problems)
@@ -109,7 +109,7 @@ def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Proble
                         f"{node.file}:{node.line}: with their variables, the values of this file are longer than "
                         f"{MAX_VALUES >> 20} MiB"
                     )
-                return node.holding(made)
+                return node.with_value(made)
         return node
 
     return filled(tree)
@@ -147,7 +147,7 @@ def environment_file(text: str, file: str, variables: Mapping[str, str], problem
         place = Node(None, file, number, match[1])
         raw, is_literal, after = _file_value(text, match.end(), place)
         with problems.at(place):
-            value = found[match[1]] = raw if is_literal else _filled_in(place.holding(raw), known, problems)
+            value = found[match[1]] = raw if is_literal else _filled_in(place.with_value(raw), known, problems)
             earlier[match[1]] = value
         number += text.count("\n", position, after)
         position = after
@@ -171,7 +171,7 @@ def _file_value(text: str, start: int, place: Node) -> tuple[str, bool, int]:
             parts.append(text[position])
             position += 1
     if position >= len(text):
-        raise InvalidArgument(f"{place.file}:{place.line}: {place.key}: the quote {quote} does not end")
+        raise InvalidArgument(f"{place.file}:{place.line}: {place.key}: the quote {quote} is not closed")
     end = text.find("\n", position)
     end = len(text) if end < 0 else end
     rest = text[position + 1 : end].strip()

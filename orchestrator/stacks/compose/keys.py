@@ -1,7 +1,7 @@
 """The keys of Compose files: the type of each, and what it means on a swarm.
 
 `to` names the flag of `service create` that does the same. `refused` and `ignored` say why the swarm does not do what a key
-asks: a refused key ends the deployment before it begins, and an ignored key causes a warning. `converting` handles
+asks: a refused key stops the deployment before it begins, and an ignored key causes a warning. `converting` handles
 the keys without any of these.
 """
 
@@ -26,8 +26,8 @@ from orchestrator.stacks.compose.shapes import (
     Texts,
 )
 
-SAFETY = "a swarm's tasks are kept apart from their hosts; leave it out"
-ONE_MACHINE = "this is for work on one machine"
+ISOLATED = "tasks are isolated from their hosts; leave it out"
+LOCAL_ONLY = "this is for local development"
 
 
 def _duration() -> Text:
@@ -76,10 +76,10 @@ PORT = Record(
         "protocol": Text(words=("tcp", "udp")),
         "mode": Text(words=("ingress", "host")),
         "host_ip": Text(),
-        "app_protocol": Text().ignored("says nothing to the swarm"),
+        "app_protocol": Text().ignored("has no effect on a swarm"),
     },
     syntaxes.port,
-    needed=("target",),
+    required=("target",),
     defaults={"protocol": "tcp", "mode": "ingress"},
 )
 
@@ -94,8 +94,8 @@ VOLUME = syntaxes.Volume(
             {
                 "propagation": Text().refused("the swarm mounts with rprivate only", "rprivate", "private"),
                 "create_host_path": Boolean().ignored("the path must be there on the nodes", True, False),
-                "selinux": Text().ignored("the swarm sets no labels of SELinux"),
-                "recursive": Text().refused("the swarm cannot choose this"),
+                "selinux": Text().ignored("the swarm sets no SELinux labels"),
+                "recursive": Text().refused("the swarm does not support this option"),
             }
         ),
         "volume": Record({"nocopy": Boolean(), "subpath": Text(), "labels": _labels()}),
@@ -103,7 +103,7 @@ VOLUME = syntaxes.Volume(
         "image": Record({"subpath": Text()}),
     },
     syntaxes.volume,
-    needed=("type", "target"),
+    required=("type", "target"),
 )
 
 NETWORK_OF_SERVICE = Record(
@@ -120,13 +120,13 @@ NETWORK_OF_SERVICE = Record(
     }
 )
 
-# Our own: Compose files know no schedules.
+# An extension: Compose has no schedules.
 SCHEDULE = Record({
     "cron": Text().to("schedule"),
     "time_zone": Text().to("schedule-time-zone"),
     "concurrency": Text().to("schedule-concurrency"),
     "catch_up": _duration().to("schedule-catch-up"),
-}, "cron", needed=("cron",))  # fmt: skip
+}, "cron", required=("cron",))  # fmt: skip
 
 DEPLOY = Record({
     "mode": Text(words=("replicated", "global", "replicated-job", "global-job")),
@@ -136,7 +136,7 @@ DEPLOY = Record({
     "endpoint_mode": Text(words=("vip", "dnsrr")).to("endpoint-mode"),
     "placement": Record({
         "constraints": Texts().to("constraint"),
-        "preferences": Items(Record({"spread": Text()}, needed=("spread",))).to("placement-pref", syntaxes.preference_words),
+        "preferences": Items(Record({"spread": Text()}, required=("spread",))).to("placement-pref", syntaxes.preference_words),
         "max_replicas_per_node": Number().to("replicas-max-per-node"),
     }),
     "resources": Record({
@@ -150,8 +150,8 @@ DEPLOY = Record({
             "memory": _size().to("reserve-memory"),
             "generic_resources": Items(
                 Record({
-                    "discrete_resource_spec": Record({"kind": Text(), "value": Number()}, needed=("kind", "value")),
-                }, needed=("discrete_resource_spec",))
+                    "discrete_resource_spec": Record({"kind": Text(), "value": Number()}, required=("kind", "value")),
+                }, required=("discrete_resource_spec",))
             ).to("generic-resource", syntaxes.resource_words),
             "devices": Shape().refused("write generic_resources, as the nodes offer them"),
         }),
@@ -184,7 +184,7 @@ DEPENDENCY = Record(
         "required": Boolean(),
         "restart": Boolean().ignored("the swarm replaces the tasks of changed services only", False),
     },
-    needed=("condition",),
+    required=("condition",),
     defaults={"required": "true"},
 )
 ENV_FILE = Record(
@@ -200,12 +200,12 @@ BUILD = Record({
     "no_cache": Boolean(),
     "tags": Texts(),
     **{
-        key: Shape().ignored("the host that builds keeps the steps of earlier builds")
+        key: Shape().ignored("the build host uses its own build cache")
         for key in ("cache_from", "cache_to", "pull")
     },
     **{key: Shape().refused("write it into the Dockerfile") for key in ("labels", "secrets", "ssh", "extra_hosts")},
     **{
-        key: Shape().refused("the swarm builds without it; leave it out")
+        key: Shape().refused("builds do not support it; leave it out")
         for key in (
             "additional_contexts", "entitlements", "isolation", "network", "platforms", "privileged", "provenance", "sbom",
             "shm_size", "ulimits",
@@ -227,7 +227,7 @@ SERVICE = Record({
     "user": Text().to("user"),
     "group_add": Texts().to("group"),
     "hostname": Text().to("hostname"),
-    "domainname": Text().refused("write the whole name under hostname"),
+    "domainname": Text().refused("write the full name under hostname"),
     "stop_signal": Text().to("stop-signal"),
     "stop_grace_period": _duration().to("stop-grace-period"),
     "extra_hosts": Hosts().to("host", syntaxes.host_words),
@@ -243,7 +243,7 @@ SERVICE = Record({
     "ulimits": Table(syntaxes.Ulimit()).to("ulimit", syntaxes.ulimit_words),
     "read_only": Boolean().to("read-only"),
     "tty": Boolean().to("tty"),
-    "stdin_open": Boolean().ignored("nobody can type to a service; use `swarmctl exec`", False),
+    "stdin_open": Boolean().ignored("services have no interactive input; use `swarmctl exec`", False),
     "init": Boolean().to("init"),
     "ports": Items(PORT, syntaxes.port_key, syntaxes.single_ports).to("publish", syntaxes.port_words),
     "expose": Texts(),  # services on one network reach all ports of each other
@@ -265,28 +265,28 @@ SERVICE = Record({
     "mem_limit": _size().to("limit-memory"),
     "mem_reservation": _size().to("reserve-memory"),
     "mem_swappiness": Number().to("memory-swappiness"),
-    "memswap_limit": Text().refused("the swarm counts swap beside the memory, not with it; leave it out"),
+    "memswap_limit": Text().refused("the swarm limits swap separately from memory; leave it out"),
     "cpus": _cpus().to("limit-cpu"),
     "pids_limit": Number().to("limit-pids"),
     "extends": Record({"file": File(), "service": Text()}, "service", ("service",)),
     "profiles": Texts(),
     "platform": Text().to("constraint", syntaxes.platform_constraint),
-    "pull_policy": Text().ignored("nodes fetch an image if they do not have it"),
-    "pull_refresh_after": Text().ignored("nodes fetch an image if they do not have it"),
+    "pull_policy": Text().ignored("nodes pull an image if they do not have it"),
+    "pull_refresh_after": Text().ignored("nodes pull an image if they do not have it"),
     "container_name": Text(),  # a name under which others find the service
     "links": Texts(),  # services on one network find each other by their names
     "external_links": Texts().refused("put both services on one external network"),
-    "attach": Boolean().ignored(ONE_MACHINE),
-    "develop": Shape().ignored(ONE_MACHINE),
+    "attach": Boolean().ignored(LOCAL_ONLY),
+    "develop": Shape().ignored(LOCAL_ONLY),
     "volumes_from": Texts().refused("name the volume in both services"),
-    "privileged": Boolean().refused(SAFETY, False),
+    "privileged": Boolean().refused(ISOLATED, False),
     "security_opt": Texts().to("no-new-privileges", syntaxes.security_choice),
-    "pid": Text().refused(SAFETY),
-    "ipc": Text().refused(SAFETY, "private", "shareable"),
-    "uts": Text().refused(SAFETY),
-    "cgroup": Text().refused(SAFETY, "private"),
-    "cgroup_parent": Text().refused(SAFETY),
-    "userns_mode": Text().refused(SAFETY),
+    "pid": Text().refused(ISOLATED),
+    "ipc": Text().refused(ISOLATED, "private", "shareable"),
+    "uts": Text().refused(ISOLATED),
+    "cgroup": Text().refused(ISOLATED, "private"),
+    "cgroup_parent": Text().refused(ISOLATED),
+    "userns_mode": Text().refused(ISOLATED),
     "isolation": Text().refused("is for Windows", "default"),
     "credential_spec": Shape().refused("is for Windows"),
     "device_cgroup_rules": Texts().refused("write devices"),
@@ -294,16 +294,16 @@ SERVICE = Record({
     "storage_opt": Shape().refused("the swarm has no such limits"),
     "blkio_config": Shape().refused("the swarm does not limit disks"),
     "gpus": Shape().refused("write generic_resources under deploy.resources.reservations"),
-    "provider": Shape().refused(ONE_MACHINE),
-    "models": Shape().refused(ONE_MACHINE),
+    "provider": Shape().refused(LOCAL_ONLY),
+    "models": Shape().refused(LOCAL_ONLY),
     "use_api_socket": Boolean().refused("tasks cannot reach the swarm's API; run `swarmctl docker-api` beside them", False),
     "pre_start": Shape().refused("the swarm runs no hooks; write a job, and depends_on with service_completed_successfully"),
     "post_start": Shape().refused("the swarm runs no hooks"),
     "pre_stop": Shape().refused("the swarm runs no hooks; use stop_signal"),
-    "oom_kill_disable": Boolean().refused(SAFETY, False),
+    "oom_kill_disable": Boolean().refused(ISOLATED, False),
     "mac_address": Text().refused("the swarm chooses the addresses of tasks"),
     **{
-        key: Text().refused("write cpus, which the swarm knows")
+        key: Text().refused("use cpus instead")
         for key in (
             "cpu_count", "cpu_percent", "cpu_shares", "cpu_period", "cpu_quota", "cpu_rt_runtime", "cpu_rt_period", "cpuset",
         )
@@ -321,12 +321,12 @@ NETWORK = syntaxes.Declaration(
         "internal": Boolean(),
         "attachable": Boolean(),
         "labels": _labels(),
-        "enable_ipv4": Boolean().refused("overlay networks have addresses of IPv4", True),
-        "enable_ipv6": Boolean().refused("overlay networks have addresses of IPv4 only", False),
+        "enable_ipv4": Boolean().refused("overlay networks always have IPv4 addresses", True),
+        "enable_ipv6": Boolean().refused("overlay networks have only IPv4 addresses", False),
         "ipam": Record(
             {
-                "driver": Text().refused("the swarm hands out the addresses", "default"),
-                "options": Pairs().refused("the swarm hands out the addresses", {}),
+                "driver": Text().refused("the swarm allocates the addresses", "default"),
+                "options": Pairs().refused("the swarm allocates the addresses", {}),
                 "config": Items(
                     Record(
                         {
@@ -349,13 +349,13 @@ VOLUME_OF_STACK = syntaxes.Declaration({
     }, "count", ("count",)),
     "x-backups": Record({
         "to": Text(), "secret": Text(), "schedule": Text(), "keep": syntaxes.Retention(),
-    }, needed=("to", "secret")),
+    }, required=("to", "secret")),
 })  # fmt: skip
 _FILE = {
     "name": Text(), "external": Boolean(), "file": File(), "environment": Text(), "content": Text(), "labels": _labels(),
     "template_driver": Text(words=("golang",)),
-    "driver": Text().refused("the managers keep secrets themselves"),
-    "driver_opts": Pairs().refused("the managers keep secrets themselves"),
+    "driver": Text().refused("the managers store secrets themselves"),
+    "driver_opts": Pairs().refused("the managers store secrets themselves"),
 }  # fmt: skip
 
 INCLUDE = Record({"path": Texts(), "project_directory": File(), "env_file": Texts()}, "path", ("path",))
@@ -370,6 +370,6 @@ MODEL = Record(
         "volumes": Table(VOLUME_OF_STACK, null=True),
         "secrets": Table(syntaxes.Declaration(_FILE)),
         "configs": Table(syntaxes.Declaration(_FILE)),
-        "models": Shape().refused(ONE_MACHINE),
+        "models": Shape().refused(LOCAL_ONLY),
     }
 )

@@ -17,7 +17,7 @@ from orchestrator.stacks.compose.finishing import finished
 from orchestrator.stacks.compose.interpolation import environment_file, interpolated, interpolated_tree
 from orchestrator.stacks.compose.keys import MODEL, SERVICE
 from orchestrator.stacks.compose.nodes import Node, Problems, parse
-from orchestrator.stacks.compose.shapes import Reading, without_tags
+from orchestrator.stacks.compose.shapes import ReadContext, without_tags
 
 FILE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 OVERRIDE_NAMES = tuple(name.replace(".", ".override.") for name in FILE_NAMES)  # any of them fits any of the others
@@ -28,7 +28,7 @@ ReadText = Callable[[str], str | None]  # of a path; None if no such file is the
 
 @dataclass(frozen=True)
 class Project:
-    """What the files of a stack say."""
+    """The merged Compose files of a stack."""
 
     name: str
     directory: str
@@ -38,8 +38,8 @@ class Project:
 
 
 @dataclass(frozen=True)
-class Place:
-    """Where the user is."""
+class Workspace:
+    """The user's working directory, environment and files."""
 
     directory: Path
     environment: Mapping[str, str]
@@ -47,18 +47,21 @@ class Place:
 
 
 def load(
-    files: Sequence[str], place: Place, problems: Problems, *, name: str = "", profiles: Sequence[str] = ()
+    files: Sequence[str], workspace: Workspace, problems: Problems, *, name: str = "", profiles: Sequence[str] = ()
 ) -> Project:
     """The model of the given files. Without any, finds the files as Compose does.
 
     The model is valid only if `problems` has no errors: call `problems.check()` before you use it. Raises
     InvalidArgument and NotFound for files that cannot be read at all.
     """
-    variables = {**_variables(place.directory / ".env", place, place.environment, problems), **place.environment}
-    paths = _paths(files, place, variables)
-    directory = place.directory if paths[0] == "-" else Path(paths[0]).parent
-    variables = {**_variables(directory / ".env", place, variables, problems), **variables}
-    loader = _Loader(place, problems)
+    variables = {
+        **_variables(workspace.directory / ".env", workspace, workspace.environment, problems),
+        **workspace.environment,
+    }
+    paths = _paths(files, workspace, variables)
+    directory = workspace.directory if paths[0] == "-" else Path(paths[0]).parent
+    variables = {**_variables(directory / ".env", workspace, variables, problems), **variables}
+    loader = _Loader(workspace, problems)
     name = name or variables.get("COMPOSE_PROJECT_NAME", "") or loader.name(paths, variables)
     name = name or re.sub(r"[^a-z0-9_-]", "", directory.name.lower()).lstrip("_-")
     if not _NAME.fullmatch(name):
@@ -68,48 +71,48 @@ def load(
     if not problems.errors:
         chosen = [*profiles, *filter(None, variables.get("COMPOSE_PROFILES", "").split(","))]
         model = finished(
-            model, name, variables=variables, profiles=chosen, read_text=place.read_text, problems=problems
+            model, name, variables=variables, profiles=chosen, read_text=workspace.read_text, problems=problems
         )
     return Project(name, str(directory), model, frozenset(loader.local_paths), variables)
 
 
-def _paths(files: Sequence[str], place: Place, variables: Mapping[str, str]) -> list[str]:
+def _paths(files: Sequence[str], workspace: Workspace, variables: Mapping[str, str]) -> list[str]:
     chosen = list(files)
     if not chosen and variables.get("COMPOSE_FILE"):
         chosen = variables["COMPOSE_FILE"].split(variables.get("COMPOSE_PATH_SEPARATOR", ":"))
     if chosen:
-        return [file if file == "-" else str(place.directory / file) for file in chosen]
-    for directory in (place.directory, *place.directory.parents):
+        return [file if file == "-" else str(workspace.directory / file) for file in chosen]
+    for directory in (workspace.directory, *workspace.directory.parents):
         for name in FILE_NAMES:
-            if place.read_text(str(directory / name)) is not None:
+            if workspace.read_text(str(directory / name)) is not None:
                 twins = [str(directory / twin) for twin in OVERRIDE_NAMES]
-                return [str(directory / name), *[twin for twin in twins if place.read_text(twin) is not None][:1]]
-    raise NotFound(f"no {FILE_NAMES[0]} is here or in a folder above; name a file with --compose-file")
+                return [str(directory / name), *[twin for twin in twins if workspace.read_text(twin) is not None][:1]]
+    raise NotFound(f"no {FILE_NAMES[0]} is in this directory or above; name a file with --compose-file")
 
 
-def _variables(path: Path, place: Place, known: Mapping[str, str], problems: Problems) -> dict[str, str]:
-    """Those of an env file that may be missing."""
-    text = place.read_text(str(path))
+def _variables(path: Path, workspace: Workspace, known: Mapping[str, str], problems: Problems) -> dict[str, str]:
+    """The variables of an optional env file."""
+    text = workspace.read_text(str(path))
     found = {} if text is None else environment_file(text, str(path), known, problems)
     return {name: value for name, value in found.items() if value is not None}
 
 
 class _Loader:
-    def __init__(self, place: Place, problems: Problems) -> None:
-        self._place, self._problems = place, problems
+    def __init__(self, workspace: Workspace, problems: Problems) -> None:
+        self._workspace, self._problems = workspace, problems
         self._parsed: dict[str, list[Node]] = {}
-        self._home = Path(place.environment.get("HOME", "/"))
+        self._home = Path(workspace.environment.get("HOME", "/"))
         self.local_paths: set[str] = set()
 
     def name(self, paths: Sequence[str], variables: Mapping[str, str]) -> str:
-        """What the files call the project; empty if they do not."""
+        """The project's name in the files; empty if they have none."""
         names = [document.get("name") for path in paths for document in self._documents(path)]
         return next((interpolated(str(name), variables) for name in reversed(names) if name), "")
 
     def project(
         self, paths: Sequence[str], directory: Path, variables: Mapping[str, str], including: tuple[str, ...] = ()
     ) -> Node:
-        """What some files say together. `including`: the files that led here."""
+        """Merges the files. `including`: the files that led here."""
         model = Node({})
         for path in paths:
             if path in including:
@@ -123,39 +126,39 @@ class _Loader:
 
     def _documents(self, path: str) -> list[Node]:
         if path not in self._parsed:
-            text = self._place.read_text(path)
+            text = self._workspace.read_text(path)
             if text is None:
-                raise NotFound(f"{self._shown(path)} is not there")
+                raise NotFound(f"{self._shown(path)} does not exist")
             self._parsed[path] = parse(text, self._shown(path))
             if not self._parsed[path]:
                 raise InvalidArgument(f"{self._shown(path)} is empty")
         return self._parsed[path]
 
     def _shown(self, path: str) -> str:
-        return "standard input" if path == "-" else path.removeprefix(f"{self._place.directory}/")
+        return "standard input" if path == "-" else path.removeprefix(f"{self._workspace.directory}/")
 
     def _long(self, path: str, directory: Path, variables: Mapping[str, str]) -> list[Node]:
         """The documents of a file, each in the long form."""
-        reading = Reading(directory, self._home, self._problems, self.local_paths)
+        context = ReadContext(directory, self._home, self._problems, self.local_paths)
         found = []
         for document in self._documents(path):
             with self._problems.at(document):
-                found.append(MODEL.read(interpolated_tree(document, variables, self._problems), reading))
+                found.append(MODEL.read(interpolated_tree(document, variables, self._problems), context))
         return found
 
     def _included(
         self, include: Node, directory: Path, variables: Mapping[str, str], including: tuple[str, ...]
     ) -> Node:
-        """A whole project with a folder and variables of its own."""
-        reading = Reading(directory, self._home, self._problems, self.local_paths)
-        paths = [reading.path(path) for path in include.get("path")]
+        """A whole project with a directory and variables of its own."""
+        context = ReadContext(directory, self._home, self._problems, self.local_paths)
+        paths = [context.path(path) for path in include.get("path")]
         own_directory = Path(include.get("project_directory") or Path(paths[0]).parent)
-        files = [Path(reading.path(path)) for path in include.get("env_file") or ()] or [own_directory / ".env"]
+        files = [Path(context.path(path)) for path in include.get("env_file") or ()] or [own_directory / ".env"]
         added: dict[str, str] = {}
         for file in files:
-            added |= _variables(file, self._place, {**added, **variables}, self._problems)
+            added |= _variables(file, self._workspace, {**added, **variables}, self._problems)
         model = self.project(paths, own_directory, {**added, **variables}, including)
-        return model.holding({key: child for key, child in model.value.items() if key != "name"})
+        return model.with_value({key: child for key, child in model.value.items() if key != "name"})
 
     # -------------------------------------------------------------------------------------------------------- extends
 
@@ -167,7 +170,7 @@ class _Loader:
         for name, service in services.value.items():
             with self._problems.at(service):
                 found[name] = self._extended(name, service, [document, before], path, variables=variables)
-        return document.holding({**document.value, "services": services.holding(found)})
+        return document.with_value({**document.value, "services": services.with_value(found)})
 
     def _extended(
         self, name: str, service: Node, documents: Sequence[Node], path: str, *, variables: Mapping[str, str],
@@ -191,6 +194,6 @@ class _Loader:
         ]
         if not bases:
             raise InvalidArgument(f"extends {wanted!r}, which {self._shown(path)} does not have")
-        own = service.holding({key: child for key, child in service.value.items() if key != "extends"})
+        own = service.with_value({key: child for key, child in service.value.items() if key != "extends"})
         base = self._extended(wanted, bases[0], documents, path, variables=variables, extending=chain)
         return SERVICE.merged(without_tags(base), own)

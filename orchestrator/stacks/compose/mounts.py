@@ -80,7 +80,7 @@ class Mounts:
             given = dict(option.partition("=")[::2] for option in options.split(",") if option)
             chosen = {f"tmpfs-{name}": given.pop(name, None) for name in ("size", "mode", "uid", "gid")}
             chosen |= {"tmpfs-exec": given.pop("exec", None) is not None, "readonly": given.pop("ro", None) is not None}
-            unknown = given.keys() - {"rw", "noexec", "nosuid", "nodev"}  # these hold anyway
+            unknown = given.keys() - {"rw", "noexec", "nosuid", "nodev"}  # these are the defaults
             if unknown:
                 raise InvalidArgument(f"{entry.value!r}: the swarm does not know {', '.join(sorted(unknown))} here")
             yield "mount", [joined({"type": "tmpfs", "target": target, **chosen})]

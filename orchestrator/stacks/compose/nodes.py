@@ -21,8 +21,8 @@ _NULL, _MERGE = "tag:yaml.org,2002:null", "tag:yaml.org,2002:merge"
 
 @dataclass(frozen=True)
 class Node:
-    """A value with its place. `value`: None, a text, a list of nodes or a dictionary of nodes; `shapes` make numbers and
-    booleans of texts."""
+    """A value with its source position. `value`: None, a text, a list of nodes or a dictionary of nodes; `shapes` make
+    numbers and booleans of texts."""
 
     value: Any
     file: str = ""
@@ -30,8 +30,8 @@ class Node:
     key: str = ""  # services.web.ports[0]
     tag: str = ""  # RESET or OVERRIDE
 
-    def holding(self, value: Any) -> Node:
-        """Another value at the same place."""
+    def with_value(self, value: Any) -> Node:
+        """Another value at the same position."""
         return replace(self, value=value)
 
     def get(self, name: str) -> Any:
@@ -41,7 +41,7 @@ class Node:
 
 
 def plain(node: Node) -> Any:
-    """The value without places."""
+    """The value without source positions."""
     if isinstance(node.value, dict):
         return {key: plain(child) for key, child in node.value.items()}
     if isinstance(node.value, list):
@@ -57,15 +57,15 @@ class Problems:
     warnings: list[str] = field(default_factory=list)
     _known: set[tuple[int, str]] = field(default_factory=set)
 
-    def error(self, node: Node, sentence: str) -> None:
-        self._add(self.errors, node, sentence)
+    def error(self, node: Node, message: str) -> None:
+        self._add(self.errors, node, message)
 
-    def warn(self, node: Node, sentence: str) -> None:
-        self._add(self.warnings, node, sentence)
+    def warn(self, node: Node, message: str) -> None:
+        self._add(self.warnings, node, message)
 
     @contextmanager
     def at(self, node: Node) -> Iterator[None]:
-        """Notes an InvalidArgument of the block as an error of this node."""
+        """Records an InvalidArgument of the block as an error of this node."""
         try:
             yield
         except InvalidArgument as error:
@@ -76,12 +76,12 @@ class Problems:
         if self.errors:
             raise InvalidArgument("\n".join(self.errors))
 
-    def _add(self, sentences: list[str], node: Node, sentence: str) -> None:
-        """A file may be read several times, but each sentence is said once."""
-        text = f"{node.file}:{node.line}: {f'{node.key}: ' if node.key else ''}{sentence.strip()}"
-        if (id(sentences), text) not in self._known:
-            self._known.add((id(sentences), text))
-            sentences.append(text)
+    def _add(self, messages: list[str], node: Node, message: str) -> None:
+        """A file may be read several times, but each message is reported once."""
+        text = f"{node.file}:{node.line}: {f'{node.key}: ' if node.key else ''}{message.strip()}"
+        if (id(messages), text) not in self._known:
+            self._known.add((id(messages), text))
+            messages.append(text)
 
 
 def parse(text: str, file: str) -> list[Node]:
@@ -99,12 +99,12 @@ def parse(text: str, file: str) -> list[Node]:
 
 
 def _syntax_error(text: str, error: yaml.MarkedYAMLError) -> str:
-    """The parser's sentence, or a clearer one if a single character is to blame."""
+    """The parser's message, or a clearer one if a single character is to blame."""
     problem = error.problem or error.context or "is not YAML"
     if error.problem_mark and ("start any token" in problem or "tab character" in problem):
         character = text.split("\n")[error.problem_mark.line][error.problem_mark.column :][:1]
         if character == "\t":
-            return "a tab is here; indent with spaces"
+            return "found a tab; indent with spaces"
         return f"a value cannot begin with {character!r}; put it in quotes"
     return problem
 
@@ -154,9 +154,9 @@ class _Builder:
                         merged.setdefault(inherited, node)
                 continue
             if not isinstance(name, yaml.ScalarNode):
-                raise InvalidArgument(f"{self._file}:{line}: {key}: a key must be a text")
+                raise InvalidArgument(f"{self._file}:{line}: {key}: a key must be a string")
             path = f"{key}.{name.value}" if key else name.value
             if name.value in own:
-                raise InvalidArgument(f"{self._file}:{line}: {path}: the key is there twice")
+                raise InvalidArgument(f"{self._file}:{line}: {path}: the key appears twice")
             own[name.value] = self.build(value, line, path, depth + 1)
         return {**merged, **own}

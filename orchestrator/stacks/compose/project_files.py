@@ -2,7 +2,7 @@
 
 They are on the user's machine, and tasks run on any node. So the swarm gets each file as a config, or as a secret if
 other users of the machine cannot read it. A container sees what a read-only bind mount would show: a directory becomes
-a tmpfs with the files in it, which nobody can write to. If there are no files yet, the service gets a volume, because
+a read-only tmpfs with the files in it. If there are no files yet, the service gets a volume, because
 it probably writes there.
 """
 
@@ -53,7 +53,7 @@ class ProjectFiles:
         source, target, is_read_only = mount.get("source"), mount.get("target"), mount.get("read_only")
         found = self.files.find(source)
         if not found and (is_read_only or "." in Path(target).name):
-            raise InvalidArgument(f"{source} is not there, or has no files")
+            raise InvalidArgument(f"{source} does not exist, or has no files")
         if not found:
             name = self._name(source)
             self.problems.warn(mount, f"{source} has no files, so the service gets the volume {name} instead")

@@ -16,7 +16,7 @@ from swarm.errors import InvalidArgument
 from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems
 
 MAX_SPLIT = 1 << 16  # ports that the ranges of one file name together
-MAX_SHOWN = 12  # a longer list of keys helps nobody
+MAX_SHOWN = 12  # keys that an error lists
 _TRUTHS = {
     **dict.fromkeys(("true", "yes", "on", "y", "1"), True),
     **dict.fromkeys(("false", "no", "off", "n", "0"), False),
@@ -27,8 +27,8 @@ Words = Callable[[Any, Names], Any]  # of the plain value
 ShapeT = TypeVar("ShapeT", bound="Shape")
 
 
-class Reading:
-    """What reading one file needs to know."""
+class ReadContext:
+    """The state of reading one file."""
 
     def __init__(self, directory: Path, home: Path, problems: Problems, local_paths: set[str]) -> None:
         self.directory = directory  # where relative paths start
@@ -55,7 +55,7 @@ class Shape:
         self.flag = ""  # of `service create`, which does the same
         self.words: Words = lambda value, names: value  # what that flag is given
         self.refusal = ""  # why the swarm cannot honour the key
-        self.remark = ""  # why the swarm does without the key
+        self.warning = ""  # why the swarm ignores the key
         self.harmless: Sequence[Any] = ()  # values that cause neither a refusal nor a warning
 
     def to(self: ShapeT, flag: str, words: Words | None = None) -> ShapeT:
@@ -67,20 +67,20 @@ class Shape:
         return self
 
     def ignored(self: ShapeT, reason: str, *harmless: Any) -> ShapeT:
-        self.remark, self.harmless = reason, harmless
+        self.warning, self.harmless = reason, harmless
         return self
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         """The long form. Raises InvalidArgument."""
         if isinstance(node.value, dict):
-            return node.holding({key: self.read(child, reading) for key, child in node.value.items()})
+            return node.with_value({key: self.read(child, context) for key, child in node.value.items()})
         if isinstance(node.value, list):
-            return node.holding([self.read(child, reading) for child in node.value])
+            return node.with_value([self.read(child, context) for child in node.value])
         if isinstance(node.value, str):
             if node.value in ("true", "false"):
-                return node.holding(node.value == "true")
+                return node.with_value(node.value == "true")
             if re.fullmatch(r"0|-?[1-9][0-9]{0,17}", node.value):
-                return node.holding(int(node.value))
+                return node.with_value(int(node.value))
         return node
 
     def merged(self, old: Node, new: Node) -> Node:
@@ -89,15 +89,15 @@ class Shape:
 
 
 class Text(Shape):
-    """A text. `check(text, name)` raises InvalidArgument for one that makes no sense; `words` are the only ones allowed."""
+    """A text. `check(text, name)` raises InvalidArgument for an invalid one; `words` are the only ones allowed."""
 
     def __init__(self, check: Callable[[str, str], object] | None = None, words: Sequence[str] = ()) -> None:
         super().__init__()
         self._check, self._words = check, words
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         if not isinstance(node.value, str):
-            raise InvalidArgument("must be a text")
+            raise InvalidArgument("must be a string")
         if self._words and node.value not in self._words:
             raise InvalidArgument(f"{node.value!r} is not known; write {' or '.join(self._words)}")
         if self._check is not None:
@@ -108,24 +108,24 @@ class Text(Shape):
 class File(Text):
     """A path on this machine."""
 
-    def read(self, node: Node, reading: Reading) -> Node:
-        return node.holding(reading.path(super().read(node, reading).value))
+    def read(self, node: Node, context: ReadContext) -> Node:
+        return node.with_value(context.path(super().read(node, context).value))
 
 
 class Number(Text):
-    def read(self, node: Node, reading: Reading) -> Node:
-        text = super().read(node, reading).value
+    def read(self, node: Node, context: ReadContext) -> Node:
+        text = super().read(node, context).value
         if not re.fullmatch(r"-?[0-9]+", text.strip()):
             raise InvalidArgument(f"{text!r} is not a whole number")
-        return node.holding(int(text))
+        return node.with_value(int(text))
 
 
 class Boolean(Text):
-    def read(self, node: Node, reading: Reading) -> Node:
-        text = super().read(node, reading).value
+    def read(self, node: Node, context: ReadContext) -> Node:
+        text = super().read(node, context).value
         if text.lower() not in _TRUTHS:
             raise InvalidArgument(f"{text!r} is neither true nor false")
-        return node.holding(_TRUTHS[text.lower()])
+        return node.with_value(_TRUTHS[text.lower()])
 
 
 class Command(Shape):
@@ -133,13 +133,13 @@ class Command(Shape):
 
     keeps_null = True
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         if node.value is None:
             return node
         if isinstance(node.value, list):
-            return Texts().read(node, reading)
+            return Texts().read(node, context)
         if not isinstance(node.value, str):
-            raise InvalidArgument("must be a text or a list of words")
+            raise InvalidArgument("must be a string or a list of words")
         mark = re.search(r"[|;&<>]", _QUOTED.sub("", node.value))
         if mark:
             raise InvalidArgument(
@@ -149,16 +149,16 @@ class Command(Shape):
             words = shlex.split(node.value)
         except ValueError as error:
             raise InvalidArgument(f"{node.value!r} cannot be split into words: {str(error).lower()}") from error
-        return node.holding([node.holding(word) for word in words])
+        return node.with_value([node.with_value(word) for word in words])
 
 
 class HealthTest(Command):
     """A text is for the shell of the container."""
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         if isinstance(node.value, str):
-            return node.holding([node.holding("CMD-SHELL"), node])
-        found = super().read(node, reading)
+            return node.with_value([node.with_value("CMD-SHELL"), node])
+        found = super().read(node, context)
         if found.value and found.value[0].value not in ("NONE", "CMD", "CMD-SHELL"):
             raise InvalidArgument(f"begins with {found.value[0].value!r}; a list begins with CMD, CMD-SHELL or NONE")
         return found
@@ -183,28 +183,28 @@ class Items(Shape):
         self._key = key or _comparable
         self._split, self._alone = split, alone
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         if isinstance(node.value, str) and self._alone:
-            node = node.holding([node])
+            node = node.with_value([node])
         if not isinstance(node.value, list):
             raise InvalidArgument("must be a list")
         found = []
         for child in node.value:
-            with reading.problems.at(child):
+            with context.problems.at(child):
                 if child.value is None:
                     raise InvalidArgument("an entry of this list is empty")
-                found += [self.item.read(child.holding(text), reading) for text in self._texts(child.value, reading)]
+                found += [self.item.read(child.with_value(text), context) for text in self._texts(child.value, context)]
         return self._unique(node, found)
 
-    def _texts(self, value: Any, reading: Reading) -> list[Any]:
+    def _texts(self, value: Any, context: ReadContext) -> list[Any]:
         """The entries that one value stands for. Raises InvalidArgument once, when the file has too many."""
         if self._split is None or not isinstance(value, str):
             return [value]
-        if reading.split_count > MAX_SPLIT:
+        if context.split_count > MAX_SPLIT:
             return []
         texts = self._split(value)
-        reading.split_count += len(texts)
-        if reading.split_count > MAX_SPLIT:
+        context.split_count += len(texts)
+        if context.split_count > MAX_SPLIT:
             raise InvalidArgument(f"the file names more than {MAX_SPLIT:,} ports; write fewer or shorter ranges")
         return texts
 
@@ -212,7 +212,7 @@ class Items(Shape):
         return self._unique(new, [*old.value, *new.value])
 
     def _unique(self, node: Node, items: list[Node]) -> Node:
-        return node.holding(list({self._key(item): item for item in items}.values()))
+        return node.with_value(list({self._key(item): item for item in items}.values()))
 
 
 def _comparable(node: Node) -> Any:
@@ -230,7 +230,7 @@ class Texts(Items):
         super().__init__(Text(), alone=True)
 
     def _unique(self, node: Node, items: list[Node]) -> Node:
-        return node.holding(items)  # `echo a a` has two
+        return node.with_value(items)  # `echo a a` has two
 
     def merged(self, old: Node, new: Node) -> Node:
         return super()._unique(new, [*old.value, *new.value])
@@ -239,25 +239,25 @@ class Texts(Items):
 class Hosts(Texts):
     """Lines of /etc/hosts, in the long form `NAME=ADDRESS`. A name may have several; a later file replaces all of them."""
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         if isinstance(node.value, dict):
             entries = [
-                address.holding(f"{name}={address.value}")
+                address.with_value(f"{name}={address.value}")
                 for name, child in node.value.items()
                 for address in (child.value if isinstance(child.value, list) else [child])
             ]
-            return node.holding(entries)
-        found = super().read(node, reading)
+            return node.with_value(entries)
+        found = super().read(node, context)
         for entry in found.value:
             if not re.fullmatch(r"[^=:]+[=:].+", entry.value):
-                reading.problems.error(entry, f"{entry.value!r} is not NAME=ADDRESS")
-        return found.holding(
-            [entry.holding(re.sub(r"^([^=:]+)[=:]\[?(.*?)\]?$", r"\1=\2", entry.value)) for entry in found.value]
+                context.problems.error(entry, f"{entry.value!r} is not NAME=ADDRESS")
+        return found.with_value(
+            [entry.with_value(re.sub(r"^([^=:]+)[=:]\[?(.*?)\]?$", r"\1=\2", entry.value)) for entry in found.value]
         )
 
     def merged(self, old: Node, new: Node) -> Node:
         replaced = {_host_name(entry) for entry in new.value}
-        return super().merged(old.holding([entry for entry in old.value if _host_name(entry) not in replaced]), new)
+        return super().merged(old.with_value([entry for entry in old.value if _host_name(entry) not in replaced]), new)
 
 
 def _host_name(entry: Node) -> str:
@@ -275,15 +275,15 @@ class Table(Shape):
         self._null = null  # whether a value may be null
         self._from_list, self._listed = from_list, listed
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         value = node.value
         if isinstance(value, list) and self._listed:
-            value = self._named(value, reading)
+            value = self._named(value, context)
         if not isinstance(value, dict):
             raise InvalidArgument(f"must be a mapping{' or a list' if self._listed else ''}")
         found = {}
         for key, child in value.items():
-            with reading.problems.at(child):
+            with context.problems.at(child):
                 if child.tag == RESET:
                     found[key] = child
                 elif child.value is None:
@@ -291,18 +291,18 @@ class Table(Shape):
                         raise InvalidArgument("must not be empty")
                     found[key] = child
                 else:
-                    found[key] = self.item.read(child, reading)
-        return node.holding(found)
+                    found[key] = self.item.read(child, context)
+        return node.with_value(found)
 
-    def _named(self, items: list[Node], reading: Reading) -> dict[str, Node]:
+    def _named(self, items: list[Node], context: ReadContext) -> dict[str, Node]:
         found = {}
         for item in items:
             if not isinstance(item.value, str):
-                reading.problems.error(item, "must be a name")
+                context.problems.error(item, "must be a name")
                 continue
             fields = self._from_list
-            found[item.value] = item.holding(
-                None if fields is None else {key: item.holding(text) for key, text in fields.items()}
+            found[item.value] = item.with_value(
+                None if fields is None else {key: item.with_value(text) for key, text in fields.items()}
             )
         return found
 
@@ -318,24 +318,24 @@ class Pairs(Table):
         self.item.keeps_null = True
         self._bare = bare
 
-    def read(self, node: Node, reading: Reading) -> Node:
-        found = super().read(node, reading)
+    def read(self, node: Node, context: ReadContext) -> Node:
+        found = super().read(node, context)
         bare = self._bare
-        return found.holding(
+        return found.with_value(
             {
-                key: child.holding(bare) if child.value is None and not child.tag else child
+                key: child.with_value(bare) if child.value is None and not child.tag else child
                 for key, child in found.value.items()
             }
         )
 
-    def _named(self, items: list[Node], reading: Reading) -> dict[str, Node]:
+    def _named(self, items: list[Node], context: ReadContext) -> dict[str, Node]:
         found = {}
         for item in items:
             name, equals, value = item.value.partition("=") if isinstance(item.value, str) else ("", "", "")
             if not name:
-                reading.problems.error(item, "is not NAME=VALUE")
+                context.problems.error(item, "is not NAME=VALUE")
             else:
-                found[name] = item.holding(value if equals else None)
+                found[name] = item.with_value(value if equals else None)
         return found
 
 
@@ -347,33 +347,33 @@ class Record(Shape):
 
     def __init__(
         self, fields: Mapping[str, Shape], short: str | Callable[[str], Mapping[str, Any]] = "",
-        needed: Sequence[str] = (), defaults: Mapping[str, str] | None = None,
+        required: Sequence[str] = (), defaults: Mapping[str, str] | None = None,
     ) -> None:  # fmt: skip
         super().__init__()
         self.fields = fields
-        self._short, self._needed, self._defaults = short, needed, defaults or {}
+        self._short, self._required, self._defaults = short, required, defaults or {}
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         value = node.value
         if isinstance(value, str) and self._short:
             made = {self._short: value} if isinstance(self._short, str) else self._short(value)
             value = {key: _as_nodes(node, part) for key, part in made.items()}
         if not isinstance(value, dict):
-            raise InvalidArgument(f"must be a mapping{' or a text' if self._short else ''}")
-        for key in self._needed:
+            raise InvalidArgument(f"must be a mapping{' or a string' if self._short else ''}")
+        for key in self._required:
             if key not in value:
                 raise InvalidArgument(f"{key} is missing")
         found = {}
-        for key, child in {**{key: node.holding(text) for key, text in self._defaults.items()}, **value}.items():
-            with reading.problems.at(child):
+        for key, child in {**{key: node.with_value(text) for key, text in self._defaults.items()}, **value}.items():
+            with context.problems.at(child):
                 shape = self.shape_of(key)
                 if child.tag == RESET or (child.value is None and shape.keeps_null):
                     found[key] = child
                 elif child.value is not None:
-                    found[key] = shape.read(child, reading)
+                    found[key] = shape.read(child, context)
                 elif isinstance(shape, Items):
                     raise InvalidArgument("a list must not be empty here; leave the key out, or write []")
-        return node.holding(found)
+        return node.with_value(found)
 
     def shape_of(self, key: str) -> Shape:
         if key in self.fields:
@@ -394,8 +394,8 @@ class Record(Shape):
 
 def _as_nodes(node: Node, value: Any) -> Node:
     if isinstance(value, Mapping):
-        return node.holding({key: _as_nodes(node, part) for key, part in value.items()})
-    return node.holding(value)
+        return node.with_value({key: _as_nodes(node, part) for key, part in value.items()})
+    return node.with_value(value)
 
 
 def merged_mapping(old: Node, new: Node, shape_of: Callable[[str], Shape]) -> Node:
@@ -408,11 +408,11 @@ def merged_mapping(old: Node, new: Node, shape_of: Callable[[str], Shape]) -> No
             found[key] = without_tags(child)
         elif child.value is not None or shape_of(key).keeps_null:
             found[key] = shape_of(key).merged(found[key], child)
-    return new.holding(found)
+    return new.with_value(found)
 
 
 def without_tags(node: Node) -> Node:
-    """What is left of a value that nothing came before."""
+    """Applies `!reset` and `!override` to a value that has no earlier one to merge with."""
     value = node.value
     if isinstance(value, dict):
         value = {key: without_tags(child) for key, child in value.items() if child.tag != RESET}

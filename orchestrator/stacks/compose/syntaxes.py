@@ -1,4 +1,4 @@
-"""The short forms of Compose files that have a grammar of their own, and the words that flags take for the long forms."""
+"""The short forms of Compose files that have a grammar of their own, and the conversion of long forms to flag values."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarm.specs.ports import host_ip
 from swarm.specs.quantities import truth
 
 from orchestrator.stacks.compose.nodes import Node
-from orchestrator.stacks.compose.shapes import Names, Reading, Record, Text
+from orchestrator.stacks.compose.shapes import Names, ReadContext, Record, Text
 
 _PORT = re.compile(
     r"(?:(?:(?P<ip>\[[^\]]*\]|[^:\[\]]*):)?(?P<published>[0-9-]*):)?(?P<target>[0-9-]+)(?:/(?P<protocol>[a-z]+))?"
@@ -90,16 +90,16 @@ def volume(text: str) -> Mapping[str, Any]:
 class Volume(Record):
     """A mount. The source of a bind is a path of the client's machine until it is absolute."""
 
-    def read(self, node: Node, reading: Reading) -> Node:
-        found = super().read(node, reading)
+    def read(self, node: Node, context: ReadContext) -> Node:
+        found = super().read(node, context)
         kind, source = found.get("type"), found.get("source")
         if kind == "bind" and not source:
             raise InvalidArgument("a bind needs a source, the path on the host")
         if kind == "bind":
-            place, path = found.value["source"], reading.path(source)
+            place, path = found.value["source"], context.path(source)
             if not source.startswith("/"):
-                reading.local_paths.add(path)
-            return found.holding({**found.value, "source": place.holding(path)})
+                context.local_paths.add(path)
+            return found.with_value({**found.value, "source": place.with_value(path)})
         return found
 
 
@@ -111,23 +111,23 @@ def target_key(node: Node) -> Any:
 class Declaration(Record):
     """A network, volume, secret or config. Older files write `external: {name: NAME}`."""
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         external = node.value.get("external") if isinstance(node.value, dict) else None
         if external is not None and isinstance(external.value, dict):
-            node = node.holding({**node.value, **external.value, "external": external.holding("true")})
-        found, ours = super().read(node, reading), [key for key in self.fields if key.startswith("x-")]
+            node = node.with_value({**node.value, **external.value, "external": external.with_value("true")})
+        found, ours = super().read(node, context), [key for key in self.fields if key.startswith("x-")]
         for key, child in found.value.items():
             if key not in self.fields and (near := difflib.get_close_matches(key, ours, 1, cutoff=0.7)):
-                reading.problems.warn(child, f"ignored: do you mean {near[0]}?")
+                context.problems.warn(child, f"ignored: do you mean {near[0]}?")
         return found
 
 
 class Retention(Text):
     """`daily=7,weekly=4`, or the same as a mapping."""
 
-    def read(self, node: Node, reading: Reading) -> Node:
+    def read(self, node: Node, context: ReadContext) -> Node:
         if isinstance(node.value, dict) and all(isinstance(child.value, str) for child in node.value.values()):
-            return node.holding(",".join(f"{key}={child.value}" for key, child in node.value.items()))
+            return node.with_value(",".join(f"{key}={child.value}" for key, child in node.value.items()))
         if not isinstance(node.value, str):
             raise InvalidArgument("write numbers of backups, as in {daily: 7, weekly: 4}")
         return node
@@ -181,7 +181,7 @@ def shell_line(value: Sequence[str] | None, names: Names) -> str | None:
     if value is None:
         return None
     if not value:
-        raise InvalidArgument("the swarm cannot take away what the image says; write the words to run")
+        raise InvalidArgument("the image's entrypoint cannot be cleared; specify a command")
     return shlex.join(value)
 
 
@@ -189,7 +189,7 @@ def port_words(value: Sequence[Mapping[str, Any]], names: Names) -> list[str]:
     for one in value:
         if "-" in str(one.get("published", "")):
             raise InvalidArgument(
-                f"the swarm chooses no port from {one['published']}; write one, or none to have any chosen"
+                f"the swarm cannot choose a port from {one['published']}; write one, or none to have any chosen"
             )
     keys = ("name", "target", "published", "protocol", "mode")
     return [

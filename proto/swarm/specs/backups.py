@@ -14,7 +14,7 @@ from swarm.v1.types_pb2 import BackupPlan
 
 SCHEDULE = "@daily"
 KEEP = {"last": 3, "daily": 7, "weekly": 4, "monthly": 6}
-WRONG_PASSWORD = "wrong password"  # in restic's complaint
+WRONG_PASSWORD = "wrong password"  # in restic's error output
 MAX_KEPT = 100_000
 SFTP = re.compile(r"sftp://(?P<user>\w[\w.-]*)@(?P<host>\w[\w.-]*)(:(?P<port>[0-9]{1,5}))?(?P<path>/.*)", re.ASCII)
 _S3 = re.compile(r"s3:(https?://)?\w[\w.-]*(:[0-9]{1,5})?/\w[\w./-]*", re.ASCII)
@@ -42,7 +42,7 @@ def check_plan(plan: BackupPlan) -> None:
 
 
 def set_keep(plan: BackupPlan, text: str, where: str) -> None:
-    """Sets the retention from words like `daily=7,weekly=4`. Raises InvalidArgument."""
+    """Sets the retention from a value like `daily=7,weekly=4`. Raises InvalidArgument."""
     numbers = dict.fromkeys(KEEP, 0)
     for part in text.split(","):
         key, _, value = part.strip().partition("=")
@@ -56,7 +56,7 @@ def set_keep(plan: BackupPlan, text: str, where: str) -> None:
 
 
 def kept(plan: BackupPlan) -> Mapping[str, int]:
-    """How many backups of each kind stay."""
+    """How many backups of each kind are kept."""
     return {key: number for key in KEEP if (number := getattr(plan, f"keep_{key}"))} or KEEP
 
 

@@ -19,15 +19,25 @@ _NAME = re.compile(r"[a-zA-Z0-9](?:[-_]*[a-zA-Z0-9])*")
 _DOTTED_NAME = re.compile(r"[a-zA-Z0-9](?:[-_.]*[a-zA-Z0-9])*")
 
 
+class InvalidField(InvalidArgument):
+    """A field of a spec is wrong. The message starts with its path: `task.container.env: …`."""
+
+    def __init__(self, field: str, problem: str) -> None:
+        super().__init__(field, problem)
+        self.field, self.problem = field, problem
+
+    def __str__(self) -> str:
+        return f"{self.field}: {self.problem}"
+
+
 def refuse(field: str, problem: str) -> InvalidArgument:
-    """An error that names the field: `task.container.env: …`."""
-    return InvalidArgument(f"{field}: {problem}")
+    return InvalidField(field, problem)
 
 
 def check_name(field: str, name: str, *, dots: bool = False, maximum: int = MAX_NAME) -> None:
     """Checks a name that a user chose. Most names become a DNS label."""
     if not name:
-        raise refuse(field, "a name is needed")
+        raise refuse(field, "a name is required")
     allowed = "letters, digits, '-', '_'" + (" and '.'" if dots else "")
     if len(name) > maximum:
         raise refuse(field, f"{name[:maximum]!r}… has {len(name)} characters; at most {maximum} are allowed")

@@ -23,7 +23,7 @@ from swarm.specs.setting import (
     Pairs,
     Section,
     Setting,
-    Surroundings,
+    SettingContext,
     Switch,
     exclude,
     unique,
@@ -52,7 +52,7 @@ def check_image(field: str, image: str) -> None:
 
 def check_program(field: str, words: Sequence[str]) -> None:
     if not words[0]:
-        raise refuse(field, "its first word, the program, is empty")
+        raise refuse(field, "its first word, the executable, is empty")
 
 
 def check_directory(field: str, path: str) -> None:
@@ -61,12 +61,12 @@ def check_directory(field: str, path: str) -> None:
 
 
 def check_user(field: str, user: str) -> None:
-    if not _is_unbroken(user) or len(user) > MAX_USER or user.count(":") > 1:
+    if not _has_no_spaces(user) or len(user) > MAX_USER or user.count(":") > 1:
         raise refuse(field, f"{user[:80]!r} is not USER or USER:GROUP")
 
 
 def check_group(field: str, group: str) -> None:
-    if not _is_unbroken(group) or not 0 < len(group) <= MAX_USER or ":" in group:
+    if not _has_no_spaces(group) or not 0 < len(group) <= MAX_USER or ":" in group:
         raise refuse(field, f"{group[:80]!r} is not a group; write a name or a number")
 
 
@@ -106,14 +106,14 @@ def check_search_domain(field: str, domain: str) -> None:
 
 
 def check_resolver_option(field: str, option: str) -> None:
-    if not option or not _is_unbroken(option):
+    if not option or not _has_no_spaces(option):
         raise refuse(field, f"{option!r} is not a resolver option")
 
 
 def check_sysctls(field: str, settings: Mapping[str, str]) -> None:
     for key, value in settings.items():
         if not _SYSCTL.fullmatch(key):
-            raise refuse(field, f"{key!r} is not a kernel setting as net.core.somaxconn")
+            raise refuse(field, f"{key!r} is not a kernel parameter, such as net.core.somaxconn")
         check_text(f"{field}.{key}", value)
 
 
@@ -143,7 +143,7 @@ def check_mount(field: str, mount: types.Mount) -> None:
         if mount.source:
             raise refuse(f"{field}.source", "a tmpfs mount has no source; leave it out")
     else:
-        raise refuse(f"{field}.type", "say bind, volume or tmpfs")
+        raise refuse(f"{field}.type", "use bind, volume or tmpfs")
     if mount.type != types.MOUNT_TYPE_VOLUME and mount.HasField("volume"):
         raise refuse(f"{field}.volume", "options of volumes are for mounts of type volume only")
     if mount.type != types.MOUNT_TYPE_TMPFS and (
@@ -189,7 +189,7 @@ class Image(One):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return () if new else (Flag(self.flag, self.type.metavar, self.help, completes="image"),)
 
-    def apply(self, spec: types.ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
         if self.flag in given:
             spec.task.container.image = given[self.flag]
             spec.task.container.ClearField("image_digest")
@@ -223,24 +223,24 @@ class Environment(Many):
         files = Flag("env-file", "FILE", "File with a NAME=VALUE on each line", repeated=True)
         return (*super().flags(new=new), *([files] if new else []))
 
-    def apply(self, spec: types.ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
         lines = [
             line
             for path in given.get("env-file") or ()
-            for line in fields.environment_file(around.read_text(path), path)
+            for line in fields.environment_file(context.read_text(path), path)
         ]
         if lines:
             given = {**given, self.flag: [*lines, *(given.get(self.flag) or ())]}
-        super().apply(spec, given, around)
+        super().apply(spec, given, context)
 
-    def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
-        return fields.environment(texts, around.environment, where)
+    def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
+        return fields.environment(texts, context.environment, where)
 
 
 class Hosts(Many):
     """Lines for /etc/hosts. `--host-rm` removes a host name, or only one of its addresses."""
 
-    def without(self, items: list[Any], word: str, around: Surroundings) -> list[Any]:
+    def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
         name, colon, address = word.partition(":")
         return [line for line in items if line.split()[-1] != name or (colon and line.split()[0] != address)]
 
@@ -269,7 +269,7 @@ class Capabilities(Setting):
             Flag("cap-drop", "CAPABILITY", "Drop a capability", repeated=True),
         )
 
-    def apply(self, spec: types.ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
         added, dropped = spec.task.container.capabilities_add, spec.task.container.capabilities_drop
         for flag, into, out_of in (("cap-add", added, dropped), ("cap-drop", dropped, added)):
             for text in given.get(flag) or ():
@@ -283,7 +283,7 @@ class Capabilities(Setting):
         for name in ("capabilities_add", "capabilities_drop"):
             for word in getattr(spec.task.container, name):
                 if not _CAPABILITY.fullmatch(word):
-                    raise refuse(f"task.container.{name}", f"{word!r} is not a capability as NET_ADMIN or ALL")
+                    raise refuse(f"task.container.{name}", f"{word!r} is not a capability, such as NET_ADMIN or ALL")
 
     def show(self, spec: types.ServiceSpec, names: Mapping[str, str]) -> Iterable[str]:
         container = spec.task.container
@@ -300,11 +300,11 @@ class HealthCommand(Setting):
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (
-            Flag("health-cmd", "COMMAND", "Command that checks health"),
-            Flag("no-healthcheck", "", "Ignore the image's health check too"),
+            Flag("health-cmd", "COMMAND", "Command of the health check"),
+            Flag("no-healthcheck", "", "Disable the health check, including the image's"),
         )
 
-    def apply(self, spec: types.ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
         others = [flag for flag in given if flag.startswith("health-")]
         health = spec.task.container.health
         if given.get("no-healthcheck"):
@@ -328,7 +328,7 @@ class HealthCommand(Setting):
         if test[0] == "NONE" and len(test) > 1:
             raise refuse(field, "NONE takes no command")
         if test[0] == "CMD" and len(test) < 2:
-            raise refuse(field, "CMD needs a program to run")
+            raise refuse(field, "CMD needs an executable to run")
         if test[0] == "CMD-SHELL" and len(test) != 2:
             raise refuse(field, "CMD-SHELL needs exactly one line for the shell")
 
@@ -342,10 +342,10 @@ def _is_address(text: str) -> bool:
         ipaddress.ip_address(text)
     except ValueError:
         return False
-    return _is_unbroken(text)  # any text may follow the % in fe80::1%eth0
+    return _has_no_spaces(text)  # any text may follow the % in fe80::1%eth0
 
 
-def _is_unbroken(text: str) -> bool:
+def _has_no_spaces(text: str) -> bool:
     """Whether the text is printable and has no spaces. An empty text passes."""
     return text.isprintable() and not any(character.isspace() for character in text)
 
@@ -360,19 +360,19 @@ _HEALTH_SPAN = Span(minimum=0.001)
 
 CONTAINER = Section("Container", (
     Image("image", f"{_BOX}.image", Text("IMAGE"), "New image", title="Image"),
-    One("entrypoint", f"{_BOX}.command", Words("COMMAND", check_program), "Replaces the image's entry point",
+    One("entrypoint", f"{_BOX}.command", Words("COMMAND", check_program), "Override the image's entrypoint",
         title="Entrypoint"),
-    Arguments("args", f"{_BOX}.args", Words("WORDS"), "New arguments, split as by a shell", title="Args"),
+    Arguments("args", f"{_BOX}.args", Words("WORDS"), "New arguments, split like a shell command", title="Args"),
     Environment("env", f"{_BOX}.env", "NAME=VALUE", "Environment variable", short="e", noun="a variable", removed="NAME",
         title="Env", key=lambda entry: entry.partition("=")[0], check=check_variable),
     One("workdir", f"{_BOX}.directory", Text("DIR", check_directory), "Working directory", short="w", title="Dir"),
     One("user", f"{_BOX}.user", Text("USER[:GROUP]", check_user), "User of the processes", short="u", title="User"),
-    Many("group", f"{_BOX}.groups", "GROUP", "Further group of the user", noun="a group", title="Groups",
+    Many("group", f"{_BOX}.groups", "GROUP", "Supplementary group of the user", noun="a group", title="Groups",
         check=check_group),
     One("hostname", f"{_BOX}.hostname", Text("NAME", check_host_name), "Host name in the container", title="Hostname"),
     One("stop-signal", f"{_BOX}.stop_signal", Text("SIGNAL", check_signal), "Signal that stops a task",
         title="Stop signal"),
-    One("stop-grace-period", f"{_BOX}.stop_grace_period", Span(), "Between stop signal and kill (default 10s)",
+    One("stop-grace-period", f"{_BOX}.stop_grace_period", Span(), "Time between stop signal and SIGKILL (default 10s)",
         title="Stop grace"),
     Hosts("host", f"{_BOX}.hosts", "NAME:ADDRESS", "Line for /etc/hosts", noun="a line of /etc/hosts",
         removed="NAME[:ADDRESS]", title="Hosts", parse=fields.host, check=check_host),
@@ -380,16 +380,16 @@ CONTAINER = Section("Container", (
         check=check_name_server),
     Many("dns-search", f"{_BOX}.dns.search", "DOMAIN", "Search domain", noun="a search domain", title="Search domains",
         check=check_search_domain),
-    Many("dns-option", f"{_BOX}.dns.options", "OPTION", "Option of the resolver", noun="an option of the resolver",
+    Many("dns-option", f"{_BOX}.dns.options", "OPTION", "DNS option", noun="a DNS option",
         title="DNS options", check=check_resolver_option),
     HealthCommand(),
     One("health-interval", f"{_BOX}.health.interval", _HEALTH_SPAN, "Time between checks (default 30s)",
         title="Health interval"),
-    One("health-timeout", f"{_BOX}.health.timeout", _HEALTH_SPAN, "Longest time of a check (default 30s)",
+    One("health-timeout", f"{_BOX}.health.timeout", _HEALTH_SPAN, "Timeout of a check (default 30s)",
         title="Health timeout"),
     One("health-retries", f"{_BOX}.health.retries", Count(MAX_UINT32),
-        "Failed checks in a row that make unhealthy (default 3)", title="Health retries"),
-    One("health-start-period", f"{_BOX}.health.start_period", Span(), "Time to start before failures count",
+        "Consecutive failed checks until unhealthy (default 3)", title="Health retries"),
+    One("health-start-period", f"{_BOX}.health.start_period", Span(), "Startup time during which failed checks are ignored",
         title="Health start"),
     One("health-start-interval", f"{_BOX}.health.start_interval", _HEALTH_SPAN, "Time between checks while starting",
         title="Health start every"),
@@ -398,18 +398,18 @@ CONTAINER = Section("Container", (
         removed="NAME_INSIDE", title="Devices", parse=devices.device, key=lambda device: device.container,
         show=devices.show_device, check=devices.check_device),
     One("oom-score-adj", f"{_BOX}.oom_score_adj", Number(-1000, 1000),
-        "The higher, the sooner the kernel kills a task when memory is short (-1000 to 1000)", title="OOM score"),
+        "OOM score adjustment (-1000 to 1000); higher is killed first", title="OOM score"),
     Pairs("sysctl", f"{_BOX}.sysctls", "Kernel parameter", noun="a kernel parameter", title="Sysctls",
         check=check_sysctls, values_needed=True),
     Ulimits("ulimit", f"{_BOX}.ulimits", "NAME=SOFT[:HARD]", "Resource limit", noun="a resource limit", removed="NAME",
         title="Ulimits", parse=fields.ulimit, key=lambda limit: limit.name, show=show_ulimit, check=check_ulimit),
     Pairs("container-label", f"{_BOX}.labels", "Label of the containers", noun="a label of the containers",
         title="Labels", check=check_labels),
-    Switch("read-only", f"{_BOX}.read_only", "Root file system read-only", title="Read-only"),
-    Switch("no-new-privileges", f"{_BOX}.no_new_privileges", "Processes gain no rights from setuid programs",
+    Switch("read-only", f"{_BOX}.read_only", "Mount the root filesystem read-only", title="Read-only"),
+    Switch("no-new-privileges", f"{_BOX}.no_new_privileges", "Processes gain no privileges from setuid binaries",
         title="No new privileges"),
     Switch("tty", f"{_BOX}.tty", "Give the tasks a terminal", short="t", title="Terminal"),
-    Switch("init", f"{_BOX}.init", "Run an init that forwards signals and reaps", title="Init"),
+    Switch("init", f"{_BOX}.init", "Run an init that forwards signals and reaps zombies", title="Init"),
     Mounts("mount", f"{_BOX}.mounts", "MOUNT", "type=volume,source=data,target=/data[,ro]", noun="a mount",
         removed="TARGET", title="Mount", parse=fields.mount, key=lambda mount: mount.target, show=show_mount,
         check=check_mount, lines=True),

@@ -33,9 +33,9 @@ def device(text: str, where: str) -> types.Device:
 def check_device(field: str, wanted: types.Device) -> None:
     for path in (wanted.host, wanted.container):
         if not path.startswith("/dev/") or ".." in path.split("/") or not path.isprintable():
-            raise refuse(field, f"{path!r} is not the path of a device, as /dev/fuse")
+            raise refuse(field, f"{path!r} is not the path of a device, such as /dev/fuse")
     if not _ACCESS.fullmatch(wanted.access):
-        raise refuse(field, f"{wanted.access!r} is not an access; write letters of rwm (read, write, make)")
+        raise refuse(field, f"{wanted.access!r} is not an access mode; combine r, w and m (read, write, mknod)")
 
 
 def show_device(wanted: types.Device) -> str:
@@ -52,9 +52,9 @@ def reserved(text: str, where: str) -> types.GenericResource:
 
 def check_reserved(field: str, wanted: types.GenericResource) -> None:
     if not _KIND.fullmatch(wanted.kind):
-        raise refuse(field, f"{wanted.kind!r} is not a kind of resources; write KIND=COUNT, as in gpu=2")
+        raise refuse(field, f"{wanted.kind!r} is not a resource kind; write KIND=COUNT, as in gpu=2")
     if not 0 < wanted.count <= MAX_COUNT or wanted.ids:
-        raise refuse(field, f"{wanted.kind}: a service reserves a number of them, at least 1")
+        raise refuse(field, f"{wanted.kind}: a service must reserve a count of at least 1")
     if wanted.wanted_id and (wanted.count != 1 or not _ID.fullmatch(wanted.wanted_id)):
         raise refuse(field, f"{wanted.kind}: {wanted.wanted_id[:80]!r} is not the id of one resource")
 
@@ -84,6 +84,6 @@ def show_resource(resource: types.GenericResource) -> str:
 
 
 def environment(held: Iterable[types.GenericResource]) -> list[str]:
-    """The variables that tell a container its task's resources: `DOCKER_RESOURCE_GPU=UUID1,UUID2`, or the count if
+    """The variables that give a container its task's resources: `DOCKER_RESOURCE_GPU=UUID1,UUID2`, or the count if
     there are no ids."""
     return [f"DOCKER_RESOURCE_{each.kind.upper()}={','.join(each.ids) or each.count}" for each in held]

@@ -37,7 +37,7 @@ def pairs(
         key, equals, value = word.strip().partition("=")
         key = (aliases or {}).get(key.strip().lower(), key.strip().lower())
         if key not in known:
-            raise InvalidArgument(f"{where} {text!r}: {key!r} is not known here; there are {', '.join(known)}")
+            raise InvalidArgument(f"{where} {text!r}: {key!r} is not known here; use one of {', '.join(known)}")
         if not equals:
             if key not in bare:
                 raise InvalidArgument(f"{where} {text!r}: {key} needs a value, as in {key}=VALUE")
@@ -52,7 +52,7 @@ def _separated(text: str, where: str) -> list[str]:
     try:
         rows = list(csv.reader(io.StringIO(text), strict=True))
     except csv.Error as error:
-        raise InvalidArgument(f"{where} {text!r} has a quote that does not end ({error})") from error
+        raise InvalidArgument(f"{where} {text!r} has an unclosed quote ({error})") from error
     if len(rows) != 1:
         raise InvalidArgument(f"{where} {text!r} is empty or spans lines")
     return rows[0]
@@ -114,7 +114,7 @@ def mount(text: str, where: str = "--mount") -> types.Mount:
     )
     kind = given.get("type", "volume")
     if kind not in _MOUNT_TYPES:
-        raise InvalidArgument(f"{where} {text!r}: {kind!r} is not a type of mount; there are {', '.join(_MOUNT_TYPES)}")
+        raise InvalidArgument(f"{where} {text!r}: {kind!r} is not a mount type; use one of {', '.join(_MOUNT_TYPES)}")
     target, source = given.get("target", ""), given.get("source", "")
     if not target.startswith("/"):
         raise InvalidArgument(f"{where} {text!r} needs target=/PATH, an absolute path inside the container")

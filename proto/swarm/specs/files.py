@@ -10,7 +10,7 @@ from swarm.errors import InvalidArgument
 from swarm.specs.checks import check_text, refuse
 from swarm.specs.fields import octal, pairs
 from swarm.specs.quantities import count
-from swarm.specs.setting import Many, Surroundings
+from swarm.specs.setting import Many, SettingContext
 from swarm.specs.values import MAX_UINT32
 from swarm.v1 import types_pb2 as types
 
@@ -40,7 +40,7 @@ def file_reference(text: str, where: str) -> types.FileReference:
 
 def check_reference(field: str, reference: types.FileReference) -> None:
     if not reference.name and not reference.id:
-        raise refuse(field, "a name is needed")
+        raise refuse(field, "a name is required")
     field = f"{field}[{reference.name or reference.id}]"
     check_text(f"{field}.target", reference.target)
     if ".." in reference.target.split("/") or (reference.target and not reference.target.strip("/.")):
@@ -69,5 +69,5 @@ class Files(Many):
             key=lambda reference: reference.target or reference.name, check=check_reference, lines=True,
         )  # fmt: skip
 
-    def without(self, items: list[Any], word: str, around: Surroundings) -> list[Any]:
+    def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
         return [reference for reference in items if word not in (reference.name, reference.id)]

@@ -11,7 +11,7 @@ from swarm.errors import InvalidArgument
 from swarm.specs.checks import check_count, check_text, refuse
 from swarm.specs.fields import assignments
 from swarm.specs.quantities import byte_count, count, truth
-from swarm.specs.setting import Flag, Given, Setting, Surroundings
+from swarm.specs.setting import Flag, Given, Setting, SettingContext
 from swarm.specs.templates import SAMPLE, Values, expanded
 from swarm.v1 import types_pb2 as types
 
@@ -38,12 +38,12 @@ def _text(value: str, where: str) -> None:
 
 def _size(value: str, where: str) -> None:
     if byte_count(value, where) < SMALLEST_SIZE:
-        raise InvalidArgument(f"{where} {value!r} is too little; give at least {SMALLEST_SIZE} bytes")
+        raise InvalidArgument(f"{where} {value!r} is too small; give at least {SMALLEST_SIZE} bytes")
 
 
 def _files(value: str, where: str) -> None:
     if not count(value, where, 1000):
-        raise InvalidArgument(f"{where} {value!r}: there is at least one file")
+        raise InvalidArgument(f"{where} {value!r}: must be at least 1")
 
 
 def _tag(value: str, where: str) -> None:
@@ -76,7 +76,7 @@ def _one_of(*words: str) -> Check:
 
 def _facility(value: str, where: str) -> None:
     if value not in FACILITIES and not (value.isdecimal() and int(value) < len(FACILITIES)):
-        raise InvalidArgument(f"{where} {value!r} is not a facility; there are {', '.join(FACILITIES)}")
+        raise InvalidArgument(f"{where} {value!r} is not a facility; use one of {', '.join(FACILITIES)}")
 
 
 def _address(*schemes: str) -> Check:
@@ -99,7 +99,7 @@ def server_address(value: str, schemes: Sequence[str], where: str) -> tuple[str,
     place = parts.path if parts.scheme.startswith("unix") else parts.hostname or ""
     if parts.scheme not in schemes or port < 0 or not place:
         raise InvalidArgument(
-            f"{where} {value!r} is not an address; write {schemes[0]}://HOST:PORT (there are also {', '.join(schemes[1:])})"
+            f"{where} {value!r} is not an address; write {schemes[0]}://HOST:PORT (other schemes: {', '.join(schemes[1:])})"
         )
     return parts.scheme, place, port
 
@@ -210,7 +210,7 @@ class LogDriver(Setting):
             Flag("log-opt", "KEY=VALUE", "Option of the log driver", repeated=True),
         )
 
-    def apply(self, spec: types.ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
         if "log-driver" in given:
             spec.task.log.CopyFrom(types.LogDriver(name=given["log-driver"]))
         if given.get("log-opt"):
@@ -219,14 +219,17 @@ class LogDriver(Setting):
     def check(self, spec: types.ServiceSpec) -> None:
         name, options = spec.task.log.name or DEFAULT_DRIVER, spec.task.log.options
         if name not in OPTIONS:
-            raise refuse("task.log.name", f"{name!r} is not a log driver; there are {', '.join(OPTIONS)}")
+            raise refuse("task.log.name", f"{name!r} is not a log driver; use one of {', '.join(OPTIONS)}")
         check_count("task.log.options", len(options), MAX_OPTIONS)
         known = OPTIONS[name]
         for key, value in sorted(options.items()):
             if key not in known:
-                there = f"it knows {', '.join(known)}" if known else "it knows none"
+                there = f"its options are {', '.join(known)}" if known else "it has no options"
                 raise refuse("task.log.options", f"the log driver {name} does not know {key!r}; {there}")
-            known[key](value, f"task.log.options: {key}")
+            try:
+                known[key](value, key)
+            except InvalidArgument as error:
+                raise refuse("task.log.options", str(error)) from None
         if "max-buffer-size" in options and options.get("mode") != "non-blocking":
             raise refuse(
                 "task.log.options", "max-buffer-size is only supported with mode=non-blocking; add that option"

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from swarm.errors import InvalidArgument
 from swarm.specs import quantities
 from swarm.specs.checks import refuse
-from swarm.specs.setting import Flag, Given, One, Setting, Surroundings
+from swarm.specs.setting import Flag, Given, One, Setting, SettingContext
 from swarm.v1.types_pb2 import RESTART_CONDITION_ANY, RESTART_CONDITION_ON_FAILURE, ServiceMode, ServiceSpec
 
 MAX_REPLICAS = 20_000
@@ -49,7 +49,7 @@ def set_replicas(spec: ServiceSpec, replicas: int) -> None:
     if name not in _COUNTS:
         raise InvalidArgument(
             f'service "{spec.name}" is {name}: it has one task on each node and no number of replicas; '
-            "constraints say on which nodes"
+            "use constraints to select the nodes"
         )
     setattr(getattr(spec.mode, _FIELDS[name]), _COUNTS[name], replicas)
 
@@ -61,10 +61,10 @@ def check_job(spec: ServiceSpec) -> None:
             raise refuse("schedule", "is for jobs; use --mode replicated-job or global-job")
         return
     if spec.task.restart.condition == RESTART_CONDITION_ANY:
-        raise refuse("task.restart.condition", "a job ends when its tasks complete; say on-failure or none")
+        raise refuse("task.restart.condition", "a job is done when its tasks complete; use on-failure or none")
     for field in ("update", "rollback"):
         if getattr(spec, field).ByteSize():
-            raise refuse(field, "is for services that go on; a change of a job stops its tasks and runs it again")
+            raise refuse(field, "is for long-running services; a change of a job stops its tasks and runs it again")
 
 
 class Mode(Setting):
@@ -73,9 +73,9 @@ class Mode(Setting):
     title = "Mode"
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
-        return (Flag("mode", "|".join(_FIELDS), "How tasks are counted (default replicated)"),) if new else ()
+        return (Flag("mode", "|".join(_FIELDS), "Service mode (default replicated)"),) if new else ()
 
-    def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         if "mode" in given:
             if given["mode"] not in _FIELDS:
                 raise InvalidArgument(f"--mode {given['mode']!r} is not known; write {' or '.join(_FIELDS)}")
@@ -83,7 +83,7 @@ class Mode(Setting):
 
     def check(self, spec: ServiceSpec) -> None:
         if not mode_name(spec):
-            raise refuse("mode", f"say {' or '.join(_FIELDS)}")
+            raise refuse("mode", f"use {' or '.join(_FIELDS)}")
 
     def show(self, spec: ServiceSpec, names: Mapping[str, str]) -> Iterable[str]:
         return (mode_name(spec).capitalize(),)
@@ -95,7 +95,7 @@ class Replicas(Setting):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (Flag("replicas", "N", "Number of tasks; for a job: how many must complete"),)
 
-    def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         if "replicas" in given:
             set_replicas(spec, quantities.count(given["replicas"], "--replicas"))
 
@@ -115,7 +115,7 @@ class Replicas(Setting):
 class MaxConcurrent(One):
     """How many tasks of a replicated job may run at a time."""
 
-    def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         if self.flag in given and mode_name(spec) != "replicated-job":
             raise InvalidArgument(f"--{self.flag} is for --mode replicated-job")
-        super().apply(spec, given, around)
+        super().apply(spec, given, context)

@@ -13,7 +13,7 @@ from swarm.v1.types_pb2 import NetworkAttachmentConfig, NetworkSpec, TaskSpec
 MTU_OPTIONS = ("com.docker.network.driver.mtu", "mtu")
 MAX_MTU = 65535
 BUILTIN = ("bridge", "host", "none")
-SHARED = "container:"  # the beginning of a name that means the network of another container
+SHARED = "container:"  # the prefix for the network of another container
 
 
 def attachment_to(name: str, aliases: Iterable[str] = ()) -> NetworkAttachmentConfig:
@@ -36,7 +36,7 @@ def partner_of(task: TaskSpec) -> str:
 
 
 def check_options(options: Mapping[str, str]) -> None:
-    """Raises InvalidArgument for an option that the network could not keep its promise with."""
+    """Raises InvalidArgument for an option that networks do not support."""
     if "encrypted" in options:
         raise InvalidArgument(
             "option encrypted: networks do not encrypt the traffic between nodes; leave it out if the nodes' own network "

@@ -1,6 +1,6 @@
 """Platforms of images and nodes: an operating system and an architecture, such as linux/arm64.
 
-Architectures have the names of image indexes. Variants such as arm/v7 do not count here: nodes do not report theirs, and
+Architectures have the names of image indexes. Variants such as arm/v7 are ignored here: nodes do not report theirs, and
 each node chooses the right variant when it pulls the image.
 """
 
@@ -20,7 +20,7 @@ _ARCHITECTURES = {
     "armv8l": "arm",
     "i686": "386",
 }
-_ALSO_RUNS = {("386", "amd64"), ("arm", "arm64")}  # (image, node): most 64-bit processors run 32-bit programs
+_ALSO_RUNS = {("386", "amd64"), ("arm", "arm64")}  # (image, node): most 64-bit CPUs run 32-bit binaries
 
 
 def architecture_of(machine: str) -> str:
@@ -34,7 +34,7 @@ def also_runs(machine: str) -> str:
 
 
 def runs_on(platforms: Collection[Platform], node: NodeDescription) -> bool:
-    """Whether a node can run an image with these platforms. Whatever is unknown counts as fitting."""
+    """Whether a node can run an image with these platforms. Unknown parts always match."""
     if not platforms:
         return node.os in ("", "linux")
     return any(_fits(each.os, node.os) and _fits(each.architecture, node.architecture) for each in platforms)
@@ -46,7 +46,7 @@ def _fits(image: str, node: str) -> bool:
 
 
 def is_platform(wanted: str, system: str, architecture: str) -> bool:
-    """`wanted` is like `linux/arm64/v8`, `linux` or `arm64`. Whatever is unknown counts as fitting."""
+    """`wanted` is like `linux/arm64/v8`, `linux` or `arm64`. Unknown parts always match."""
     known = ("", system or "linux", architecture_of(architecture))
     return not architecture or all(architecture_of(word) in known for word in wanted.lower().split("/")[:2])
 
@@ -56,7 +56,7 @@ def check_image_platform(wanted: str, name: str, system: str, architecture: str)
     if not is_platform(wanted, system, architecture):
         raise InvalidArgument(
             f"image {name} is for {system or 'linux'}/{architecture_of(architecture)} on this host, not for {wanted[:80]}; "
-            "leave out the platform, or use a host with that processor"
+            "leave out the platform, or use a host with that architecture"
         )
 
 

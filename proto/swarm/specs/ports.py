@@ -14,7 +14,7 @@ from swarm.names import AGENT_PORT, CLUSTER_PORT, ENROLMENT_PORT, VXLAN_PORT
 from swarm.specs import wording
 from swarm.specs.checks import refuse
 from swarm.specs.fields import pairs
-from swarm.specs.setting import Many, Surroundings, unique
+from swarm.specs.setting import Many, SettingContext, unique
 from swarm.v1 import types_pb2 as types
 
 T = TypeVar("T")
@@ -43,7 +43,7 @@ def _protocol(port: types.PortConfig) -> str:
 
 
 def conflict_messages(conflicts: Mapping[PortKey, str]) -> list[types.PortConflict]:
-    """Converts ports and the programs that use them to messages, sorted by port."""
+    """Converts ports and the processes that use them to messages, sorted by port."""
     return [
         types.PortConflict(protocol=PROTOCOLS[protocol], port=number, program=program)
         for (protocol, number), program in sorted(conflicts.items())
@@ -91,7 +91,7 @@ def _long(text: str, where: str) -> list[types.PortConfig]:
     )
 
 
-def _ranges(  # noqa: PLR0917 – the parts of one port, and what they were written as
+def _ranges(  # noqa: PLR0917 – the parts of one port, and their source text
     text: str, where: str, outside: str, target: str, protocol: str, mode: str, name: str, address: str
 ) -> list[types.PortConfig]:
     if protocol.lower() not in PROTOCOLS:
@@ -103,7 +103,7 @@ def _ranges(  # noqa: PLR0917 – the parts of one port, and what they were writ
     opened = _range(outside, text, where) if outside and outside != "0" else None
     if opened is not None and len(opened) != len(inside):
         raise InvalidArgument(
-            f"{where} {text!r}: {len(opened)} published ports cannot lead to {len(inside)} ports of the container; "
+            f"{where} {text!r}: {len(opened)} published ports cannot map to {len(inside)} ports of the container; "
             "write ranges of the same length"
         )
     return [
@@ -131,7 +131,7 @@ def host_ip(text: str, where: str) -> str:
         return str(ipaddress.IPv4Network(text)).removesuffix("/32")
     except ValueError as error:
         raise InvalidArgument(
-            f"{where} {text!r} is no IPv4 address or subnet; write it as 127.0.0.1 or 10.0.0.0/8 ({error})"
+            f"{where} {text!r} is not an IPv4 address or subnet; write it as 127.0.0.1 or 10.0.0.0/8 ({error})"
         ) from None
 
 
@@ -160,10 +160,10 @@ def describe(ports: Iterable[types.PortConfig]) -> str:
 class Ports(Many):
     """The published ports of a service."""
 
-    def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
+    def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
         return at_most(self._maximum, (port for text in texts for port in published(text, where)), where)
 
-    def without(self, items: list[Any], word: str, around: Surroundings) -> list[Any]:
+    def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
         """Removes ports. `80` and `80/udp` name container ports; `8080:80` removes only one way to publish them, and
         `127.0.0.1:8080:80` only if it has this address."""
         for wanted in published(word, f"--{self.rm}"):
@@ -175,7 +175,7 @@ class Ports(Many):
             if len(left) == len(items):
                 there = ", ".join(f"{port.published_port or '*'}:{port.target_port}" for port in items)
                 raise FailedPrecondition(
-                    f"--{self.rm} {word}: the service publishes no port of its containers like that"
+                    f"--{self.rm} {word}: the service publishes no such port"
                     + (f"; write one of {there}, or its target alone" if there else "")
                 )
             items = left
@@ -224,9 +224,9 @@ def _check_port(field: str, port: types.PortConfig) -> None:
             f"{port.published_port}/{_protocol(port)} is the swarm's own port, for {purpose}; choose another",
         )
     if port.protocol not in types.PortProtocol.values():
-        raise refuse(f"{field}.protocol", f"the protocol {port.protocol} is not known; say tcp or udp")
+        raise refuse(f"{field}.protocol", f"the protocol {port.protocol} is not known; use tcp or udp")
     if port.mode not in types.PublishMode.values():
-        raise refuse(f"{field}.mode", f"the mode {port.mode} is not known; say ingress or host")
+        raise refuse(f"{field}.mode", f"the mode {port.mode} is not known; use ingress or host")
     shortest = host_ip(port.host_ip, f"{field}.host_ip:")
     if port.host_ip != shortest:  # agents compare it, and write it into their rules
         raise refuse(f"{field}.host_ip", f"{port.host_ip!r} has a shorter form; write {shortest!r}")

@@ -56,7 +56,7 @@ def byte_count(text: str, where: str) -> int:
         raise InvalidArgument(f"{where} {text!r} is not a size: write it in bytes or as 64k, 512m or 2g")
     count = int(decimal.Decimal(match[1]) * _BYTES[match[2].lower()])
     if count > _MAX_INT64:
-        raise InvalidArgument(f"{where} {text!r} is more than fits into 63 bits")
+        raise InvalidArgument(f"{where} {text!r} is too large; it must fit into 63 bits")
     return count
 
 
@@ -69,7 +69,7 @@ def nano_cpus(text: str, where: str) -> int:
     if not value.is_finite() or value < 0:
         raise InvalidArgument(f"{where} {text!r} is not a number of CPUs: write it as 0.5 or 2")
     if value > _MAX_INT64 // 10**9:
-        raise InvalidArgument(f"{where} {text!r} is more CPUs than there can be")
+        raise InvalidArgument(f"{where} {text!r} is too many CPUs")
     nano = value * 10**9
     if nano != int(nano):
         raise InvalidArgument(f"{where} {text!r} is too precise: at most nine digits after the point")
@@ -87,7 +87,7 @@ def count(text: str, where: str, maximum: int = 2**63 - 1) -> int:
 
 
 def truth(text: str, where: str) -> bool:
-    """Parses a yes or no, with the same words as Docker."""
+    """Parses a boolean, with the same words as Docker."""
     word = text.strip().lower()
     if word in ("true", "t", "1"):
         return True

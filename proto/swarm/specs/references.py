@@ -43,10 +43,10 @@ class ImageReference:
 def parse_image_reference(text: str) -> ImageReference:
     """Raises InvalidArgument, which says which part is malformed."""
     if not text:
-        raise InvalidArgument("an image is needed, as `nginx`, `registry:5000/team/web:1.2` or `web@sha256:…`")
+        raise InvalidArgument("an image is required, such as `nginx`, `registry:5000/team/web:1.2` or `web@sha256:…`")
     rest, at, digest = text.partition("@")
     if at and not _DIGEST.fullmatch(digest):
-        raise _malformed(text, f"{digest!r} is not a digest as `sha256:` and 64 hexadecimal digits")
+        raise _malformed(text, f"{digest!r} is not a digest: `sha256:` and 64 hexadecimal digits")
     if digest.startswith("sha256:") and not _SHA256.fullmatch(digest):
         raise _malformed(text, "a sha256 digest has 64 hexadecimal digits in lower case")
     head, slash, last = rest.rpartition("/")
@@ -60,7 +60,7 @@ def parse_image_reference(text: str) -> ImageReference:
         raise _malformed(text, "64 hexadecimal digits are an image id, not a name; write `name@sha256:…`")
     domain, path = _split_domain(name)
     if domain and not _DOMAIN.fullmatch(domain):
-        raise _malformed(text, f"{domain!r} is not a registry as HOST or HOST:PORT")
+        raise _malformed(text, f"{domain!r} is not a registry: HOST or HOST:PORT")
     for component in path.split("/"):
         if not _COMPONENT.fullmatch(component):
             raise _malformed(text, _component_problem(component))

@@ -1,4 +1,4 @@
-"""Names of registries. Image names, Docker's configuration files and people write the same registry in several ways."""
+"""Names of registries. Image names, Docker's configuration files and users write the same registry in several ways."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _PUBLIC_NAMES = frozenset({PUBLIC_REGISTRY, "index.docker.io", "registry-1.docke
 
 
 def registry_name(address: str) -> str:
-    """The name under which logins for a registry are stored: HOST[:PORT], or docker.io for Docker Hub.
+    """The name under which credentials for a registry are stored: HOST[:PORT], or docker.io for Docker Hub.
 
     `address` may be a URL: `https://index.docker.io/v1/` gives `docker.io`."""
     host = address.rpartition("://")[2].partition("/")[0].lower()

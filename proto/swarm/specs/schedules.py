@@ -15,7 +15,7 @@ from typing import Any
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
 from swarm.specs.checks import refuse
-from swarm.specs.setting import Given, One, Surroundings
+from swarm.specs.setting import Given, One, SettingContext
 from swarm.specs.values import Choice, Span, Text
 from swarm.v1.types_pb2 import ConcurrencyPolicy, Schedule, ServiceSpec
 
@@ -68,7 +68,7 @@ def _zone(name: str) -> zoneinfo.ZoneInfo:
     try:
         return zoneinfo.ZoneInfo(name or "UTC")
     except (LookupError, ValueError, OSError):  # unknown zone, a name with `..`, or a directory
-        raise InvalidArgument(f"{name!r} is not a time zone; write one as Europe/Berlin or UTC") from None
+        raise InvalidArgument(f"{name!r} is not a time zone; use a name such as Europe/Berlin or UTC") from None
 
 
 class Cron(Text):
@@ -84,7 +84,7 @@ class Cron(Text):
         except InvalidArgument as error:
             raise refuse(field, str(error)) from None
         if fires is None:
-            raise refuse(field, f"{value!r} never comes")
+            raise refuse(field, f"{value!r} never matches a date")
 
 
 class TimeZone(Text):
@@ -104,10 +104,10 @@ class TimeZone(Text):
 class OfSchedule(One):
     """An option of a schedule. It is set and shown only if there is a schedule."""
 
-    def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
-        super().apply(spec, given, around)
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
+        super().apply(spec, given, context)
         if self.flag in given and not spec.schedule.cron:
-            raise InvalidArgument(f"--{self.flag} needs --schedule: without one, the job runs once and at once")
+            raise InvalidArgument(f"--{self.flag} needs --schedule: without one, the job runs once, immediately")
 
     def show(self, spec: ServiceSpec, names: Mapping[str, str]) -> Iterable[str]:
         return super().show(spec, names) if spec.schedule.cron else ()
@@ -118,7 +118,7 @@ SCHEDULE = (
     OfSchedule("schedule-time-zone", "schedule.time_zone", TimeZone(), "Time zone of the schedule (default UTC)",
         title="Time zone", unset="UTC"),
     OfSchedule("schedule-concurrency", "schedule.concurrency", Choice(ConcurrencyPolicy),
-        "If the last run still goes on (default forbid)", title="Concurrency", unset="forbid"),
+        "What to do if the previous run is still active (default forbid)", title="Concurrency", unset="forbid"),
     OfSchedule("schedule-catch-up", "schedule.catch_up", Span(maximum=MAX_CATCH_UP),
         "How late a run may start (default 5m)", title="Catch up", unset="5m"),
 )  # fmt: skip

@@ -22,7 +22,7 @@ from swarm.specs.networks import SHARED, target_of
 from swarm.specs.platforms import show_platforms
 from swarm.specs.ports import Ports, show_port
 from swarm.specs.schedules import SCHEDULE
-from swarm.specs.setting import Flag, Given, Many, One, Pairs, Section, Setting, Surroundings, unique
+from swarm.specs.setting import Flag, Given, Many, One, Pairs, Section, Setting, SettingContext, unique
 from swarm.specs.values import Choice, Count, Cpus, Memory, Number, Ratio, Span, Swap, Text
 from swarm.v1 import types_pb2 as types
 
@@ -48,8 +48,8 @@ class Name(One):
 class Parallelism(One):
     """How many tasks an update replaces at a time. On the command line, 0 means all."""
 
-    def apply(self, spec: types.ServiceSpec, given: Given, around: Surroundings) -> None:
-        super().apply(spec, given, around)
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
+        super().apply(spec, given, context)
         if self.flag in given:
             policy = self.owner(spec)
             policy.all_at_once = policy.parallelism == 0
@@ -66,14 +66,14 @@ class Parallelism(One):
 class Networks(Many):
     """The networks of a service. Stored specs use network ids; the API finds them for a new service."""
 
-    def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
+    def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
         found = [fields.network(text, where) for text in texts]
         for attachment in found:
-            attachment.network = _network_id(attachment.network, around)
+            attachment.network = _network_id(attachment.network, context)
         return found
 
-    def without(self, items: list[Any], word: str, around: Surroundings) -> list[Any]:
-        left = super().without(items, _network_id(word, around), around)
+    def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
+        left = super().without(items, _network_id(word, context), context)
         if len(left) == len(items):
             raise FailedPrecondition(f"--{self.rm} {word}: the service does not use this network")
         return left
@@ -83,8 +83,8 @@ class Networks(Many):
         return (", ".join(found),) if found else ()
 
 
-def _network_id(name: str, around: Surroundings) -> str:
-    return name if name in PREDEFINED_NETWORKS or name.startswith(SHARED) else around.network_id(name)
+def _network_id(name: str, context: SettingContext) -> str:
+    return name if name in PREDEFINED_NETWORKS or name.startswith(SHARED) else context.network_id(name)
 
 
 class WindowsOnly(Setting):
@@ -92,16 +92,16 @@ class WindowsOnly(Setting):
 
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (
-            Flag("credential-spec", "SPEC", "For Windows only: refused"),
-            Flag("isolation", "default", "For Windows only: nothing else than default is taken"),
+            Flag("credential-spec", "SPEC", "Windows only; not supported"),
+            Flag("isolation", "default", "Windows only; accepts only default"),
         )
 
-    def apply(self, spec: types.ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
         if "credential-spec" in given:
-            raise InvalidArgument("--credential-spec is for containers of Windows; the hosts of a swarm run Linux")
+            raise InvalidArgument("--credential-spec is for Windows containers; the hosts of a swarm run Linux")
         if given.get("isolation", "default") not in ("", "default"):
             raise InvalidArgument(
-                f"--isolation {given['isolation']!r} is for containers of Windows; on Linux there is only default"
+                f"--isolation {given['isolation']!r} is for Windows containers; Linux supports only default"
             )
 
 
@@ -113,7 +113,7 @@ class Force(Setting):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return () if new else (Flag("force", "", "Replace the tasks even if nothing changed; run a job again"),)
 
-    def apply(self, spec: types.ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: types.ServiceSpec, given: Given, context: SettingContext) -> None:
         if given.get("force"):
             spec.task.force_update += 1
 
@@ -122,7 +122,7 @@ class Force(Setting):
 
 
 class Platforms(Setting):
-    """The platforms of the image. The API finds them, so there is no flag."""
+    """The platforms of the image. The API resolves them, so there is no flag."""
 
     title = "Platforms"
 
@@ -206,27 +206,28 @@ def _policy(kind: str, title: str, actions: Choice) -> Section:
     return Section(title, (
         Parallelism(f"{kind}-parallelism", f"{kind}.parallelism", Count(MAX_REPLICAS),
             f"Tasks replaced at a time in {title.lower()} (0: all; default 1)", title="Parallelism", unset="1"),
-        One(f"{kind}-delay", f"{kind}.delay", Span(), "Pause before the next tasks are replaced", title="Delay"),
-        One(f"{kind}-failure-action", f"{kind}.failure_action", actions, f"What a failed {kind} leads to",
+        One(f"{kind}-delay", f"{kind}.delay", Span(), "Delay before the next tasks are replaced", title="Delay"),
+        One(f"{kind}-failure-action", f"{kind}.failure_action", actions, f"Action if the {kind} fails",
             title="On failure", unset="pause"),
         One(f"{kind}-monitor", f"{kind}.monitor", Span(), "How long a new task is watched for failure (default 5s)",
             title="Monitor", unset="5s"),
         One(f"{kind}-max-failure-ratio", f"{kind}.max_failure_ratio", Ratio(),
-            f"Failures tolerated in {title.lower()}, 0 to 1", title="Max failure ratio", unset="0"),
-        One(f"{kind}-order", f"{kind}.order", Choice(types.UpdateOrder), "Which task goes first", title="Order",
+            f"Failure ratio tolerated in {title.lower()}, 0 to 1", title="Max failure ratio", unset="0"),
+        One(f"{kind}-order", f"{kind}.order", Choice(types.UpdateOrder),
+            "Stop the old task first, or start the new one first", title="Order",
             unset="stop-first"),
     ))  # fmt: skip
 
 
 SECTIONS = (
     Section("", (
-        Name("name", "name", Text("NAME"), "Default: the image's own name, numbered if it is taken", title="Name"),
+        Name("name", "name", Text("NAME"), "Service name (default: the image's name, numbered if it is taken)", title="Name"),
         Pairs("label", "labels", "Label of the service", noun="a label of the service", short="l", title="Label",
             check=check_labels, lines=True),
         Mode(),
         Replicas(),
         MaxConcurrent("max-concurrent", "mode.replicated_job.max_concurrent", Count(MAX_REPLICAS),
-            "Most tasks of a job that run at a time (default: all)", title="Max concurrent"),
+            "Maximum tasks of a job that run at a time (default: all)", title="Max concurrent"),
         *SCHEDULE,
         Force(),
         Many("depends-on", "depends_on", "SERVICE[=CONDITION]",
@@ -242,20 +243,20 @@ SECTIONS = (
             noun="a preference", title="Spread over", parse=preference, parse_removed=fields.spread,
             check=check_line, maximum=MAX_PREFERENCES),
         One("replicas-max-per-node", "task.placement.max_replicas_per_node", Count(),
-            "Most tasks on one node (0: unlimited)", title="Max per node"),
+            "Maximum tasks per node (0: unlimited)", title="Max per node"),
         Platforms(),
         One("rebalance", "rebalance", Choice(types.Rebalance),
-            "auto: tasks move by themselves to nodes that are new or came back", title="Rebalance"),
+            "auto: move tasks automatically to new and recovered nodes", title="Rebalance"),
     )),
     Section("Restart policy", (
         One("restart-condition", "task.restart.condition", Choice(types.RestartCondition),
-            "When to replace an ended task (default any; jobs: on-failure)", title="Condition",
+            "When to replace a task that exited (default any; jobs: on-failure)", title="Condition",
             unset="any"),
-        One("restart-delay", "task.restart.delay", Span(), "Wait before a replacement (default: growing)", title="Delay",
+        One("restart-delay", "task.restart.delay", Span(), "Delay before a replacement (default: backoff)", title="Delay",
             unset="growing with each failure"),
         One("restart-max-attempts", "task.restart.max_attempts", Count(), "Give up after this many replacements",
             title="Max attempts", unset="unlimited"),
-        One("restart-window", "task.restart.window", Span(), "Within which the attempts are counted", title="Window"),
+        One("restart-window", "task.restart.window", Span(), "Period in which the attempts are counted", title="Window"),
     )),
     _policy("update", "Updates", Choice(types.FailureAction)),
     _policy("rollback", "Rollbacks", Choice(types.FailureAction, {"rollback": "a rollback cannot roll back"})),
@@ -265,17 +266,18 @@ SECTIONS = (
             title="CPUs"),
         One("reserve-memory", "task.reservations.memory_bytes", Memory(), "Memory that a node must have free for a task",
             title="Memory"),
-        Many("generic-resource", "task.reservations.generic", "KIND=COUNT", "What else a node must have free: gpu=2",
+        Many("generic-resource", "task.reservations.generic", "KIND=COUNT", "Other resources that a node must have free: gpu=2",
             noun="a generic resource", removed="KIND", title="Generic", parse=devices.reserved,
             key=lambda resource: resource.kind, show=devices.show_resource, check=devices.check_reserved),
     )),
     Section("Limits", (
-        One("limit-cpu", "task.limits.nano_cpus", Cpus(), "Most CPUs a task may use", title="CPUs"),
-        One("limit-memory", "task.limits.memory_bytes", Memory(), "Most memory of a task", title="Memory"),
-        One("memory-swap", "task.limits.swap_bytes", Swap(), "Swap beside the memory limit (-1: unlimited)", title="Swap"),
+        One("limit-cpu", "task.limits.nano_cpus", Cpus(), "CPU limit of a task", title="CPUs"),
+        One("limit-memory", "task.limits.memory_bytes", Memory(), "Memory limit of a task", title="Memory"),
+        One("memory-swap", "task.limits.swap_bytes", Swap(),
+            "Swap in addition to the memory limit (-1: unlimited)", title="Swap"),
         One("memory-swappiness", "task.limits.memory_swappiness", Number(-1, 100),
-            "How readily the kernel swaps a task out, 0 to 100 (-1: as the host is set)", title="Swappiness"),
-        One("limit-pids", "task.limits.pids", Count(), "Most processes of a task (0: unlimited)", title="Processes"),
+            "How readily the kernel swaps a task out, 0 to 100 (-1: the host's setting)", title="Swappiness"),
+        One("limit-pids", "task.limits.pids", Count(), "Process limit of a task (0: unlimited)", title="Processes"),
     )),
     Section("", (
         LogDriver(),
@@ -303,20 +305,20 @@ def flags(*, new: bool) -> list[Flag]:
     return [flag for setting in settings() for flag in setting.flags(new=new)]
 
 
-def new_spec(image: str, arguments: Iterable[str], given: Given, around: Surroundings) -> types.ServiceSpec:
+def new_spec(image: str, arguments: Iterable[str], given: Given, context: SettingContext) -> types.ServiceSpec:
     """The spec of a new service. Settings that are not given get their defaults."""
     spec = types.ServiceSpec(name=given["name"] if "name" in given else name_of_image(image))
     spec.task.container.image = image
     spec.task.container.args.extend(arguments)
-    return changed_spec(spec, {"mode": "replicated", **given}, around)
+    return changed_spec(spec, {"mode": "replicated", **given}, context)
 
 
-def changed_spec(spec: types.ServiceSpec, given: Given, around: Surroundings) -> types.ServiceSpec:
+def changed_spec(spec: types.ServiceSpec, given: Given, context: SettingContext) -> types.ServiceSpec:
     """A copy of `spec` with the given changes. Everything else stays the same."""
     changed = types.ServiceSpec()
     changed.CopyFrom(spec)
     for setting in settings():
-        setting.apply(changed, given, around)
+        setting.apply(changed, given, context)
     return changed
 
 
@@ -360,7 +362,7 @@ def _check_together(spec: types.ServiceSpec) -> None:
         )
     _check_networks(spec)
     if limits.HasField("swap_bytes") and not limits.memory_bytes:
-        raise refuse("task.limits.swap_bytes", "a limit of swap needs a limit of memory beside it")
+        raise refuse("task.limits.swap_bytes", "a swap limit needs a memory limit")
     if limits.generic:
         raise refuse("task.limits.generic", "generic resources can be reserved, but not limited")
     if reserved.HasField("swap_bytes") or reserved.HasField("memory_swappiness"):
@@ -368,9 +370,9 @@ def _check_together(spec: types.ServiceSpec) -> None:
     if reserved.pids:
         raise refuse("task.reservations.pids", "processes can be limited, but not reserved")
     if limits.nano_cpus and reserved.nano_cpus > limits.nano_cpus:
-        raise refuse("task.reservations.nano_cpus", "reserves more CPUs than its limit allows to use")
+        raise refuse("task.reservations.nano_cpus", "reserves more CPUs than its limit allows")
     if limits.memory_bytes and reserved.memory_bytes > limits.memory_bytes:
-        raise refuse("task.reservations.memory_bytes", "reserves more memory than its limit allows to use")
+        raise refuse("task.reservations.memory_bytes", "reserves more memory than its limit allows")
 
 
 def _check_networks(spec: types.ServiceSpec) -> None:
@@ -384,8 +386,8 @@ def _check_networks(spec: types.ServiceSpec) -> None:
         raise refuse("task.networks", f"{special} can be combined neither with other networks nor with aliases")
     if spec.ports:
         reason = {
-            HOST_NETWORK: "its processes listen at the host's own ports",
-            NO_NETWORK: "nobody could reach it",
+            HOST_NETWORK: "its processes listen on the host's ports",
+            NO_NETWORK: "they would be unreachable",
         }.get(special, f"publish them with {special.removeprefix(SHARED)}")
         raise refuse("ports", f"a service with the network {special} cannot publish ports: {reason}")
     if special == HOST_NETWORK and any(key.startswith("net.") for key in spec.task.container.sysctls):

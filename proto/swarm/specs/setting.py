@@ -1,7 +1,7 @@
 """Base classes for the settings of a service. Each knows its flags, its field in the spec, how to merge changes, what
 is allowed, and how to show it.
 
-`One` holds a single value, `Switch` a yes or no, `Many` a list and `Pairs` a map. Most settings are one line in the
+`One` holds a single value, `Switch` a boolean, `Many` a list and `Pairs` a map. Most settings are one line in the
 tables of `containers` and `services`. Those with special rules are subclasses beside the tables.
 
 The command line and Compose files pass the user's input as `Given`: flag names without dashes, and their values. A new
@@ -23,9 +23,8 @@ from swarm.v1.types_pb2 import ServiceSpec
 
 MAX_ITEMS = 1024  # in one list
 
-Given = Mapping[
-    str, Any
-]  # a text, a list of texts or a bool, by the flag's name: {"limit-memory": "64m", "env-add": ["A=1"]}
+# A string, a list of strings or a bool, by the flag's name: {"limit-memory": "64m", "env-add": ["A=1"]}
+Given = Mapping[str, Any]
 
 
 class Flag(NamedTuple):
@@ -40,8 +39,8 @@ class Flag(NamedTuple):
     completes: str = ""  # the kind of object whose names complete it, for example "network"
 
 
-class Surroundings:
-    """What settings need from the program that reads the user's input."""
+class SettingContext:
+    """The environment, files and network lookup that settings may use while they parse the user's input."""
 
     def __init__(
         self,
@@ -63,7 +62,7 @@ class Setting:
         """The flags for `service create` if `new`, else for `service update`."""
         return ()
 
-    def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         """Writes the given values into the spec and changes nothing else. Raises InvalidArgument,
         FailedPrecondition."""
 
@@ -120,7 +119,7 @@ class One(Field):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (Flag(self.flag, self.type.metavar, self.help, self.short),)
 
-    def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         if self.flag in given:
             self.assign(spec, self.type.parse(given[self.flag], f"--{self.flag}"))
 
@@ -136,7 +135,7 @@ class One(Field):
 
 
 class Switch(Field):
-    """A yes or no, with the flags `--NAME` and `--no-NAME`. If NAME begins with "no-", `--NAME=false` switches it off."""
+    """A boolean, with the flags `--NAME` and `--no-NAME`. If NAME begins with "no-", `--NAME=false` switches it off."""
 
     def __init__(self, flag: str, path: str, help_: str, *, title: str = "", short: str = "") -> None:
         super().__init__(flag, path, title)
@@ -145,7 +144,7 @@ class Switch(Field):
     def flags(self, *, new: bool) -> Sequence[Flag]:
         return (Flag(self.flag, "", self.help, self.short, negated=not self.flag.startswith("no-")),)
 
-    def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         if self.flag in given:
             self.assign(spec, bool(given[self.flag]))
 
@@ -200,20 +199,20 @@ class Many(Several):
         self._show, self._check = show, check
         self._maximum, self._lines = maximum, lines
 
-    def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         created, added, removed = (given.get(flag) or () for flag in (self.flag, self.add, self.rm))
         if not (created or added or removed):
             return
-        items = [*(self.value(spec) or ()), *self.parsed(created, f"--{self.flag}", around)]
+        items = [*(self.value(spec) or ()), *self.parsed(created, f"--{self.flag}", context)]
         for word in removed:
-            items = self.without(items, word, around)
-        self.assign(spec, self.merged(items, self.parsed(added, f"--{self.add}", around)))
+            items = self.without(items, word, context)
+        self.assign(spec, self.merged(items, self.parsed(added, f"--{self.add}", context)))
 
-    def parsed(self, texts: Iterable[str], where: str, around: Surroundings) -> list[Any]:
+    def parsed(self, texts: Iterable[str], where: str, context: SettingContext) -> list[Any]:
         """Parses the user's values into items."""
         return [self._parse(text, where) for text in texts]
 
-    def without(self, items: list[Any], word: str, around: Surroundings) -> list[Any]:
+    def without(self, items: list[Any], word: str, context: SettingContext) -> list[Any]:
         """The items that are left after `--NAME-rm WORD`."""
         key = self._parse_removed(word, f"--{self.rm}")
         return [item for item in items if self._key(item) != key]
@@ -246,7 +245,7 @@ class Pairs(Several):
         super().__init__(flag, path, "KEY=VALUE", help_, noun=noun, title=title, short=short, removed="KEY")
         self._check, self._values_needed, self._lines = check, values_needed, lines
 
-    def apply(self, spec: ServiceSpec, given: Given, around: Surroundings) -> None:
+    def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         parse = assignments if self._values_needed else labels
         for key in given.get(self.rm) or ():
             getattr(self.owner(spec), self._name).pop(key, None)

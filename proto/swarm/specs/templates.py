@@ -36,7 +36,7 @@ class Values:
     call: Callable[[str, str], str] | None = None  # the values of `secret "NAME"`, `config "NAME"` and `env "NAME"`
 
 
-# Sample values for checks. They are valid wherever a name is needed.
+# Sample values for checks. They are valid wherever a name is required.
 SAMPLE = Values({name: "11" for name in PLACEHOLDERS if name != ".Service.Labels.KEY"}, missing_label="11")
 
 
@@ -83,8 +83,8 @@ def _value(found: re.Match[str], values: Values) -> str:
             return values.call(call[1], call[2])
         calls = ', secret "NAME", config "NAME", env "NAME"'
     raise InvalidArgument(
-        f"{found[0][:80]!r} is no placeholder; there are {', '.join(PLACEHOLDERS)}{calls}"
-        ' (write {{"{{"}} where two braces are meant)'
+        f"{found[0][:80]!r} is not a placeholder; use one of {', '.join(PLACEHOLDERS)}{calls}"
+        ' (write {{"{{"}} for two literal braces)'
     )
 
 
@@ -100,7 +100,7 @@ def expanded_file(data: bytes, values: Values, call: Callable[[str, str], bytes]
 
 
 def has_placeholders(container: types.ContainerSpec) -> bool:
-    """Whether there may be placeholders. This is quick and saves finding out their values."""
+    """Whether there may be placeholders. A quick test that avoids computing their values."""
     return any(
         "{{" in text for text in (container.hostname, *container.env, *(mount.source for mount in container.mounts))
     )
@@ -126,5 +126,5 @@ def expand_container(container: types.ContainerSpec, values: Values) -> types.Co
         template, mount.source = mount.source, expanded(mount.source, values)
         is_named = mount.type == types.MOUNT_TYPE_VOLUME and mount.source != template
         if is_named and not is_volume_name(mount.source):
-            raise InvalidArgument(f"the volume {template!r} becomes {mount.source!r}, which is no volume's name")
+            raise InvalidArgument(f"the volume {template!r} becomes {mount.source!r}, which is not a valid volume name")
     return filled

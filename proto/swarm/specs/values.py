@@ -120,7 +120,7 @@ class Memory(Text):
 
     def check(self, field: str, value: int) -> None:
         if value < 4 << 20:  # containers do not start with less; Docker has the same limit
-            raise refuse(field, f"{value} bytes are too little; give at least 4 MiB (4m)")
+            raise refuse(field, f"{value} bytes is too small; give at least 4 MiB (4m)")
 
     def show(self, value: int) -> str:
         return wording.memory(value)
@@ -204,9 +204,9 @@ class Choice(Text):
     def check(self, field: str, value: int) -> None:
         word = self.show(value)
         if word in self._refused:
-            raise refuse(field, f"{self._refused[word]}; say {' or '.join(self._words)}")
+            raise refuse(field, f"{self._refused[word]}; use {' or '.join(self._words)}")
         if word not in self._words:
-            raise refuse(field, f"the value {value} is not known; say {' or '.join(self._words)}")
+            raise refuse(field, f"the value {value} is not known; use {' or '.join(self._words)}")
 
     def show(self, value: int) -> str:
         return wording.enum_word(self._enum, value)

@@ -29,10 +29,10 @@ def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
     """Checks driver, options and labels, but not the name. Raises InvalidArgument."""
     check_labels(f"{prefix}labels", spec.labels)
     if spec.driver not in ("", DRIVER):
-        raise refuse(f"{prefix}driver", f"{spec.driver!r} is not known; there is {DRIVER}")
+        raise refuse(f"{prefix}driver", f"{spec.driver!r} is not known; use {DRIVER}")
     for key, value in spec.options.items():
         if key not in _OPTIONS:
-            raise refuse(f"{prefix}options", f"{key!r} is not known; there are {', '.join(_OPTIONS)}")
+            raise refuse(f"{prefix}options", f"{key!r} is not known; use one of {', '.join(_OPTIONS)}")
         check_text(f"{prefix}options.{key}", value, maximum=MAX_OPTION)
     for key in ("type", "device"):
         if spec.options and not spec.options.get(key):
@@ -56,11 +56,11 @@ def _check_copies(spec: types.VolumeSpec, prefix: str) -> None:
     if prefix:
         raise refuse(f"{prefix}copies", "declare the volume: swarmctl volume create --copies 1 NAME")
     if spec.options:
-        raise refuse("copies", "a volume with options has its contents elsewhere; make the copies there")
+        raise refuse("copies", "a volume with options stores its data elsewhere; replicate it there")
     if _is_fresh(spec):
-        raise refuse("copies", f"the label {FRESH_LABEL}=true says that an empty volume will do")
+        raise refuse("copies", f"the label {FRESH_LABEL}=true marks a cache, which needs no copies")
     if not 0 <= copies.count <= MAX_COPIES:
-        raise refuse("copies.count", f"{copies.count} is too many; there can be {MAX_COPIES}")
+        raise refuse("copies.count", f"{copies.count} is too many; at most {MAX_COPIES} are allowed")
     if copies.HasField("every") and seconds_of(copies.every) < SHORTEST_PERIOD:
         raise refuse("copies.every", f"the shortest time between two copies is {SHORTEST_PERIOD:g}s")
     if copies.HasField("failover") and seconds_of(copies.failover) < 0:
@@ -92,14 +92,14 @@ def check_volume_mount(field: str, mount: types.Mount) -> None:
 
 
 def has_primary(volume: types.Volume) -> bool:
-    """Whether the contents of one node count for all tasks: the volume has copies or backups, or has been moved.
+    """Whether all tasks use the contents of one node: the volume has copies or backups, or has been moved.
 
     If that is true and `volume.home` is empty, no task has used the volume yet."""
     return bool(volume.home.node_id or volume.spec.copies.count or volume.spec.backups.target)
 
 
 def has_contents(node: types.Node, volume: types.Volume) -> bool:
-    """Whether the node reports the contents that count, and not just a copy of them."""
+    """Whether the node reports the current generation's contents, and not just a copy of them."""
     return any(
         (held.name, held.HasField("contents_at")) == (volume.spec.name, False)
         and held.volume_id in ("", volume.id)
@@ -115,7 +115,7 @@ def has_lost(primary: types.Node | None, volume: types.Volume) -> bool:
     return volume.home.filled and not has_contents(primary, volume)
 
 
-def keepers(volume: types.Volume) -> set[str]:
+def copy_holders(volume: types.Volume) -> set[str]:
     """The ids of the nodes whose copy the volume needs. The copy of a new home is about to become the volume."""
     primary = volume.home
     return {

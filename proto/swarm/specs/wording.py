@@ -28,7 +28,6 @@ def duration(seconds: float) -> str:
     """`1h30m`, `10s` or `500ms`, as flags accept it."""
     milliseconds = round(seconds * 1000)
     if milliseconds <= 0:
-        # Use microseconds below one millisecond.
         return f"{round(seconds * 1e6)}us" if seconds > 0 else "0s"
     hours, rest = divmod(milliseconds, 3_600_000)
     minutes, rest = divmod(rest, 60_000)

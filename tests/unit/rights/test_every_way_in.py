@@ -262,4 +262,4 @@ async def test_the_dashboard_of_a_viewer(world: World) -> None:
             return repr([page_at(path, {"name": NAME}, Managers.of(session), shared, 1.7e9) for path in paths])
 
     shown = await asyncio.to_thread(pages)
-    assert "You can only look" in shown and FOR_ADMINS not in shown and FOR_NOBODY not in shown
+    assert "Read-only: this dashboard" in shown and FOR_ADMINS not in shown and FOR_NOBODY not in shown

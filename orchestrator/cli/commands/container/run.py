@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 from swarm.errors import AlreadyExists, CommandNotExecutable, CommandNotFound, NotFound, SwarmError
-from swarm.specs.setting import Given, Surroundings
+from swarm.specs.setting import Given, SettingContext
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import node_pb2 as node
 
@@ -77,7 +77,7 @@ def run(context: typer.Context, image: Image, command: Command = None, *, option
 
 def _run(context: typer.Context, image: str, command: list[str], options: RunFlags, given: Given) -> int:
     host = ContainerHost(session(context), options.node)
-    spec = new_container(image, command, given, Surroundings(os.environ, read_text=read_text))
+    spec = new_container(image, command, given, SettingContext(os.environ, read_text=read_text))
     # A terminal's input stays open for whoever attaches later. Else the command hears of its end.
     spec.stdin_once = spec.stdin and not options.detach and not spec.task.container.tty
     if not options.detach:
@@ -108,7 +108,7 @@ def create(
 
     Flags come before IMAGE; what follows it belongs to the container.
     """
-    spec = new_container(image, command or [], given, Surroundings(os.environ, read_text=read_text))
+    spec = new_container(image, command or [], given, SettingContext(os.environ, read_text=read_text))
     spec.stdin_once = spec.stdin and not spec.task.container.tty
     output.line(_create(ContainerHost(session(context), options.node), spec, options))
 

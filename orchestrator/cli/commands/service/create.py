@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from swarm.errors import AlreadyExists
 from swarm.specs.services import flags, new_spec
-from swarm.specs.setting import Given, Surroundings
+from swarm.specs.setting import Given, SettingContext
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli import completion
@@ -43,23 +43,23 @@ def create(
 
     Flags come before IMAGE; what follows it belongs to the container.
     """
-    spec = new_spec(image, command or (), given, Surroundings(os.environ, read_text=read_text))
+    spec = new_spec(image, command or (), given, SettingContext(os.environ, read_text=read_text))
     seconds = wait_seconds(options)
     managers = session(context).control()
     login = service_login(managers, image) if options.with_registry_auth else None
     request = control.CreateServiceRequest(spec=spec, no_resolve_image=options.no_resolve_image, login=login)
     try:
-        answer = managers.call(lambda stub: stub.CreateService, request, timeout=RESOLVE_TIMEOUT)
+        response = managers.call(lambda stub: stub.CreateService, request, timeout=RESOLVE_TIMEOUT)
     except AlreadyExists:
         if "name" in given or not _rename(managers, request):
             raise
-        answer = managers.call(lambda stub: stub.CreateService, request, timeout=RESOLVE_TIMEOUT)
-    show_warnings(answer.warnings)
-    output.line(answer.service.id)
+        response = managers.call(lambda stub: stub.CreateService, request, timeout=RESOLVE_TIMEOUT)
+    show_warnings(response.warnings)
+    output.line(response.service.id)
     if not options.detach:
         from orchestrator.cli.progress import wait  # not for `--help`
 
-        wait.wait(managers, answer.service, quiet=options.quiet, timeout=seconds)
+        wait.wait(managers, response.service, quiet=options.quiet, timeout=seconds)
 
 
 def _rename(managers: Caller[ControlStub], request: control.CreateServiceRequest) -> bool:

@@ -69,9 +69,9 @@ def ps(context: typer.Context, services: Services, filter_: FilterFlag = None, *
     missing: list[NotFound] = []
     for reference in services:
         try:
-            answer = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference))
-            ids.append(answer.summary.service.id)
-            notices.extend(answer.notices)
+            response = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference))
+            ids.append(response.summary.service.id)
+            notices.extend(response.notices)
         except NotFound as error:
             missing.append(error)
     if ids:
@@ -100,7 +100,7 @@ def inspect(context: typer.Context, services: Services, *, options: InspectOptio
 def rm(
     context: typer.Context,
     services: Services,
-    volumes: Annotated[bool, typer.Option("--volumes", help="Also their volumes, with all that is in them")] = False,
+    volumes: Annotated[bool, typer.Option("--volumes", help="Also remove their volumes and all data in them")] = False,
 ) -> None:
     """Remove services and their tasks."""
     managers = session(context).control()
@@ -112,10 +112,10 @@ def rm(
 
             found = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference))
             left.extend(of_service(managers, found.summary.service.spec.name))
-        answer = managers.call(lambda stub: stub.RemoveService, control.RemoveRequest(reference=reference))
+        response = managers.call(lambda stub: stub.RemoveService, control.RemoveRequest(reference=reference))
         output.line(reference)
         if volumes:
-            wait_until_gone(managers, answer.id)
+            wait_until_gone(managers, response.id)
 
     def remove_volume(name: str) -> None:
         from orchestrator.cli.volumes import remove_everywhere

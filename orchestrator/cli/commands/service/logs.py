@@ -1,5 +1,5 @@
-"""`swarmctl service logs` and `swarmctl logs`: prints the output of all tasks of services, which the managers merge, or of a
-container that somebody runs by hand."""
+"""`swarmctl service logs` and `swarmctl logs`: prints the output of all tasks of services, which the managers merge, or
+of a standalone container."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours; each task g
 class LogFlags:
     """The flags of `service logs`."""
 
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Go on with what is printed from now on")] = False
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Follow new output")] = False
     tail: Annotated[str, typer.Option("--tail", "-n", metavar="N|all", help="Lines of each task from the end")] = "all"
     since: Annotated[
         str | None, typer.Option("--since", metavar="TIME", help="From a time (2026-01-31T12:00:00) or age (10m) on")
     ] = None
     until: Annotated[str | None, typer.Option("--until", metavar="TIME", help="Up to a time or age")] = None
     timestamps: Annotated[bool, typer.Option("--timestamps", "-t", help="Show when each line was printed")] = False
-    ended: Annotated[bool, typer.Option("--all", "-a", help="Also tasks that ended and were replaced")] = False
+    ended: Annotated[bool, typer.Option("--all", "-a", help="Include tasks that exited and were replaced")] = False
     no_task_ids: Annotated[bool, typer.Option("--no-task-ids", help="Label without task ids")] = False
     no_resolve: Annotated[bool, typer.Option("--no-resolve", help="Label with ids instead of names")] = False
     no_trunc: Annotated[bool, typer.Option("--no-trunc", help="Show whole ids")] = False
@@ -95,7 +95,7 @@ def target_logs(context: typer.Context, target: ContainerOrTask, *, options: Tar
 
 
 def show_logs(context: typer.Context, subject: control.ServiceLogsRequest, options: LogFlags) -> None:
-    """`subject` says whose logs."""
+    """`subject` selects the services or the task."""
     request = _request(options)
     request.MergeFrom(subject)
     printer = Printer(options, colour=output.is_terminal())

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from orchestrator.client.caller import Caller
 
-PAUSE = 0.5  # seconds between two looks at a volume
+POLL_INTERVAL = 0.5  # seconds
 MIN_RATE = 64 << 10  # bytes per second
 _VOLUMES = PlainCommands("volume")
 
@@ -43,7 +43,8 @@ class MoveFlags(WaitFlags):
 
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would move, and move nothing")] = False
     rate: Annotated[
-        str, typer.Option("--rate", metavar="BYTES", help="Limit for each volume per second while tasks run, as in 20m")
+        str,
+        typer.Option("--rate", metavar="BYTES", help="Bytes per second for each volume while tasks run, such as 20m"),
     ] = "0"
 
 
@@ -54,37 +55,39 @@ def move(
         str,
         typer.Argument(metavar="SERVICE[.SLOT]", help="Service or task", autocompletion=completion.names_of("service")),
     ],
-    node: Annotated[str, typer.Argument(metavar="NODE", help="Where to", autocompletion=completion.names_of("node"))],
+    node: Annotated[
+        str, typer.Argument(metavar="NODE", help="Target node", autocompletion=completion.names_of("node"))
+    ],
     *,
     options: MoveFlags,
 ) -> None:
     """Move a service to another node, with its volumes.
 
     The volumes are copied while the tasks run. Then the tasks stop, the last differences follow, and the tasks start on the
-    other node. If anything fails before that, they go on where they were.
+    other node. If anything fails before that, they keep running where they were.
     """
     seconds, rate = wait_seconds(options), byte_count(options.rate, "--rate")
     if 0 < rate < MIN_RATE:
         raise InvalidArgument(f"--rate {options.rate} is too slow; write at least 64k, or 0 for no limit")
     managers = session(context).control()
     request = control.MoveServiceRequest(reference=service, node=node, dry_run=options.dry_run, rate=rate)
-    answer = managers.call(lambda stub: stub.MoveService, request)
-    moving = [task_name(task.service_name, task.slot, task.node_id) for task in answer.tasks]
-    moving += [f"volume {volume.spec.name}" for volume in answer.volumes]
+    response = managers.call(lambda stub: stub.MoveService, request)
+    moving = [task_name(task.service_name, task.slot, task.node_id) for task in response.tasks]
+    moving += [f"volume {volume.spec.name}" for volume in response.volumes]
     for name in moving:
         output.line(f"{name} → {node}")
-    for volume in answer.volumes:
+    for volume in response.volumes:
         if any(node in (each.node_id, each.node_name) for each in summary_of(managers, volume.spec.name).nodes):
             output.note(f"The older contents on {node} become the volume {volume.spec.name}.before-TIME")
     if not moving:
         output.note(f"{service} is on {node} already, and stays there")
     if not moving or options.dry_run or options.detach:
         return
-    ends = time.monotonic() + seconds if seconds is not None else float("inf")
-    _wait_for(managers, answer.volumes, ends, quiet=options.quiet)
-    wait.wait(managers, answer.service, quiet=options.quiet, timeout=seconds)
-    if answer.volumes and (gap := _gap(managers, answer.service)) is not None:
-        output.line(f"The service was down for {gap:.1f}s")
+    deadline = time.monotonic() + seconds if seconds is not None else float("inf")
+    _wait_for(managers, response.volumes, deadline, quiet=options.quiet)
+    wait.wait(managers, response.service, quiet=options.quiet, timeout=seconds)
+    if response.volumes and (downtime := _downtime(managers, response.service)) is not None:
+        output.line(f"The service was down for {downtime:.1f}s")
 
 
 @takes(WaitFlags)
@@ -99,7 +102,7 @@ def drain(
     `swarmctl node update --availability active NODE` ends the drain.
     """
     managers, seconds = session(context).control(), wait_seconds(options)
-    ends = time.monotonic() + seconds if seconds is not None else float("inf")
+    deadline = time.monotonic() + seconds if seconds is not None else float("inf")
     drained = change_node(managers, node, lambda spec: setattr(spec, "availability", types.AVAILABILITY_DRAIN))
     moving = []
     for volume in all_volumes(managers, [control.Filter(key="node", value=drained.id)], sizes=False):
@@ -113,12 +116,12 @@ def drain(
                 f"The volume {volume.spec.name} stays on {node}; `swarmctl status` names tasks that wait for it"
             )
     if not options.detach:
-        _wait_for(managers, moving, ends, quiet=options.quiet)
+        _wait_for(managers, moving, deadline, quiet=options.quiet)
         for name in sorted({name for volume in moving for name in volume.services}):
             service = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=name)).summary.service
             if mode_name(service.spec) == "replicated" and not service.stopped:
                 wait.wait(managers, service, quiet=options.quiet, timeout=seconds)
-                output.line(f"{name} was down for {_gap(managers, service) or 0:.1f}s")
+                output.line(f"{name} was down for {_downtime(managers, service) or 0:.1f}s")
     output.line(node)
 
 
@@ -127,64 +130,72 @@ def _node(managers: Caller[ControlStub], node_id: str) -> types.Node:
 
 
 def _state(managers: Caller[ControlStub], name: str, primary: types.VolumeHome) -> str:
-    """How far a move is."""
+    """The progress of a move."""
     reports = _node(managers, primary.node_id).description.volumes
     held = next((each for each in reports if each.name == name), types.HeldVolume())
     if held.problem:
-        return f"{held.problem}; trying again"
+        return f"{held.problem}; retrying"
     if primary.HasField("leaving_since"):
         return "the tasks stop, and the last differences follow"
     return f"{words.size(held.moved_bytes)} sent, of {words.size(held.size_bytes)}" if held.size_bytes else "copying"
 
 
 def _wait_for(
-    managers: Caller[ControlStub], volumes: Sequence[types.Volume | control.VolumeSummary], ends: float, *, quiet: bool
+    managers: Caller[ControlStub],
+    volumes: Sequence[types.Volume | control.VolumeSummary],
+    deadline: float,
+    *,
+    quiet: bool,
 ) -> None:
-    """Waits until the volumes have their new homes. Raises FailedPrecondition if the managers gave a move up."""
+    """Waits until the volumes have their new homes. Raises FailedPrecondition if the managers aborted a move."""
     try:
-        _follow(managers, volumes, ends, quiet=quiet)
+        _follow(managers, volumes, deadline, quiet=quiet)
     except KeyboardInterrupt:
         output.note(
-            "Stopped waiting; the move goes on. To give it up, end the drain, or move the service to the node where it is"
+            "Stopped waiting; the move continues. To abort it, end the drain, or move the service to the node where it is"
         )
         raise
 
 
 def _follow(
-    managers: Caller[ControlStub], volumes: Sequence[types.Volume | control.VolumeSummary], ends: float, *, quiet: bool
+    managers: Caller[ControlStub],
+    volumes: Sequence[types.Volume | control.VolumeSummary],
+    deadline: float,
+    *,
+    quiet: bool,
 ) -> None:
     shown: dict[str, str] = {}
     moving = list(volumes)
     while moving:
-        time.sleep(PAUSE)
+        time.sleep(POLL_INTERVAL)
         for volume in tuple(moving):
             name, primary = volume.spec.name, _VOLUMES.get(managers, volume.id).home
             if primary.node_id == volume.home.next_node_id:
                 moving.remove(volume)
             elif primary.next_node_id != volume.home.next_node_id:
-                raise FailedPrecondition(_given_up(managers, name, volume.home))
-            elif time.monotonic() > ends:
-                raise DeadlineExceeded(f"volume {name} is still being copied; the move goes on")
+                raise FailedPrecondition(_failure_message(managers, name, volume.home))
+            elif time.monotonic() > deadline:
+                raise DeadlineExceeded(f"volume {name} is still being copied; the move continues")
             elif not quiet and (state := _state(managers, name, primary)) != shown.get(name):
                 shown[name] = state
                 output.note(f"volume {name}: {state}")
 
 
-def _given_up(managers: Caller[ControlStub], name: str, planned: types.VolumeHome) -> str:
-    """Says why a move ended, and what the service does now."""
+def _failure_message(managers: Caller[ControlStub], name: str, planned: types.VolumeHome) -> str:
+    """Says why a move was aborted, and what the service does now."""
     source, target = _node(managers, planned.node_id), _node(managers, planned.next_node_id)
     if source.status.state == types.NODE_STATE_DOWN:
         return (
             f"volume {name} could not move, because its node {source.description.hostname} is down; "
-            "`swarmctl status` says how to go on"
+            "`swarmctl status` says what to do"
         )
     is_down = target.status.state == types.NODE_STATE_DOWN
     why = f"{target.description.hostname} is down" if is_down else "`swarmctl status` says if something is wrong"
-    return f"volume {name} did not move, and the service goes on where it was; {why}"
+    return f"volume {name} did not move, and the service keeps running where it was; {why}"
 
 
-def _gap(managers: Caller[ControlStub], service: types.Service) -> float | None:
-    """The seconds for which the slot of the service's newest task had none."""
+def _downtime(managers: Caller[ControlStub], service: types.Service) -> float | None:
+    """How many seconds the slot of the service's newest task had no running task."""
     request = control.ListTasksRequest(filters=[control.Filter(key="service", value=service.id)])
     tasks = managers.call(lambda stub: stub.ListTasks, request).tasks
     ran = [task for task in tasks if task.status.HasField("running_since")]

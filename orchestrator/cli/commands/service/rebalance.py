@@ -45,22 +45,22 @@ def rebalance(
     seconds = wait_seconds(options)
     managers = session(context).control()
     request = control.RebalanceServicesRequest(references=services or (), dry_run=options.dry_run)
-    moved, patience = False, STALL_TIMEOUT
-    while patience:
-        answer = managers.call(lambda stub: stub.RebalanceServices, request)
-        for move in answer.moves:
+    moved, seconds_left = False, STALL_TIMEOUT
+    while seconds_left:
+        response = managers.call(lambda stub: stub.RebalanceServices, request)
+        for move in response.moves:
             name = task_name(move.task.service_name, move.task.slot, move.task.node_id)
             output.line(f"{name}: {move.source} → {move.target}")
-        moved = moved or bool(answer.moves)
-        if options.dry_run or options.detach or not answer.unfinished:
+        moved = moved or bool(response.moves)
+        if options.dry_run or options.detach or not response.unfinished:
             break
-        for service_id in sorted({move.task.service_id for move in answer.moves}):
+        for service_id in sorted({move.task.service_id for move in response.moves}):
             found = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=service_id))
             wait.wait(managers, found.summary.service, quiet=True, timeout=seconds)
-        patience = STALL_TIMEOUT if answer.moves else patience - 1
-        if not answer.moves:
+        seconds_left = STALL_TIMEOUT if response.moves else seconds_left - 1
+        if not response.moves:
             threading.Event().wait(1)  # wait for old tasks that are still stopping
-    if not patience:
+    if not seconds_left:
         raise FailedPrecondition(
             "tasks have been starting or stopping for a minute; see `swarmctl service ls` and try again"
         )

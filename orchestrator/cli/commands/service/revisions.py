@@ -23,11 +23,11 @@ COLUMNS = ("REVISION", "CREATED", "STATE", "IMAGE", "CHANGES")
 
 @takes(SwarmListOptions)
 def history(context: typer.Context, service: Service, *, options: SwarmListOptions) -> None:
-    """List the revisions of a service: what its tasks were, the newest first."""
+    """List the revisions of a service: its earlier task specs, newest first."""
     managers = reading(context, options.stale)
-    answer = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
-    states = {answer.previous_id: "previous", answer.current_id: "current"}
-    older = dict(zip((one.id for one in answer.revisions), answer.revisions[1:], strict=False))
+    response = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
+    states = {response.previous_id: "previous", response.current_id: "current"}
+    older = dict(zip((one.id for one in response.revisions), response.revisions[1:], strict=False))
 
     def row(revision: types.ServiceRevision) -> list[str | Cell]:
         before = older.get(revision.id)
@@ -44,7 +44,7 @@ def history(context: typer.Context, service: Service, *, options: SwarmListOptio
     output.print_list(
         options,
         COLUMNS,
-        answer.revisions,
+        response.revisions,
         row=row,
         identity=lambda revision: str(revision.number),
         document=as_json,
@@ -60,9 +60,9 @@ def diff(context: typer.Context, service: Service, first: Revision = None, secon
     By default the previous and the current one; with one number that one and the current one.
     """
     managers = session(context).control()
-    answer = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
-    by_number = {revision.number: revision for revision in answer.revisions}
-    by_id = {revision.id: revision for revision in answer.revisions}
+    response = managers.call(lambda stub: stub.ListRevisions, control.GetRequest(reference=service))
+    by_number = {revision.number: revision for revision in response.revisions}
+    by_id = {revision.id: revision for revision in response.revisions}
 
     def numbered(number: int) -> types.ServiceRevision:
         if number not in by_number:
@@ -70,14 +70,14 @@ def diff(context: typer.Context, service: Service, first: Revision = None, secon
             raise NotFound(f"service {service} has no revision {number}; it has {known}")
         return by_number[number]
 
-    others = [revision for revision in answer.revisions if revision.id != answer.current_id]
-    old = by_id.get(answer.previous_id, next(iter(others), None)) if first is None else numbered(first)
+    others = [revision for revision in response.revisions if revision.id != response.current_id]
+    old = by_id.get(response.previous_id, next(iter(others), None)) if first is None else numbered(first)
     if old is None:
         raise NotFound(f"service {service} has only one revision: its tasks were never changed")
-    new = by_id[answer.current_id] if second is None else numbered(second)
+    new = by_id[response.current_id] if second is None else numbered(second)
     print_differences(task_spec(old), task_spec(new), network_names(managers))
 
 
 def task_spec(revision: types.ServiceRevision) -> types.ServiceSpec:
-    """What a revision is about: replicas, labels and ports change without one."""
+    """The part of the spec that revisions track: replicas, labels and ports change without one."""
     return types.ServiceSpec(name=revision.spec.name, task=revision.spec.task)

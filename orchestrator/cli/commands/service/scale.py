@@ -50,9 +50,9 @@ def scale(
         request = control.UpdateServiceRequest(reference=name)
         set_mode(request.spec, "replicated")
         set_replicas(request.spec, wanted[name])
-        answer = managers.call(lambda stub: stub.UpdateService, request)
-        changed[name] = answer.service
-        show_warnings(answer.warnings)
+        response = managers.call(lambda stub: stub.UpdateService, request)
+        changed[name] = response.service
+        show_warnings(response.warnings)
         output.line(f"{name} scaled to {wanted[name]}")
 
     _change_each(managers, wanted, scale_one, changed, options)

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 from swarm.errors import InvalidArgument
 from swarm.specs.services import changed_spec, flags
-from swarm.specs.setting import Given, Surroundings
+from swarm.specs.setting import Given, SettingContext
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.invocation import Service, session
@@ -49,16 +49,16 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
         def network_id(name: str) -> str:
             return managers.call(lambda stub: stub.GetNetwork, control.GetRequest(reference=name)).network.id
 
-        around = Surroundings(os.environ, network_id=network_id)
+        setting_context = SettingContext(os.environ, network_id=network_id)
         login = None
         if options.with_registry_auth:
             request = control.GetRequest(reference=service)
             present = managers.call(lambda stub: stub.GetService, request).summary.service.spec
-            login = service_login(managers, changed_spec(present, given, around).task.container.image)
+            login = service_login(managers, changed_spec(present, given, setting_context).task.container.image)
         changed = change_service(
             managers,
             service,
-            lambda spec: changed_spec(spec, given, around),
+            lambda spec: changed_spec(spec, given, setting_context),
             no_resolve_image=options.no_resolve_image,
             dry_run=options.dry_run,
             login=login,

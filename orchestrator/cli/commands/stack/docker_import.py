@@ -20,7 +20,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.text_files import read_text_if_there
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.docker_swarm import DockerSwarm, StackFiles, stacks_of
-from orchestrator.stacks.compose.loading import Place, load
+from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Files
 
@@ -31,10 +31,10 @@ COMPOSE_FILE = "compose.yaml"
 
 
 def import_(
-    directory: Annotated[str, typer.Argument(metavar="[DIR]", help="Where to write: a folder for each stack")] = ".",
+    directory: Annotated[str, typer.Argument(metavar="[DIR]", help="Where to write: a directory for each stack")] = ".",
     *,
     from_docker: Annotated[
-        bool, typer.Option("--from-docker", help="Read a Docker Swarm (all there is today)")
+        bool, typer.Option("--from-docker", help="Read a Docker Swarm (the only source so far)")
     ] = False,
     host: Annotated[
         str,
@@ -45,7 +45,7 @@ def import_(
 ) -> None:
     """Write Compose files for what a Docker Swarm runs, and list what is left for you to do. Changes nothing there."""
     if not from_docker:
-        raise typer.BadParameter("say what to read: --from-docker", param_hint="'--from-docker'")
+        raise typer.BadParameter("name the source: --from-docker", param_hint="'--from-docker'")
     found = stacks_of(read_swarm(host))
     if not found:
         output.line("This Docker Swarm runs no services")
@@ -53,10 +53,10 @@ def import_(
     root = Path(directory)
     for name in found:
         if (root / name / COMPOSE_FILE).exists():
-            raise AlreadyExists(f"{root / name / COMPOSE_FILE} is there already; name another directory")
+            raise AlreadyExists(f"{root / name / COMPOSE_FILE} exists already; name another directory")
     for name, stack in found.items():
         _write(root / name, stack)
-        stack.notes += _complaints(root / name, name, stack)
+        stack.notes += _deploy_problems(root / name, name, stack)
     for name, stack in found.items():
         output.line(f"{root / name}: {'left for you to do' if stack.notes else 'complete'}")
         for note in stack.notes:
@@ -75,12 +75,12 @@ def _write(directory: Path, stack: StackFiles) -> None:
             (directory / path).write_bytes(content)
 
 
-def _complaints(directory: Path, name: str, stack: StackFiles) -> list[str]:
-    """What `stack deploy` would say of the files."""
+def _deploy_problems(directory: Path, name: str, stack: StackFiles) -> list[str]:
+    """The errors and warnings that `stack deploy` would report for the files."""
     problems = Problems()
-    place = Place(directory.absolute(), {}, read_text_if_there)
+    workspace = Workspace(directory.absolute(), {}, read_text_if_there)
     try:
-        converted(load([COMPOSE_FILE], place, problems, name=name), {}, Files(lambda path: b"a secret"), problems)
+        converted(load([COMPOSE_FILE], workspace, problems, name=name), {}, Files(lambda path: b"a secret"), problems)
     except InvalidArgument as error:
         return [*str(error).splitlines(), *problems.warnings]
     return problems.warnings

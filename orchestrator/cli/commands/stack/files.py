@@ -16,7 +16,7 @@ from swarm.errors import InvalidArgument
 from orchestrator.cli.formatting import output
 from orchestrator.cli.text_files import read_content, read_text_if_there
 from orchestrator.stacks.compose.converting import converted
-from orchestrator.stacks.compose.loading import Place, Project, load
+from orchestrator.stacks.compose.loading import Project, Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import MAX_FILES, Files
 from orchestrator.stacks.model import Stack
@@ -53,8 +53,8 @@ def as_compose_file(document: Any) -> str:
 
 def read_project(options: FileFlags, problems: Problems, name: str = "") -> Project:
     """The model of the files that the flags name. Errors go to `problems`; see `load`."""
-    place = Place(Path.cwd(), os.environ, read_text_if_there)
-    return load(options.compose_file or (), place, problems, name=name, profiles=options.profile or ())
+    workspace = Workspace(Path.cwd(), os.environ, read_text_if_there)
+    return load(options.compose_file or (), workspace, problems, name=name, profiles=options.profile or ())
 
 
 def read_stack(options: FileFlags, name: str) -> Stack:

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 
 
 def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapping[str, str]:
-    """Builds images and sends them where all nodes can fetch them. Returns the id of each image that stays here, and "" for the
-    others."""
+    """Builds images and pushes them to a registry if there is one. Returns the id of each image that stays on this host,
+    and "" for the others."""
     own_registry, built = has_own_registry(made), {}
     for build in builds:
         push = own_registry or bool(parse_image_reference(build.image).domain)
@@ -61,7 +61,7 @@ def _build_file(build: Build) -> tuple[str, str]:
     path = os.path.normpath(Path(build.context, build.dockerfile))
     text = read_text_if_there(path)
     if text is None:
-        raise NotFound(f"{path}, which should build {build.image}, is not there")
+        raise NotFound(f"{path}, which should build {build.image}, does not exist")
     return (path, "") if Path(path).is_relative_to(build.context) else ("", text)
 
 

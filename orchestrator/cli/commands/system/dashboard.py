@@ -53,7 +53,7 @@ def dashboard(
 
 
 async def _serve(guard: Guard, site: Site, port: int, browser: bool) -> None:
-    server = HttpServer(site.answer, Limits(connections=MAX_CONNECTIONS, response=ANSWER_TIMEOUT))
+    server = HttpServer(site.handle, Limits(connections=MAX_CONNECTIONS, response=ANSWER_TIMEOUT))
     try:
         await server.start("127.0.0.1", port)
     except OSError as error:

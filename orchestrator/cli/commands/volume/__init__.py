@@ -1,0 +1,1 @@
+"""`swarmctl volume`: declarations and removal (`volumes`), replication (`copies`), backup and restore (`backups`)."""

@@ -40,8 +40,8 @@ if TYPE_CHECKING:
 TRANSFER_TIMEOUT = 7 * 86400.0  # seconds
 LIST_TIMEOUT = 150.0
 STOP_TIMEOUT = 1800.0
-PAUSE = 0.5  # seconds between two looks at a volume
-PIECE_BYTES = 256 << 10
+POLL_INTERVAL = 0.5  # seconds
+CHUNK_BYTES = 256 << 10
 _VOLUMES = PlainCommands("volume")
 
 
@@ -58,7 +58,7 @@ def backup(
     The archive shows one moment. Containers are frozen only while the last differences are copied.
     """
     if sys.stdout.isatty():
-        raise InvalidArgument("the archive does not go to a terminal; write `swarmctl volume backup NAME > FILE`")
+        raise InvalidArgument("the archive cannot be written to a terminal; write `swarmctl volume backup NAME > FILE`")
     start = control.VolumeTransfer(start=control.VolumeTransfer.Start(name=volume, node=node))
     if at:
         copy = _copy_at(summary_of(session(context).control(), volume), at, node, volume)
@@ -67,19 +67,19 @@ def backup(
         output.note(f"Reading the copy of {_exact(copy)} on {copy.node_name}")
     size = 0
     try:
-        for answer in _transfer(context, iter([start])):
-            if answer.WhichOneof("part") == "end":
+        for response in _transfer(context, iter([start])):
+            if response.WhichOneof("part") == "end":
                 sys.stdout.buffer.flush()
-                if answer.end == size:
+                if response.end == size:
                     return
                 break
-            size += len(answer.data)
-            sys.stdout.buffer.write(answer.data)
+            size += len(response.data)
+            sys.stdout.buffer.write(response.data)
     except SwarmError:
         if size:
-            output.note("The archive is incomplete; delete it and make another.")
+            output.note("The archive is incomplete; delete it and repeat the backup.")
         raise
-    raise InternalError(f"the archive broke off after {size} bytes; make it again")
+    raise InternalError(f"the archive was truncated after {size} bytes; repeat the backup")
 
 
 def _copy_at(summary: control.VolumeSummary, at: str, node: str, volume: str) -> control.VolumeCopyOnNode:
@@ -107,7 +107,7 @@ class BackupListOptions(ListOptions):
     """The flags of `volume backups`."""
 
     now: Annotated[bool, typer.Option("--now", help="First make a backup, and wait for it")] = False
-    node: Annotated[str, typer.Option("--node", metavar="NODE", help="Look at the target from this node")] = ""
+    node: Annotated[str, typer.Option("--node", metavar="NODE", help="Access the backup target from this node")] = ""
 
 
 @takes(BackupListOptions)
@@ -130,13 +130,13 @@ def _back_up_now(managers: Caller[ControlStub], name: str) -> None:
     request = control.RequestBackupRequest(volume=name)
     volume: Any = unpacked(managers.call(lambda stub: stub.RequestBackup, request).object)
     number = volume.backup.requested
-    output.waiting(f"Backing up {name}; this goes on if you interrupt the command")
+    output.waiting(f"Backing up {name}; this continues if you interrupt the command")
     while volume.backup.served < number:
         if not volume.spec.backups.target or _is_lost(managers, volume):
             raise FailedPrecondition(
                 f'volume "{name}" lost its node or its target, or has newer contents elsewhere; `swarmctl status` says more'
             )
-        time.sleep(PAUSE)
+        time.sleep(POLL_INTERVAL)
         volume = _VOLUMES.get(managers, volume.id)
     if volume.backup.problem:
         raise FailedPrecondition(f'the backup of volume "{name}" failed: {volume.backup.problem}')
@@ -174,7 +174,8 @@ def restore(
         ),
     ] = "",
     restart: Annotated[
-        bool, typer.Option("--restart", help="Stop the volume's services for the exchange, and start them again")
+        bool,
+        typer.Option("--restart", help="Stop the volume's services while the data is replaced, and start them again"),
     ] = False,
     force: Annotated[
         bool, typer.Option("--force", "-f", help="Do not ask whether the volume's lost node is off")
@@ -190,7 +191,7 @@ def restore(
         )
     at = at or ("latest" if source else "")
     if not at and sys.stdin.isatty():
-        raise InvalidArgument("the archive does not come from a terminal; write `swarmctl volume restore NAME < FILE`")
+        raise InvalidArgument("the archive cannot be read from a terminal; write `swarmctl volume restore NAME < FILE`")
     managers = session(context).control()
     summary = summary_of(managers, volume)
     start = control.VolumeTransfer.Start(name=volume, node=node, restore=True, backup_of=source)
@@ -210,19 +211,19 @@ def restore(
     later: queue.SimpleQueue[control.VolumeTransfer | None] = queue.SimpleQueue()
     requests = itertools.chain(
         [control.VolumeTransfer(start=start)],
-        () if at else _pieces(sys.stdin.buffer),
+        () if at else _chunks(sys.stdin.buffer),
         iter(later.get, None) if start.staged else (),
     )
-    with ExitStack() as afterwards:
-        afterwards.callback(later.put, None)
-        for answer in _transfer(context, requests):
-            if answer.ready:
-                _stop(managers, running, afterwards)
+    with ExitStack() as cleanup:
+        cleanup.callback(later.put, None)
+        for response in _transfer(context, requests):
+            if response.ready:
+                _stop(managers, running, cleanup)
                 primary = _make_primary(managers, summary, node_id) if counts else types.Volume()
                 later.put(control.VolumeTransfer(proceed=primary))
                 later.put(None)
-            elif answer.aside:
-                output.note(f"The old contents are now the volume {answer.aside}")
+            elif response.aside:
+                output.note(f"The old contents are now the volume {response.aside}")
     if not counts:
         output.note(f"Tasks do not use these contents: {volume} is in use on another node")
     elif elsewhere:
@@ -231,7 +232,7 @@ def restore(
         service = managers.call(lambda stub: stub.GetService, request).summary.service.spec
         if service.mode.replicated.replicas == 1:  # the constraint would take other slots from their data
             constraint = f"node.hostname=={_node(managers, node_id).description.hostname}"
-            output.note(f"To go on with them: swarmctl service update --constraint-add {constraint} {service.name}")
+            output.note(f"To use them: swarmctl service update --constraint-add {constraint} {service.name}")
     output.line(volume)
 
 
@@ -244,14 +245,14 @@ def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
 
 
 def _running(managers: Caller[ControlStub], services: Sequence[str]) -> list[str]:
-    """The names of those services that nobody has stopped."""
+    """The names of the services that are not stopped."""
     requests = (control.GetRequest(reference=name) for name in services)
     found = (managers.call(lambda stub: stub.GetService, request).summary.service for request in requests)
     return [service.spec.name for service in found if not service.stopped]
 
 
-def _stop(managers: Caller[ControlStub], services: Sequence[str], afterwards: ExitStack) -> None:
-    """Stops services until `afterwards` is closed."""
+def _stop(managers: Caller[ControlStub], services: Sequence[str], cleanup: ExitStack) -> None:
+    """Stops services until `cleanup` is closed."""
 
     def set_stopped(name: str, stopped: bool) -> types.Service:
         output.note(f"{'Stopping' if stopped else 'Starting'} service {name}")
@@ -260,7 +261,7 @@ def _stop(managers: Caller[ControlStub], services: Sequence[str], afterwards: Ex
 
     stopping = []
     for name in services:
-        afterwards.callback(set_stopped, name, False)
+        cleanup.callback(set_stopped, name, False)
         stopping.append(set_stopped(name, True))
     for service in stopping:
         wait.wait(managers, service, quiet=True, timeout=STOP_TIMEOUT)
@@ -291,11 +292,11 @@ def _is_lost(managers: Caller[ControlStub], volume: types.Volume) -> bool:
         return True
 
 
-def _pieces(archive: IO[bytes]) -> Iterator[control.VolumeTransfer]:
+def _chunks(archive: IO[bytes]) -> Iterator[control.VolumeTransfer]:
     size = 0
-    while piece := archive.read(PIECE_BYTES):
-        size += len(piece)
-        yield control.VolumeTransfer(data=piece)
+    while chunk := archive.read(CHUNK_BYTES):
+        size += len(chunk)
+        yield control.VolumeTransfer(data=chunk)
     yield control.VolumeTransfer(end=size)
 
 

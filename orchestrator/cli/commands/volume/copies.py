@@ -33,8 +33,8 @@ if TYPE_CHECKING:
     from orchestrator.client.caller import Caller
 
 NONE = "none"  # as a value of --failover
-PAUSE = 0.5  # seconds between two looks at the volume
-PROMOTED_WITHIN = TAKEOVER_DELAY + 30.0  # seconds
+POLL_INTERVAL = 0.5  # seconds
+PROMOTION_TIMEOUT = TAKEOVER_DELAY + 30.0  # seconds
 
 _names = completion.names_of("volume")
 _VOLUMES = PlainCommands("volume")
@@ -55,7 +55,7 @@ class CopyFlags:
         typer.Option(
             "--failover",
             metavar="DURATION|none",
-            help="If the node of the volume is down for so long, go on with the newest copy; default none: ask",
+            help="Promote the newest copy if the primary node is down for this long; default none: ask",
         ),
     ] = None
     before: Annotated[
@@ -85,7 +85,7 @@ class VolumeChanges(ChangeFlags, BackupFlags, CopyFlags):
 
 
 def set_copies(spec: types.VolumeSpec, flags: CopyFlags) -> None:
-    """Changes what a volume says about copies as the flags say. Raises InvalidArgument."""
+    """Applies the flags for copies to the spec. Raises InvalidArgument."""
     if all(value is None for value in (flags.copies, flags.every, flags.failover, flags.before, flags.after)):
         return
     copies = spec.copies
@@ -157,9 +157,9 @@ def promote(
     """Choose the contents of a volume whose node is lost, or whose contents conflict.
 
     `swarmctl status` lists the candidates. Writes that only the others have are missing, but their nodes keep them.
-    The other volumes of its services go on with their copies on the same node.
+    The other volumes of its services continue with their copies on the same node.
 
-    Without --failover, a node that is only cut off goes on writing. So you must confirm that it is off.
+    Without --failover, a node that is only cut off keeps writing. So you must confirm that it is off.
     """
     managers = session(context).control()
     if not force:
@@ -170,18 +170,18 @@ def promote(
     ).node.description.hostname
     at = seconds_of(primary.contents_at)
     contents = f"with its contents of {show_time(at, '')}" if at else "empty"
-    output.line(f"{volume} goes on on {name}, {'with the contents of that node' if primary.keeps_own else contents}")
+    output.line(f"{volume} continues on {name}, {'with the contents of that node' if primary.keeps_own else contents}")
 
 
 def confirm_off(managers: Caller[ControlStub], reference: str) -> None:
-    """Asks the user if the volume's home is down, and no lease ends its tasks. Raises FailedPrecondition, typer.Abort."""
+    """Asks the user if the volume's home is down, and no lease stops its tasks. Raises FailedPrecondition, typer.Abort."""
     try:
         volume: types.Volume = _VOLUMES.get(managers, reference)
         if not volume.home.node_id:
             return
         node = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=volume.home.node_id)).node
     except NotFound:
-        return  # the managers explain an unknown volume, and whoever removed the node has given it up
+        return  # the managers explain an unknown volume, and the operator who removed the node has given it up
     is_leased = any(held.name == volume.spec.name and held.leased for held in node.description.volumes)
     if node.status.state != types.NODE_STATE_DOWN or is_leased:
         return
@@ -199,13 +199,13 @@ def promoted(managers: Caller[ControlStub], request: control.PromoteVolumeReques
         return cast("types.Volume", before)
     if before.home.HasField("leaving_since") or before.spec.copies.HasField("failover"):
         output.note(f"Waiting up to {TAKEOVER_DELAY:.0f}s, until the old node has certainly stopped its tasks")
-    ends = time.monotonic() + PROMOTED_WITHIN
+    deadline = time.monotonic() + PROMOTION_TIMEOUT
     while True:
         volume: types.Volume = _VOLUMES.get(managers, before.id)
         if volume.home.generation > before.home.generation:
             return volume
         if not volume.home.promoted_node_id:
-            raise FailedPrecondition(f"the node of volume {request.reference} is back, so the volume goes on there")
-        if time.monotonic() > ends:
+            raise FailedPrecondition(f"the node of volume {request.reference} is back, so the volume stays there")
+        if time.monotonic() > deadline:
             raise DeadlineExceeded(f"volume {request.reference} still waits for its copy; `swarmctl status` says why")
-        time.sleep(PAUSE)
+        time.sleep(POLL_INTERVAL)

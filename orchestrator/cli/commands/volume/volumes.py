@@ -61,7 +61,7 @@ class VolumeFlags(NewFlags, BackupFlags, CopyFlags):
 class VolumeListOptions(ListOptions):
     """The flags of `volume ls`."""
 
-    size: Annotated[bool, typer.Option("--size", "-s", help="Also the sizes, which may take long")] = False
+    size: Annotated[bool, typer.Option("--size", "-s", help="Include the sizes, which can be slow")] = False
 
 
 @takes(VolumeFlags)
@@ -71,7 +71,7 @@ def create(
     *,
     options: VolumeFlags,
 ) -> None:
-    """Declare a volume. Each node makes its own when a task first needs it."""
+    """Declare a volume. Each node creates its own when a task first needs it."""
     name = name or secrets.token_hex(32)
     spec = types.VolumeSpec(driver=options.driver, options=assignments(options.opt or (), "--opt"))
     set_copies(spec, options)
@@ -146,7 +146,7 @@ def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
 def inspect(
     context: typer.Context,
     volumes: Names,
-    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="How to print")] = "json",
+    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")] = "json",
 ) -> None:
     """Show volumes in full."""
     output.check_format(form, ("json",), templates=True)
@@ -166,7 +166,7 @@ def rm(
     node: Node = "",
     force: Annotated[bool, typer.Option("--force", "-f", help="No error if there is no such volume")] = False,
 ) -> None:
-    """Remove volumes with all that is in them. Tasks and services must not use them."""
+    """Remove volumes and all data in them. Tasks and services must not use them."""
     managers = session(context).control()
 
     def remove_one(name: str) -> None:
@@ -191,7 +191,7 @@ def prune(
     names = unused(managers, filters(filter_), every=every)
     copies = {str(copy): copy for copy in unused_copies(managers, filters(filter_)) if copy.volume not in names}
     if (names or copies) and not force:
-        output.note("These volumes will be removed with all that is in them:")
+        output.note("These volumes will be removed with all data in them:")
         for name in (*names, *copies):
             output.note(f"  {name}")
         typer.confirm("Remove them?", abort=True, err=True)

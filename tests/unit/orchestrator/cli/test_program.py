@@ -148,7 +148,7 @@ def test_each_error_has_its_exit_code_and_one_sentence(script: Script, swarmctl:
     [
         (["--host", "a..b:2378", "--tls", "/none", "node", "ls"], "'a..b' is not the name or address of a host"),
         (["service", "logs", "--since", "9999-12-31T23:00:00-14:00", "web"], "is neither a time nor an age"),
-        (["service", "create", "--limit-cpu", "1e999999999", "web"], "is more CPUs than there can be"),
+        (["service", "create", "--limit-cpu", "1e999999999", "web"], "is too many CPUs"),
         (["service", "create", "--mount", "type=tmpfs,target=/a,tmpfs-mode=-1", "web"], "'-1' is not a file mode"),
         (["service", "create", "--mount", f"type=tmpfs,target=/a,tmpfs-mode={'7' * 20}", "web"], "is not a file mode"),
         (["service", "create", "--label", "a=\udcff", "web"], "is not text in UTF-8"),

@@ -9,7 +9,7 @@ import pytest
 from swarm.errors import InvalidArgument
 from swarm.specs.ports import exposed_ports
 from swarm.specs.services import settings
-from swarm.specs.setting import Surroundings
+from swarm.specs.setting import SettingContext
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
@@ -50,14 +50,14 @@ def test_a_range_does_not_multiply_a_long_address() -> None:
 @pytest.mark.parametrize("flag", ["publish", "expose"])
 def test_flags_of_run_with_too_many_ports_are_refused(flag: str) -> None:
     with pytest.raises(InvalidArgument, match=f"--{flag} names more than"):
-        new_container("web", (), {flag: RANGES}, Surroundings())
+        new_container("web", (), {flag: RANGES}, SettingContext())
 
 
 @pytest.mark.parametrize("flag", ["publish", "publish-add"])
 def test_flags_of_services_with_too_many_ports_are_refused(flag: str) -> None:
     (setting,) = [each for each in settings() if getattr(each, "flag", "") == "publish"]
     with pytest.raises(InvalidArgument, match=f"--{flag} names more than 1,024 ports"):
-        setting.apply(types.ServiceSpec(), {flag: RANGES}, Surroundings())
+        setting.apply(types.ServiceSpec(), {flag: RANGES}, SettingContext())
 
 
 def test_the_ranges_of_an_image_may_overlap() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from google.protobuf.json_format import MessageToDict
 from swarm.errors import InvalidArgument
-from swarm.specs.setting import Surroundings
+from swarm.specs.setting import SettingContext
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.docker.run_settings import changed_limits, flags, new_container
@@ -16,7 +16,7 @@ from orchestrator.docker.run_settings import changed_limits, flags, new_containe
 
 def made(given: dict[str, Any], *arguments: str) -> containers.LocalContainerSpec:
     return new_container(
-        "busybox", arguments, given, Surroundings({"HOME": "/me"}, read_text=lambda path: f"F={path}\n")
+        "busybox", arguments, given, SettingContext({"HOME": "/me"}, read_text=lambda path: f"F={path}\n")
     )
 
 

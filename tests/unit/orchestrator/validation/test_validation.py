@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from swarm.errors import InvalidArgument
 from swarm.specs.services import new_spec
-from swarm.specs.setting import Surroundings
+from swarm.specs.setting import SettingContext
 from swarm.v1 import types_pb2
 
 from orchestrator.validation import (
@@ -120,7 +120,7 @@ def setting(path: str, value: object) -> Spoil:
 
 
 BAD_SERVICES: list[tuple[Spoil, str]] = [
-    (setting("name", ""), "name: a name is needed"),
+    (setting("name", ""), "name: a name is required"),
     (setting("name", "a.b"), "name: 'a.b' must consist of letters"),
     (setting("name", "-a"), "begin and end with a letter or digit"),
     (setting("name", "x" * 64), "has 64 characters; at most 63"),
@@ -193,7 +193,7 @@ BAD_SERVICES: list[tuple[Spoil, str]] = [
     (lambda spec: mount(spec, "VOLUME", source="ab", target="//./"), "cannot be mounted over"),
     (lambda spec: mount(spec, "TMPFS", source="ab", target="/t"), "a tmpfs mount has no source"),
     (lambda spec: mount(spec, "VOLUME", source="ab", target="/t", tmpfs_size_bytes=1), "for tmpfs mounts only"),
-    (lambda spec: mount(spec, "UNSPECIFIED", target="/t"), "say bind, volume or tmpfs"),
+    (lambda spec: mount(spec, "UNSPECIFIED", target="/t"), "use bind, volume or tmpfs"),
     (lambda spec: spec.task.networks.add(network=""), "a network's name is empty"),
 ]
 
@@ -316,7 +316,7 @@ def test_a_service_with_everything_passes() -> None:
 @pytest.mark.parametrize(
     ("fields", "sentence"),
     [
-        ({"name": ""}, "name: a name is needed"),
+        ({"name": ""}, "name: a name is required"),
         ({"driver": "bridge"}, "driver: 'bridge' is not known; .* overlay"),
         ({"subnet": "10.0.0.1/24"}, "subnet: '10.0.0.1/24' is not an IPv4 network"),
         ({"subnet": "fd00::/64"}, "is not an IPv4 network"),
@@ -371,13 +371,13 @@ def test_bad_nodes() -> None:
 @pytest.mark.parametrize(
     ("settings", "complaint"),
     [
-        ({"publish": ["80:80"]}, "cannot publish ports: its processes listen at the host's own ports"),
+        ({"publish": ["80:80"]}, "cannot publish ports: its processes listen on the host's ports"),
         ({"network": ["host", "other"]}, "host can be combined neither with other networks nor with aliases"),
         ({"sysctl": ["net.core.somaxconn=1"]}, "would change the host, whose network the service uses"),
     ],
 )
 def test_what_a_service_in_its_hosts_network_cannot_have(settings: dict[str, list[str]], complaint: str) -> None:
-    spec = new_spec("nginx:1", (), {"network": ["host"], **settings}, Surroundings())
+    spec = new_spec("nginx:1", (), {"network": ["host"], **settings}, SettingContext())
     with pytest.raises(InvalidArgument) as refused:
         check_service_spec(spec)
     assert complaint in str(refused.value)

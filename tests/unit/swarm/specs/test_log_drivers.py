@@ -6,12 +6,12 @@ import pytest
 from swarm.errors import InvalidArgument
 from swarm.specs.log_drivers import DEFAULT_SIZE, OPTIONS, attributes, compresses, details, file_count, file_limit
 from swarm.specs.services import check_service_spec, new_spec
-from swarm.specs.setting import Surroundings
+from swarm.specs.setting import SettingContext
 from swarm.v1 import types_pb2 as types
 
 
 def check(driver: str, *options: str) -> None:
-    check_service_spec(new_spec("nginx:1", (), {"log-driver": driver, "log-opt": options}, Surroundings()))
+    check_service_spec(new_spec("nginx:1", (), {"log-driver": driver, "log-opt": options}, SettingContext()))
 
 
 @pytest.mark.parametrize(
@@ -35,7 +35,7 @@ def test_options_that_drivers_know(driver: str, options: list[str]) -> None:
 @pytest.mark.parametrize(
     ("driver", "options", "complaint"),
     [
-        ("splunk", [], "'splunk' is not a log driver; there are json-file, local, none, syslog, journald, fluentd"),
+        ("splunk", [], "'splunk' is not a log driver; use one of json-file, local, none, syslog, journald, fluentd"),
         ("local", ["max-sise=1m"], "does not know 'max-sise'; it knows max-size, max-file"),
         ("none", ["tag=x"], "does not know 'tag'; it knows none"),
         ("json-file", ["max-size=big"], "max-size 'big' is not a size"),

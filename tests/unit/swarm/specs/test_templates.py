@@ -36,7 +36,7 @@ def test_the_slot_of_a_global_task_is_its_node() -> None:
 
 @pytest.mark.parametrize("text", ["{{.Task.Slott}}", "{{}}", "{{ user }}", "{{.Service.Labels}}", "{{if .Task.Slot}}"])
 def test_others_are_refused_with_those_that_there_are(text: str) -> None:
-    with pytest.raises(InvalidArgument, match=r"is no placeholder; there are \.Service\.ID, .*\.Task\.Slot"):
+    with pytest.raises(InvalidArgument, match=r"is not a placeholder; use one of \.Service\.ID, .*\.Task\.Slot"):
         expanded(text, VALUES)
 
 
@@ -62,7 +62,7 @@ def test_a_container_without_placeholders_is_left_as_it_is() -> None:
 
 def test_what_comes_out_must_be_a_name() -> None:
     volume = types.Mount(type=types.MOUNT_TYPE_VOLUME, source="{{.Service.Labels.up}}", target="/data")
-    with pytest.raises(InvalidArgument, match=r"becomes '\.\./\.\./etc', which is no volume's name"):
+    with pytest.raises(InvalidArgument, match=r"becomes '\.\./\.\./etc', which is not a valid volume name"):
         expand_container(types.ContainerSpec(mounts=[volume]), VALUES)
     with pytest.raises(InvalidArgument, match=r"becomes '\.\./\.\./etc', which may have letters"):
         expand_container(types.ContainerSpec(hostname="{{.Service.Labels.up}}"), VALUES)

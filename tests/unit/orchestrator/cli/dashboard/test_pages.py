@@ -13,7 +13,7 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.cli.dashboard import curve
-from orchestrator.cli.dashboard.health import look
+from orchestrator.cli.dashboard.health import badge_of
 from orchestrator.cli.dashboard.live import changes, page_events
 from orchestrator.cli.dashboard.markup import Page, breakable, join, tag
 from orchestrator.cli.dashboard.node_page import node_page
@@ -125,7 +125,7 @@ def test_the_headline_says_what_is_not_well() -> None:
     finding = Finding(type="service", name="web", problem="keeps failing", advice="swarmctl service logs web")
     ill = words_in(overview(cluster(findings=[finding])).html())
     assert "1 problem" in ill and "service web keeps failing swarmctl service logs web" in ill
-    assert "All is well" in words_in(overview(cluster()).html())
+    assert "The swarm is healthy" in words_in(overview(cluster()).html())
     unknown = cluster(findings=None)
     assert "The leader does not say" in words_in(overview(unknown).html())
     unknown.info.leader_id = ""
@@ -137,7 +137,7 @@ def test_every_finding_can_be_read() -> None:
     front = overview(cluster(findings=findings)).html()
     assert "node w8" not in words_in(front) and 'href="findings">Show all 9' in front
     assert "node w8 is down" in words_in(findings_page(findings).html())
-    assert "All is well" in words_in(findings_page([]).html())
+    assert "The swarm is healthy" in words_in(findings_page([]).html())
 
 
 def test_a_service_says_what_is_wrong_with_it() -> None:
@@ -170,10 +170,10 @@ def test_each_failure_has_its_reason() -> None:
 
 def test_a_task_that_restarts_after_a_failure_does_not_look_well() -> None:
     starting = task("web.1", types.TASK_STATE_STARTING).task
-    assert look(starting).kind == "wait"
+    assert badge_of(starting).kind == "wait"
     starting.consecutive_failures = 1
-    assert look(starting).kind == "bad"
-    assert look(task("web.1").task, "the node is down").kind == "bad"
+    assert badge_of(starting).kind == "bad"
+    assert badge_of(task("web.1").task, "the node is down").kind == "bad"
 
 
 def test_only_what_changed_is_sent() -> None:

@@ -41,11 +41,11 @@ class Browser:
         return answer
 
     async def get(self, path: str, **query: str) -> Document:
-        return await self._site.answer(Request("GET", FRONT + path, Pairs(query), Pairs(self.headers)))
+        return await self._site.handle(Request("GET", FRONT + path, Pairs(query), Pairs(self.headers)))
 
     async def post(self, path: str, origin: str = f"http://{HOST}", **form: str) -> Document:
         headers = {**self.headers, "origin": origin}
-        return await self._site.answer(
+        return await self._site.handle(
             Request("POST", FRONT + path, Pairs(), Pairs(headers), sent(urlencode(form).encode()))
         )
 
@@ -95,7 +95,7 @@ async def test_the_cookie_is_for_this_dashboard_only(browser: Browser, guard: Gu
     """Browsers send cookies to all ports of a host. Another user may listen at one of them."""
     opened = await browser.open(guard.link(8080))
     assert opened.headers["Set-Cookie"] == "swarm-8080=session; Path=/place/; HttpOnly; SameSite=Strict"
-    outside = await browser._site.answer(Request("GET", "/", Pairs(), Pairs(browser.headers)))
+    outside = await browser._site.handle(Request("GET", "/", Pairs(), Pairs(browser.headers)))
     assert outside.status.startswith("401")
 
 

@@ -8,10 +8,10 @@ from swarm.errors import Unavailable
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.cli.dashboard.cache import BackgroundCache
 from orchestrator.cli.dashboard.node_page import node_page
 from orchestrator.cli.dashboard.overview import overview
 from orchestrator.cli.dashboard.reading import NodeDetails, ServiceDetails
-from orchestrator.cli.dashboard.refreshed import Refreshed
 from orchestrator.cli.dashboard.service_page import service_page
 from orchestrator.cli.dashboard.usage import Usage, between
 from tests.unit.orchestrator.cli.dashboard.test_pages import NOW, cluster, summary, task, words_in
@@ -62,7 +62,7 @@ def test_slow_values_are_read_once_for_all_pages_and_not_too_often() -> None:
             raise Unavailable("no manager is reachable")
         return next(answers)
 
-    value = Refreshed(read, waiting.append, 30, lambda: now[0])
+    value = BackgroundCache(read, waiting.append, 30, lambda: now[0])
     assert (value.latest(), value.latest(), len(waiting)) == (None, None, 1)  # nobody waits, and nobody asks twice
     waiting.pop()()
     assert (value.latest(), value.version, len(waiting)) == ("first", 1, 0)
@@ -80,7 +80,7 @@ def test_a_value_that_takes_long_to_read_is_read_rarely() -> None:
         reads.append(now[0])
         now[0] += 20
 
-    value = Refreshed(read, lambda refresh: refresh(), 30, lambda: now[0])
+    value = BackgroundCache(read, lambda refresh: refresh(), 30, lambda: now[0])
     while now[0] < 500:
         value.latest()
         now[0] += 1

@@ -12,7 +12,7 @@ from swarm.names import STACK_LABEL
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.stacks.compose.converting import converted
-from orchestrator.stacks.compose.loading import Place, load
+from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import MAX_BYTES, MAX_FILES, Files
 from orchestrator.stacks.model import Stack
@@ -30,7 +30,7 @@ def stack(text: str, problems: Problems | None = None, files: Mapping[str, bytes
         }
 
     texts = {"/p/a.yaml": textwrap.dedent(text)}
-    project = load(["a.yaml"], Place(Path("/p"), {}, texts.get), problems, name="s")
+    project = load(["a.yaml"], Workspace(Path("/p"), {}, texts.get), problems, name="s")
     return converted(project, {"KEY": "sesame"}, Files(present.__getitem__, find), problems)
 
 
@@ -117,7 +117,7 @@ def test_the_bridge_of_one_machine_becomes_the_network_of_the_stack() -> None:
 
 def test_variables_of_the_env_file_are_for_secrets_and_builds_too() -> None:
     text = "services: {web: {build: {args: [A]}}}\nsecrets: {key: {environment: A}}"
-    project = load(["a.yaml"], Place(Path("/p"), {}, {"/p/a.yaml": text, "/p/.env": "A=1"}.get), Problems())
+    project = load(["a.yaml"], Workspace(Path("/p"), {}, {"/p/a.yaml": text, "/p/.env": "A=1"}.get), Problems())
     found = converted(project, {}, Files({}.__getitem__), Problems())
     assert (found.secrets[0].data, found.builds[0].arguments) == (b"1", {"A": "1"})
 
@@ -160,11 +160,11 @@ def test_restart_no_means_never() -> None:
         ("platform: windows/amd64", "services.web.platform: 'windows/amd64' is not a platform of Linux"),
         ("privileged: true", "services.web.privileged: a swarm's tasks are kept apart"),
         ("ports: ['[::1]:5432:5432']", "services.web.ports: '::1' is an IPv6 address"),
-        ("ports: ['9000-9010:90']", "services.web.ports: the swarm chooses no port from 9000-9010"),
+        ("ports: ['9000-9010:90']", "services.web.ports: the swarm cannot choose a port from 9000-9010"),
         ("networks: {default: {ipv4_address: 10.0.0.9}}", "the swarm chooses the addresses"),
-        ("volumes: ['./conf:/conf:ro']", "/p/conf is not there, or has no files"),
+        ("volumes: ['./conf:/conf:ro']", "/p/conf does not exist, or has no files"),
         ("volumes: ['~/a.conf:/a.conf']", "/a.conf is not there"),
-        ("mem_limit: 64m\ndeploy: {resources: {limits: {memory: 65m}}}", "says something else than"),
+        ("mem_limit: 64m\ndeploy: {resources: {limits: {memory: 65m}}}", "conflicts with"),
         ("deploy: {mode: global, replicas: 2}", "no number of replicas"),
         ("cap_add: ['a b']", "'a b' is not a capability"),
         ("command: []", "cannot take away"),

@@ -11,14 +11,14 @@ import pytest
 import yaml
 from swarm.errors import InvalidArgument, ResourceExhausted
 
-from orchestrator.stacks.compose.loading import Place, load
+from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems, plain
 
 
 def loaded(files: Mapping[str, str], *chosen: str, environment: Mapping[str, str] | None = None, **options: Any) -> Any:
     """The plain model of files that are in the folder /p."""
     texts = {f"/p/{name}": textwrap.dedent(text) for name, text in files.items()}
-    place = Place(Path("/p"), environment or {}, texts.get)
+    place = Workspace(Path("/p"), environment or {}, texts.get)
     problems: Problems = options.pop("problems", None) or Problems()
     project = load(chosen or ["a.yaml"], place, problems, name="s", **options)
     problems.check()
@@ -90,8 +90,8 @@ def test_aliases_that_multiply_are_refused() -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("services:\n\tweb:\n", "a.yaml:2: a tab is here; indent with spaces"),
-        ("services:\n  web:\n    image: x\n\tuser: a\n", "a.yaml:4: a tab is here; indent with spaces"),
+        ("services:\n\tweb:\n", "a.yaml:2: found a tab; indent with spaces"),
+        ("services:\n  web:\n    image: x\n\tuser: a\n", "a.yaml:4: found a tab; indent with spaces"),
         ("services:\n  web: {user: @a}\n", "a.yaml:2: a value cannot begin with '@'; put it in quotes"),
         ("# nothing yet\n", "a.yaml is empty"),
     ],
@@ -120,7 +120,7 @@ def test_all_problems_are_told_at_once_with_their_places() -> None:
         volumes: [data:/x]
         environment: {A: 1, A: 2}
     """
-    with pytest.raises(InvalidArgument, match=r"^a.yaml:10: services.web.environment.A: the key is there twice$"):
+    with pytest.raises(InvalidArgument, match=r"^a.yaml:10: services.web.environment.A: the key appears twice$"):
         loaded({"a.yaml": text})
     with pytest.raises(InvalidArgument) as caught:
         loaded({"a.yaml": text.replace("A: 2", "B: 2")})
@@ -332,14 +332,14 @@ def test_profiles() -> None:
 
 def test_files_are_found_as_compose_finds_them() -> None:
     texts = {"/p/compose.yaml": "services: {a: {image: x}}", "/p/compose.override.yaml": "services: {a: {user: u}}"}
-    project = load([], Place(Path("/p/deep/er"), {}, texts.get), Problems())
+    project = load([], Workspace(Path("/p/deep/er"), {}, texts.get), Problems())
     assert (project.name, project.model.get("services")["a"]["user"]) == ("p", "u")
     chosen = {
         "/p/.env": "COMPOSE_FILE=in/b.yaml\nA=1",
         "/p/in/b.yaml": "services: {b: {image: 'x:$A$B'}}",
         "/p/in/.env": "A=2\nB=3",
     }
-    project = load([], Place(Path("/p"), {}, chosen.get), Problems())
+    project = load([], Workspace(Path("/p"), {}, chosen.get), Problems())
     assert project.model.get("services")["b"]["image"] == "x:13"
 
 
@@ -382,7 +382,7 @@ def test_a_later_file_gives_a_host_another_address() -> None:
 @pytest.mark.parametrize("name", ["compose.override.yml", "docker-compose.override.yaml"])
 def test_any_name_of_an_override_fits_any_name_of_a_file(name: str) -> None:
     texts = {"/p/docker-compose.yml": "services: {a: {image: x}}", f"/p/{name}": "services: {a: {user: u}}"}
-    project = load([], Place(Path("/p"), {}, texts.get), Problems(), name="s")
+    project = load([], Workspace(Path("/p"), {}, texts.get), Problems(), name="s")
     assert plain(project.model)["services"]["a"]["user"] == "u"
 
 

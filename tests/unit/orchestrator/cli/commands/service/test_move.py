@@ -17,7 +17,11 @@ from tests.unit.orchestrator.api.volumes.test_moves import node, service, volume
 
 @pytest.mark.parametrize(
     ("lost", "said"),
-    [("n1", "because its node w1 is down"), ("n2", "goes on where it was; w2 is down"), ("", "the move goes on")],
+    [
+        ("n1", "because its node w1 is down"),
+        ("n2", "keeps running where it was; w2 is down"),
+        ("", "the move continues"),
+    ],
 )
 def test_an_interrupted_move_says_what_the_service_does_now(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, lost: str, said: str

@@ -17,7 +17,7 @@ from orchestrator.cli import main as program
 from orchestrator.docker.loose import parse
 from orchestrator.docker.service_spec import read_spec
 from orchestrator.stacks.compose.converting import converted
-from orchestrator.stacks.compose.loading import Place, load
+from orchestrator.stacks.compose.loading import Workspace, load
 from orchestrator.stacks.compose.nodes import Problems
 from orchestrator.stacks.compose.project_files import Files
 from orchestrator.stacks.model import Stack
@@ -115,7 +115,7 @@ def deployed(directory: Path, name: str) -> Stack:
         (directory / "compose.yaml").read_text().replace("encrypted: ''", "mtu: '1400'")
     )
     problems = Problems()
-    place = Place(directory, {}, lambda path: Path(path).read_text() if Path(path).exists() else None)
+    place = Workspace(directory, {}, lambda path: Path(path).read_text() if Path(path).exists() else None)
     return converted(
         load(["compose.yaml"], place, problems, name=name), {}, Files(lambda path: Path(path).read_bytes()), problems
     )
@@ -128,10 +128,10 @@ def test_a_docker_swarm_becomes_stacks_that_deploy_here(imported: Callable[[], R
         "secret shop_key: Docker does not show its content; write it into secrets/key",
         "volume shop_data: its content stays with Docker",
         "networks.front: option encrypted: networks do not encrypt",
-        "services get names as shared_hosty",
+        "services get names like shared_hosty",
     ):
         assert note in done.out
-    assert "is not taken over" not in done.out  # nothing was lost
+    assert "is not imported" not in done.out  # nothing was lost
     out = tmp_path / "out"
     for path in ("shop/secrets/key", "shared/secrets/token"):
         (out / path).parent.mkdir(exist_ok=True)
@@ -179,7 +179,7 @@ def test_what_is_there_stays_and_what_cannot_be_read_is_told(
 ) -> None:
     assert imported().code == 0
     again = imported()
-    assert again.code != 0 and "compose.yaml is there already; name another directory" in again.err
+    assert again.code != 0 and "compose.yaml exists already; name another directory" in again.err
     monkeypatch.delitem(RECORDED, "services")
     assert "This node is not a swarm manager" in imported().err
 
@@ -195,7 +195,7 @@ def test_fields_that_are_not_understood_are_told(
     monkeypatch.setitem(RECORDED, "services", changed)
     name = changed[0]["Spec"]["Name"]
     told = imported().out
-    assert f"service {name}: TaskTemplate.ContainerSpec.Privileges.Seccomp.Mode is not taken over" in told
+    assert f"service {name}: TaskTemplate.ContainerSpec.Privileges.Seccomp.Mode is not imported" in told
     assert "NoNewPrivileges" not in told
     assert "no-new-privileges:true" in (tmp_path / "out/shared/compose.yaml").read_text()
 
@@ -211,6 +211,6 @@ def test_an_imported_service_is_what_the_same_words_create_over_dockers_api(
         ("configs", []),
     ):
         monkeypatch.setitem(RECORDED, kind, listed)
-    assert "is not taken over" not in imported().out
+    assert "is not imported" not in imported().out
     (service,) = deployed(tmp_path / "out/shop", "shop").services
     assert service == read_spec(parse(json.dumps(EVERYTHING).encode()))

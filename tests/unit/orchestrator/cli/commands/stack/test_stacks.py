@@ -280,7 +280,7 @@ def test_external_objects_that_are_missing_are_told_together(swarmctl: Run, scri
     )
     script.answers = swarm()
     done = swarmctl("stack", "deploy", "--detach", "-c", str(compose), "s")
-    assert 'network "hub" is external, and it is not there' in done.err and 'secret "key" is external' in done.err
+    assert 'network "hub" is external, but does not exist' in done.err and 'secret "key" is external' in done.err
 
 
 @pytest.mark.parametrize(

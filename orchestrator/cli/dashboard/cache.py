@@ -1,4 +1,4 @@
-"""Reads what is too slow for a page to wait for."""
+"""Caches values that are too slow for a page to wait for, and refreshes them in the background."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-REST = 10  # times as long as reading took, at least; asking thousands of nodes keeps a manager busy
+# The next read waits at least this many times the last one's duration. Querying thousands of nodes keeps a manager busy.
+BACKOFF_FACTOR = 10
 LONGEST_READ = 30.0  # seconds; a longer one has only waited
 
 
-class Refreshed(Generic[T]):
-    """A value that all pages share. It is read anew if somebody asks for it and it is older than `period` seconds.
+class BackgroundCache(Generic[T]):
+    """A value that all pages share. It is read again if a page asks for it and it is older than `period` seconds.
 
-    `start` runs a function in another thread. If the managers do not answer, the last value stays."""
+    `start` runs a function in another thread. If the managers do not respond, the last value stays."""
 
     def __init__(
         self,
@@ -55,4 +56,4 @@ class Refreshed(Generic[T]):
             log.info("a part of the dashboard is not up to date: %s", error)
         finally:
             now = self._clock()
-            self._due = now + max(self._period, REST * min(now - began, LONGEST_READ))
+            self._due = now + max(self._period, BACKOFF_FACTOR * min(now - began, LONGEST_READ))

@@ -135,5 +135,5 @@ async def test_a_lost_manager_is_said_and_the_table_stays(managers: ServedApi) -
     async with watching(managers) as screen:
         managers.api.log.lose_leadership()
         summary = screen.pilot.app.query_one("#summary", Static)
-        await screen.sees(lambda: "No news" in str(summary.render()))
+        await screen.sees(lambda: "Update failed" in str(summary.render()))
         assert screen.names() == ["db", "web"]
