@@ -138,7 +138,7 @@ GROUPS: dict[str, Group] = {
             "update": Entry(".volume.copies:update", "Change the labels, copies and backups of volumes"),
             "promote": Entry(".volume.copies:promote", "Go on with a copy of a volume whose node is lost"),
             "rm": Entry(".volume.volumes:rm", "Remove volumes"),
-            "prune": Entry(".volume.volumes:prune", "Remove the volumes that nobody uses"),
+            "prune": Entry(".volume.volumes:prune", "Remove unused volumes"),
             "backup": Entry(".volume.backups:backup", "Write a volume to stdout as a tar archive"),
             "backups": Entry(".volume.backups:backups", "List the scheduled backups of a volume, or make one now"),
             "restore": Entry(".volume.backups:restore", "Replace a volume's content with a backup or an archive"),

@@ -32,21 +32,21 @@ ANONYMOUS = "anonymous."
 def remove_everywhere(managers: Caller[ControlStub], name: str, node: str = "") -> int:
     """Removes a volume from all nodes, or from one. Returns how many bytes it had."""
     request = control.RemoveVolumeRequest(name=name, node=node)
-    answer = managers.call(lambda stub: stub.RemoveVolume, request, timeout=REMOVE_TIMEOUT)
-    for each in answer.missing:
+    response = managers.call(lambda stub: stub.RemoveVolume, request, timeout=REMOVE_TIMEOUT)
+    for each in response.missing:
         output.note(f"{each}. If it has the volume {name}, it keeps it.")
-    return answer.reclaimed_bytes
+    return response.reclaimed_bytes
 
 
 def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
     """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all.
 
-    Contents that were kept aside may exist nowhere else. They are left out, with a note."""
+    Superseded contents may exist nowhere else. They are left out, with a note."""
     dangling = [*wanted, control.Filter(key="dangling", value="true")]
     names = [volume.spec.name for volume in all_volumes(managers, dangling, sizes=False)]
     names = [name for name in names if every or name.startswith(ANONYMOUS)]
     for name in filter(is_superseded_volume, names):
-        output.note(f"{name} has contents that were kept aside, and stays; `swarmctl volume rm {name}` removes it.")
+        output.note(f"{name} has superseded contents, and is kept; `swarmctl volume rm {name}` removes it.")
     return [name for name in names if not is_superseded_volume(name)]
 
 
@@ -62,7 +62,7 @@ class Copy(NamedTuple):
 
 
 def unused_copies(managers: Caller[ControlStub], wanted: Sequence[control.Filter]) -> list[Copy]:
-    """The copies that can go without any loss. The filter `node` means the node of the copy."""
+    """The copies that can be removed without losing data. The filter `node` means the node of the copy."""
     nodes = {each.value for each in wanted if each.key == "node"}
     volumes = all_volumes(managers, [each for each in wanted if each.key != "node"], sizes=False, quiet=True)
     return [
@@ -82,17 +82,17 @@ def remove_copy(managers: Caller[ControlStub], copy: Copy) -> int:
 def all_volumes(
     managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool, quiet: bool = False
 ) -> list[control.VolumeSummary]:
-    """All volumes that pass the filters. Names the nodes that did not answer, unless it is `quiet`."""
+    """All volumes that pass the filters. Names the nodes that did not respond, unless it is `quiet`."""
     timeout = SIZES_TIMEOUT if sizes else ALL_NODES_TIMEOUT
 
     def fetch(token: str) -> control.ListVolumesResponse:
         request = control.ListVolumesRequest(filters=wanted, sizes=sizes, page_token=token)
         return managers.call(lambda stub: stub.ListVolumes, request, timeout=timeout)
 
-    answers = list(pages(fetch))
-    for each in dict.fromkeys(each for answer in answers for each in answer.missing if not quiet):
+    responses = list(pages(fetch))
+    for each in dict.fromkeys(each for response in responses for each in response.missing if not quiet):
         output.note(f"{each}. Its volumes are missing here.")
-    return [volume for answer in answers for volume in answer.volumes]
+    return [volume for response in responses for volume in response.volumes]
 
 
 def summary_of(managers: Caller[ControlStub], name: str) -> control.VolumeSummary:

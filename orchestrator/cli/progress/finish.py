@@ -17,14 +17,14 @@ DRY_RUN = "Show what would change and which tasks would be replaced, and change 
 
 
 def finish(managers: Caller[ControlStub], name: str, changed: Changed, options: WaitFlags, *, dry_run: bool) -> None:
-    """Prints the result of a dry run. Otherwise waits until the change has ended, unless the flags say not to."""
+    """Prints the result of a dry run. Otherwise waits until the change has finished, unless the flags say not to."""
     if dry_run:
         from orchestrator.cli.formatting.spec_diff import print_preview
 
-        print_preview(changed.before.spec, changed.answer, network_names(managers))
+        print_preview(changed.before.spec, changed.response, network_names(managers))
         return
     output.line(name)
     if not options.detach:
         from orchestrator.cli.progress import wait  # not for `--help`
 
-        wait.wait(managers, changed.answer.service, quiet=options.quiet, timeout=wait_seconds(options))
+        wait.wait(managers, changed.response.service, quiet=options.quiet, timeout=wait_seconds(options))

@@ -36,10 +36,10 @@ def test_options_that_drivers_know(driver: str, options: list[str]) -> None:
     ("driver", "options", "complaint"),
     [
         ("splunk", [], "'splunk' is not a log driver; use one of json-file, local, none, syslog, journald, fluentd"),
-        ("local", ["max-sise=1m"], "does not know 'max-sise'; it knows max-size, max-file"),
-        ("none", ["tag=x"], "does not know 'tag'; it knows none"),
+        ("local", ["max-sise=1m"], "does not know 'max-sise'; its options are max-size, max-file"),
+        ("none", ["tag=x"], "does not know 'tag'; it has no options"),
         ("json-file", ["max-size=big"], "max-size 'big' is not a size"),
-        ("json-file", ["max-file=0"], "at least one file"),
+        ("json-file", ["max-file=0"], "must be at least 1"),
         ("json-file", ["compress=gzip"], "neither true nor false"),
         ("json-file", ["mode=fast"], "write blocking or non-blocking"),
         ("json-file", ["max-buffer-size=4m"], "only supported with mode=non-blocking"),
@@ -48,7 +48,7 @@ def test_options_that_drivers_know(driver: str, options: list[str]) -> None:
         ("fluentd", ["env-regex=((a{99}){9}.{999})" + r"\pL{999}"], "is not a regular expression"),
         ("syslog", ["syslog-address=http://x"], "write udp://HOST:PORT"),
         ("syslog", ["syslog-facility=mine"], "is not a facility"),
-        ("journald", ["tag={{.Nonsense}}"], "is no placeholder"),
+        ("journald", ["tag={{.Nonsense}}"], "is not a placeholder"),
         ("fluentd", ["mode=blocking"], "write non-blocking"),
     ],
 )

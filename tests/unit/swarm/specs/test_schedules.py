@@ -91,8 +91,8 @@ def goes_on(spec: types.ServiceSpec) -> None:
         (with_words(cron="often"), "schedule.cron: 'often' is not a schedule"),
         (with_words(cron="@daily", time_zone="Mars/Crater"), "schedule.time_zone: 'Mars/Crater' is not a time zone"),
         (with_words(cron="@daily", time_zone="../passwd"), "is not a time zone"),
-        (always_restarts, "say on-failure or none"),
-        (rolls, "update: is for services that go on"),
+        (always_restarts, "use on-failure or none"),
+        (rolls, "update: is for long-running services"),
         (goes_on, "schedule: is for jobs"),
     ],
 )

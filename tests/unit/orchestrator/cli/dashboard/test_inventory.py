@@ -53,4 +53,4 @@ def test_images_say_where_they_are_and_who_uses_them() -> None:
         "images": "web:1 2GB · on w1, w2 · used by shop.1",
         "space": "w1 Images 2GB · 1GB unused w2 Images 2GB · 1GB unused",
     }
-    assert "being asked" in images_page(None).html()
+    assert "Querying the nodes" in images_page(None).html()

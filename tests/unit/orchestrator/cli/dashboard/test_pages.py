@@ -121,13 +121,13 @@ def test_a_crowded_swarm_shows_only_signs() -> None:
     assert 'aria-label="web.7: running"' in column
 
 
-def test_the_headline_says_what_is_not_well() -> None:
+def test_the_headline_counts_the_problems() -> None:
     finding = Finding(type="service", name="web", problem="keeps failing", advice="swarmctl service logs web")
     ill = words_in(overview(cluster(findings=[finding])).html())
     assert "1 problem" in ill and "service web keeps failing swarmctl service logs web" in ill
     assert "The swarm is healthy" in words_in(overview(cluster()).html())
     unknown = cluster(findings=None)
-    assert "The leader does not say" in words_in(overview(unknown).html())
+    assert "The leader does not report" in words_in(overview(unknown).html())
     unknown.info.leader_id = ""
     assert "no leader" in words_in(overview(unknown).html())
 

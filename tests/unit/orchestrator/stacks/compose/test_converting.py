@@ -158,16 +158,16 @@ def test_restart_no_means_never() -> None:
     [
         ("security_opt: ['seccomp:unconfined']", "services.web.security_opt: 'seccomp:unconfined' is not possible"),
         ("platform: windows/amd64", "services.web.platform: 'windows/amd64' is not a platform of Linux"),
-        ("privileged: true", "services.web.privileged: a swarm's tasks are kept apart"),
+        ("privileged: true", "services.web.privileged: tasks are isolated"),
         ("ports: ['[::1]:5432:5432']", "services.web.ports: '::1' is an IPv6 address"),
         ("ports: ['9000-9010:90']", "services.web.ports: the swarm cannot choose a port from 9000-9010"),
         ("networks: {default: {ipv4_address: 10.0.0.9}}", "the swarm chooses the addresses"),
         ("volumes: ['./conf:/conf:ro']", "/p/conf does not exist, or has no files"),
-        ("volumes: ['~/a.conf:/a.conf']", "/a.conf is not there"),
+        ("volumes: ['~/a.conf:/a.conf']", "/a.conf does not exist"),
         ("mem_limit: 64m\ndeploy: {resources: {limits: {memory: 65m}}}", "conflicts with"),
         ("deploy: {mode: global, replicas: 2}", "no number of replicas"),
         ("cap_add: ['a b']", "'a b' is not a capability"),
-        ("command: []", "cannot take away"),
+        ("command: []", "cannot be cleared"),
         ("restart: always\nuser: a b", "a.yaml:5: services.web.user: 'a b' is not USER or USER:GROUP"),
         ("build: {context: ., ssh: [default]}", "build.ssh: write it into the Dockerfile"),
         ("tmpfs: /t\nvolumes: ['/t']", "services.web.volumes: two mounts"),
@@ -391,7 +391,7 @@ def test_a_service_whose_end_others_wait_for_is_a_job() -> None:
     assert [one.condition for one in web.depends_on] == [types.DEPENDENCY_CONDITION_COMPLETED]
     for keys, reason in (
         ("deploy: {mode: global}", "services.web.depends_on.migrate: only a job completes"),
-        ("restart: always", "services.migrate.restart: a job ends when its tasks complete"),
+        ("restart: always", "services.migrate.restart: a job is done when its tasks complete"),
     ):
         with pytest.raises(InvalidArgument, match=reason):
             stack(f"services: {{web: {{image: x, {migrated}}}, migrate: {{image: x, {keys}}}}}")

@@ -194,7 +194,7 @@ def test_env_files() -> None:
     problems = Problems()
     loaded({"a.yaml": "services: {web: {image: x, env_file: e}}", "e": "PW=a$b"}, problems=problems)
     assert "the variable b is not set" in problems.warnings[0]
-    with pytest.raises(InvalidArgument, match="/p/gone is not there"):
+    with pytest.raises(InvalidArgument, match="/p/gone does not exist"):
         loaded({"a.yaml": "services: {web: {image: x, env_file: gone}}"})
 
 

@@ -266,7 +266,7 @@ def test_the_name_comes_from_the_image(image: str, name: str) -> None:
         (["--stop-grace-period", "10"], "10s"),
         (["--nonsense"], "No such option"),
         (["--credential-spec", "file://x"], "the hosts of a swarm run Linux"),
-        (["--isolation", "hyperv"], "on Linux there is only default"),
+        (["--isolation", "hyperv"], "Linux supports only default"),
         (["--device", "fuse"], "'fuse' is not the path of a device"),
         (["--generic-resource", "gpu=UUID"], "--generic-resource 'UUID' is not a number"),
         (["--log-opt", "tag"], "--log-opt 'tag' lacks a value"),
