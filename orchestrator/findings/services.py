@@ -16,7 +16,7 @@ from orchestrator.controllers.progress import Counts, TaskCounts
 from orchestrator.controllers.restarts import STABLE_AFTER, exited_by_itself, failures_up_to, running_seconds
 from orchestrator.controllers.stall_reason import stall_reason
 from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
-from orchestrator.findings.volumes import other_contents
+from orchestrator.findings.volumes import has_conflict, other_contents
 from orchestrator.scheduler.volumes import placement, remedies
 from orchestrator.scheduler.volumes.primaries import local_volumes
 from orchestrator.store import Snapshot
@@ -56,6 +56,9 @@ def _service(snapshot: Snapshot, counts: TaskCounts, service: types.Service, now
         )
     elif data_lost := next(filter(None, map(remedies.split_status, unplaced)), None):
         where, advice = data_lost
+        volumes = placement.volumes_with_primary(snapshot, service.spec.task, name, unplaced[0].slot)
+        if volume := next((each for each in volumes if has_conflict(snapshot, each)), None):
+            where, advice = f"see the conflict of volume {volume.spec.name}", ""  # its finding has the details
         problem = f"waits for its data ({_running(found)}): {where}"
         yield finding("service", name, "waits-for-data", problem, advice, severity=severity, since=waits_since)
     elif failed := _crashing(tasks, now):

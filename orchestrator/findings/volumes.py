@@ -34,6 +34,7 @@ from orchestrator.store.tables import node_name
 LATE = 600.0  # seconds, or five periods of the volume, after which a copy should have been made
 FIRST_COPY_GRACE_PERIOD = 30.0  # seconds before the first copy from a new primary is expected
 MENTIONED_FOR = 86400.0  # seconds for which the promotion of a copy is mentioned
+_CONFLICT = "contents-conflict"
 _NODES = "swarmctl node ls shows which nodes are up"
 _RETRIED = "remove the cause; the node tries again by itself"
 
@@ -67,7 +68,13 @@ def _without_contents(snapshot: Snapshot, volume: types.Volume) -> Finding | Non
     if not problem:
         return None
     advice = f"choose its contents; the others are kept: {remedy_commands(snapshot, volume)}"
-    return finding("volume", name, "contents-conflict", problem, advice, severity=CRITICAL)
+    return finding("volume", name, _CONFLICT, problem, advice, severity=CRITICAL)
+
+
+def has_conflict(snapshot: Snapshot, volume: types.Volume) -> bool:
+    """Whether `volume_findings` reports a conflict of the volume's contents."""
+    found = _without_contents(snapshot, volume)
+    return found is not None and found.kind == _CONFLICT
 
 
 def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:

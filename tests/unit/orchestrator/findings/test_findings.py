@@ -14,7 +14,10 @@ from agent.runtime.observation import MONITOR_LOST
 from orchestrator.consensus import ConsensusStatus, Member, MemberStatus
 from orchestrator.findings import Observed, all_findings
 from orchestrator.findings.nodes import losses
+from orchestrator.findings.services import service_findings
+from orchestrator.findings.volumes import volume_findings
 from orchestrator.scheduler.volumes.primaries import waits_for, why_missing
+from orchestrator.scheduler.volumes.remedies import why_undecided
 from orchestrator.store import Create, Snapshot
 from orchestrator.store.history import History
 from orchestrator.store.objects import StoreObject
@@ -246,6 +249,20 @@ def test_a_database_that_waits_for_its_data_is_critical_and_the_way_out_is_named
     waiting.status.message = waits_for(three()[1], "is not ready", "rows", db.spec)
     (found,) = of_service(db, waiting)
     assert "update --constraint-rm 'node.hostname == m2' --constraint-add node.hostname==NODE db" in found.advice
+
+
+def test_a_conflict_of_a_volume_is_described_once() -> None:
+    rows, nodes = types.Volume(id="v", spec=types.VolumeSpec(name="rows")), list(three())
+    rows.spec.copies.count = 1
+    for each in nodes[:2]:
+        each.description.used_volumes.add(name="rows", used_at=timestamp(NOW - 60))
+    waiting, db = task("t1", types.TASK_STATE_PENDING, on=""), service(volume="rows")
+    waiting.status.message = why_undecided(Snapshot().with_changes(list(map(Create, [*nodes, rows]))), [rows])
+    snapshot = Snapshot().with_changes(list(map(Create, [*nodes, rows, db, waiting])))
+    of_db, of_rows = *service_findings(snapshot, NOW), *volume_findings(snapshot, NOW)
+    assert of_rows.kind == "contents-conflict" and "swarmctl volume promote" in of_rows.advice
+    assert (of_db.severity, of_db.kind, of_db.advice) == ("critical", "waits-for-data", "")
+    assert of_db.problem == "waits for its data (0 of 1 running): see the conflict of volume rows"
 
 
 def test_the_node_is_not_asked_back_if_only_its_files_are_missing() -> None:
