@@ -37,8 +37,7 @@ from agent.images import confined
 from agent.images.build.builder import Builds
 from agent.images.build.steps import Steps
 from agent.images.container_files import ContainerFiles
-from agent.images.interface import Result
-from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, StoredImage
+from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, Result, StoredImage
 from agent.images.messages import NoVariant, explain_login
 from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import Reference

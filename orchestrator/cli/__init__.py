@@ -1,4 +1,15 @@
-"""The program `swarmctl`. This package imports typer first, without the modules that typer rarely needs."""
+"""The `swarmctl` command line.
+
+    main, lazy, imports, shells, completion    the command table, late loading of commands, shell completion
+    commands/                                  the commands
+    invocation, generic, objects               what most commands need: the session, arguments, paging, CRUD commands
+    formatting/, progress/, task_table         output
+    container_host, attach, exec_client        standalone containers, and terminals in containers
+    dashboard/, watching/                      `swarmctl dashboard` and `swarmctl watch`
+
+The other modules hold what the commands of one subject share. The CLI reaches the daemons only through `orchestrator.client`.
+This package imports typer first, without the modules that typer rarely needs.
+"""
 
 from orchestrator.cli.imports import postponed
 

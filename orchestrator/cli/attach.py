@@ -74,7 +74,7 @@ def check_terminal(spec: containers.LocalContainerSpec, *, stdin: bool) -> None:
         raise InvalidArgument("standard input is not a terminal; leave out --tty (-t)")
 
 
-def accompany(
+def attach_terminal(
     host: ContainerHost,
     container: containers.LocalContainer,
     *,

@@ -21,20 +21,18 @@ class BackupFlags:
     ] = None
     backup_secret: Annotated[
         str | None,
-        typer.Option("--backup-secret", metavar="SECRET", help="Has a line RESTIC_PASSWORD=… and the target's keys"),
+        typer.Option("--backup-secret", metavar="SECRET", help="Secret with RESTIC_PASSWORD=… and the target's keys"),
     ] = None
     backup_schedule: Annotated[
-        str | None, typer.Option("--backup-schedule", metavar="CRON", help="When, in UTC (default @daily)")
+        str | None, typer.Option("--backup-schedule", metavar="CRON", help="Schedule, in UTC (default @daily)")
     ] = None
     backup_keep: Annotated[
         str | None,
-        typer.Option(
-            "--backup-keep", metavar="KIND=N,…", help="What stays (default last=3,daily=7,weekly=4,monthly=6)"
-        ),
+        typer.Option("--backup-keep", metavar="KIND=N,…", help="Retention (default last=3,daily=7,weekly=4,monthly=6)"),
     ] = None
 
     def set_backups(self, spec: types.VolumeSpec | types.ClusterSpec) -> None:
-        """Sets what was named. Raises InvalidArgument."""
+        """Applies the flags that were given. Raises InvalidArgument."""
         from swarm.specs.backups import set_keep
 
         given = {"target": self.backup_to, "secret": self.backup_secret, "schedule": self.backup_schedule}

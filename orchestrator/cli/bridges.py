@@ -1,6 +1,6 @@
-"""Networks of one host, for the containers that people run by hand there: those that `network create --driver bridge` makes.
+"""The bridge networks of one host, for its standalone containers (`network create --driver bridge`).
 
-The other commands for networks show and take them beside the swarm's. `connect` and `disconnect` are only about them.
+The `network` commands handle them together with the swarm's networks.
 """
 
 from __future__ import annotations
@@ -37,19 +37,19 @@ def create(host: ContainerHost, spec: types.NetworkSpec, options: Mapping[str, s
     return host.containers.call(lambda stub: stub.CreateNetwork, request, timeout=CALL_TIMEOUT).id
 
 
-def _names_in_swarm(made: Session, name: str) -> list[str]:
-    """What the managers find for `name`. Empty if none answers; a host makes its own networks without the swarm, too."""
+def _names_in_swarm(client: Session, name: str) -> list[str]:
+    """What the managers find for `name`. Empty if none responds: a host can create networks without the swarm."""
     try:
-        found = made.control(stale=True).call(lambda stub: stub.GetNetwork, GetRequest(reference=name))
+        found = client.control(stale=True).call(lambda stub: stub.GetNetwork, GetRequest(reference=name))
     except SwarmError:
         return []
     return [found.network.spec.name]
 
 
 def networks(host: ContainerHost, wanted: Iterable[Filter], *, alone: bool) -> list[types.Network]:
-    """Those that people made. If they are shown `alone`, also those that every host has. Raises SwarmError then."""
+    """The user-defined networks. If they are shown `alone`, includes the built-in ones and raises SwarmError on failure."""
     try:
-        answer = host.containers.call(lambda stub: stub.ListNetworks, containers.ListLocalNetworksRequest())
+        response = host.containers.call(lambda stub: stub.ListNetworks, containers.ListLocalNetworksRequest())
     except SwarmError:
         if alone:
             raise
@@ -59,7 +59,7 @@ def networks(host: ContainerHost, wanted: Iterable[Filter], *, alone: bool) -> l
         by_key.setdefault(each.key, []).append(each.value)
     return [
         as_network(each)
-        for each in answer.networks
+        for each in response.networks
         if (alone or (each.spec.name not in BUILTIN and each.spec.driver != OVERLAY)) and is_wanted(each, by_key)
     ]
 
@@ -77,7 +77,7 @@ def remove(host: ContainerHost, reference: str) -> None:
 
 
 def as_network(each: containers.LocalNetwork) -> types.Network:
-    """In the words of the swarm's networks."""
+    """Converts to the type of the swarm's networks."""
     spec = each.spec
     return types.Network(
         id=each.id,

@@ -30,7 +30,7 @@ INLINE = ".dockerfile-inline"  # name of a build file that is not in the directo
 
 
 def build_image(
-    made: Session, directory: str, options: node.BuildRequest.Options, *, text: str = "", quiet: bool
+    client: Session, directory: str, options: node.BuildRequest.Options, *, text: str = "", quiet: bool
 ) -> str:
     """Builds an image and returns its id. `text`: the build file, if it is not in the directory. Raises InvalidArgument."""
     root = Path(directory)
@@ -38,14 +38,14 @@ def build_image(
         raise InvalidArgument(f"{directory} is not a directory; name the one with the files to build from")
     options.file = INLINE if text else build_file(root, options.file or None)
     for tag in options.tags if options.push else ():
-        options.registry_auth[tag] = registry_auth(made, tag, None)
+        options.registry_auth[tag] = registry_auth(client, tag, None)
 
     def requests() -> Iterator[node.BuildRequest]:
         yield node.BuildRequest(options=options)
         for chunk in packed(root, keep={options.file}, added={INLINE: text.encode()} if text else {}):
             yield node.BuildRequest(context=chunk)
 
-    sent = made.images().send_stream(lambda stub: stub.Build, requests(), timeout=TRANSFER_TIMEOUT)
+    sent = client.images().send_stream(lambda stub: stub.Build, requests(), timeout=TRANSFER_TIMEOUT)
     last = show(sent, quiet)
     return last.image_id or last.reference
 
@@ -81,7 +81,7 @@ def packed(root: Path, keep: set[str], added: Mapping[str, bytes] | None = None)
                     entry.size = len(content)
                     archive.addfile(entry, io.BytesIO(content))
         except BrokenPipeError:
-            pass  # the call has ended
+            pass  # the call has finished
         except (OSError, tarfile.TarError) as error:
             failures.append(error)
 

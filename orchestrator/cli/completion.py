@@ -54,16 +54,16 @@ def hosts(ctx: typer.Context, incomplete: str) -> list[str]:
 
 
 def containers(ctx: typer.Context, incomplete: str) -> list[str]:
-    """The containers that people run by hand on the node that the command line names so far."""
+    """The standalone containers on the node that the command line names so far."""
 
-    def names(made: Session) -> list[str]:
+    def names(client: Session) -> list[str]:
         from swarm.v1.containers_pb2 import ListContainersRequest
 
         from orchestrator.cli.container_host import ContainerHost
 
-        host = ContainerHost(made, ctx.params.get("node") or "")
-        answer = host.containers.call(lambda stub: stub.List, ListContainersRequest(), timeout=COMPLETION_TIMEOUT)
-        return [each.name for each in answer.containers]
+        host = ContainerHost(client, ctx.params.get("node") or "")
+        response = host.containers.call(lambda stub: stub.List, ListContainersRequest(), timeout=COMPLETION_TIMEOUT)
+        return [each.name for each in response.containers]
 
     return _found(ctx, incomplete, names)
 
@@ -75,32 +75,32 @@ def containers_and_services(ctx: typer.Context, incomplete: str) -> list[str]:
 def _service_names(control: Any) -> list[str]:
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=COMPLETION_TIMEOUT)
-    return [summary.service.spec.name for summary in answer.services]
+    response = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=COMPLETION_TIMEOUT)
+    return [summary.service.spec.name for summary in response.services]
 
 
 def _node_names(control: Any) -> list[str]:
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=COMPLETION_TIMEOUT)
-    return [node.spec.name or node.description.hostname or node.id for node in answer.nodes]
+    response = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=COMPLETION_TIMEOUT)
+    return [node.spec.name or node.description.hostname or node.id for node in response.nodes]
 
 
 def _images(control: Any) -> list[str]:
     """The images of the cluster's services."""
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=COMPLETION_TIMEOUT)
-    return list({summary.service.spec.task.container.image for summary in answer.services})
+    response = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=COMPLETION_TIMEOUT)
+    return list({summary.service.spec.task.container.image for summary in response.services})
 
 
 def _constraints(control: Any) -> list[str]:
     """The constraints that at least one node meets now."""
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=COMPLETION_TIMEOUT)
+    response = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=COMPLETION_TIMEOUT)
     found = {"node.role==manager", "node.role==worker"}
-    for node in answer.nodes:
+    for node in response.nodes:
         found.add(f"node.hostname=={node.description.hostname}")
         found.update(f"node.labels.{key}=={value}" for key, value in node.spec.labels.items())
     return list(found)
@@ -109,16 +109,16 @@ def _constraints(control: Any) -> list[str]:
 def _network_names(control: Any) -> list[str]:
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListNetworks, ListRequest(), timeout=COMPLETION_TIMEOUT)
-    return [network.spec.name for network in answer.networks]
+    response = control.call(lambda stub: stub.ListNetworks, ListRequest(), timeout=COMPLETION_TIMEOUT)
+    return [network.spec.name for network in response.networks]
 
 
 def _plain_names(control: Any, kind: str) -> list[str]:
     from swarm.packing import unpacked
     from swarm.v1.control_pb2 import ListRequest
 
-    answer = control.call(lambda stub: stub.ListObjects, ListRequest(kind=kind), timeout=COMPLETION_TIMEOUT)
-    found: list[Any] = [unpacked(one) for one in answer.objects]
+    response = control.call(lambda stub: stub.ListObjects, ListRequest(kind=kind), timeout=COMPLETION_TIMEOUT)
+    found: list[Any] = [unpacked(one) for one in response.objects]
     return [obj.spec.name for obj in found]
 
 
@@ -133,7 +133,7 @@ _FETCH = {
 
 
 def _names(ctx: typer.Context, incomplete: str, fetch: Callable[[Any], list[str]]) -> list[str]:
-    return _found(ctx, incomplete, lambda made: fetch(made.control(stale=True)))
+    return _found(ctx, incomplete, lambda client: fetch(client.control(stale=True)))
 
 
 def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], list[str]]) -> list[str]:
@@ -145,10 +145,10 @@ def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], list[
         target = Target(
             **{name: chosen.get(name) for name in ("host", "tls", "lab", "node")}, context=chosen.get("named")
         )
-        made = Session(target.find(), failover_timeout=COMPLETION_TIMEOUT)
+        client = Session(target.find(), failover_timeout=COMPLETION_TIMEOUT)
         try:
-            return sorted(name for name in fetch(made) if name.startswith(incomplete) and is_word(name))
+            return sorted(name for name in fetch(client) if name.startswith(incomplete) and is_word(name))
         finally:
-            made.close()
-    except Exception:  # noqa: BLE001 – a message here would land in the middle of somebody's command line
+            client.close()
+    except Exception:  # noqa: BLE001 – a message would garble the user's command line
         return []

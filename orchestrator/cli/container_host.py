@@ -1,7 +1,7 @@
-"""Calls for the containers that people run by hand on one host.
+"""Calls for the standalone containers of one host.
 
-By default that is the host where the command runs, and its `swarmd` answers. `--node` names any other node of the swarm. To
-that one the managers pass the calls on.
+By default that is the host where the command runs, and its `swarmd` serves the calls. `--node` names any other node of
+the swarm; the managers then forward the calls to it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from orchestrator.client.caller import Caller
     from orchestrator.client.session import Session
 
-CALL_TIMEOUT = 120.0  # seconds for an answer
+CALL_TIMEOUT = 120.0  # seconds for a response
 SHORT_ID = 12  # characters; so many do not match the name of a service by chance
 
 
@@ -66,7 +66,7 @@ class ContainerHost:
 
     @cached_property
     def logs(self) -> tuple[Caller[Any], Callable[[Any], Any]]:
-        """The caller, and the method for the logs. They go on after a lost connection."""
+        """The caller, and the method for the logs. They resume after a lost connection."""
         if self._is_here:
             from swarm.v1.node_pb2_grpc import NodeAgentStub
 
@@ -92,7 +92,7 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
     """The container that `reference` means, for commands that also take tasks. None if it can only be a task.
 
     The name of a service takes precedence over the beginning of a container's id.
-    Raises SwarmError if `node` is given and does not have it, or if there is no manager who knows tasks."""
+    Raises SwarmError if `node` is given and does not have it, or if there is no manager to look for a task."""
     from swarm.errors import NotFound, SwarmError
 
     host = ContainerHost(session, node)
@@ -111,7 +111,7 @@ def container_named(session: Session, node: str, reference: str) -> tuple[Contai
 
 
 def _is_service(session: Session, name: str) -> bool:
-    """Whether a service has exactly this name. False if no manager answers."""
+    """Whether a service has exactly this name. False if no manager responds."""
     from swarm.errors import SwarmError
     from swarm.v1.control_pb2 import GetRequest
 
@@ -158,15 +158,15 @@ class _ToNode:
         return method
 
 
-def session_caller(made: Session, opening: Opening, node: str) -> Caller[InsideStub]:
-    """Who can open the session. Replaces the name of a container by its id."""
+def session_caller(client: Session, opening: Opening, node: str) -> Caller[InsideStub]:
+    """The caller that can open the session. Replaces the name of a container by its id."""
     from swarm.errors import InvalidArgument
 
-    found = container_named(made, node, opening.reference)
+    found = container_named(client, node, opening.reference)
     if found is None:
         if opening.exec.privileged:
             raise InvalidArgument("tasks get no further rights; `swarmctl debug` opens a shell that has them")
-        return made.inside()
+        return client.inside()
     host, container = found
     if not opening.HasField("copy"):
         check_running(container)

@@ -2,7 +2,7 @@
 
 A module in `commands` describes its kind once and gets the commands from this description:
 
-    WIDGETS = PlainCommands("widget", {"COLOUR": lambda widget: widget.spec.colour})
+    WIDGETS = ObjectCommands("widget", {"COLOUR": lambda widget: widget.spec.colour})
     ls, inspect, rm = WIDGETS.ls(), WIDGETS.inspect(), WIDGETS.rm()
 
 `create` and `update` also need the kind's flags. For a command with further arguments, write a function that calls `new` or
@@ -72,7 +72,7 @@ FlagsT = TypeVar("FlagsT", bound=NewFlags)
 ChangesT = TypeVar("ChangesT", bound=ChangeFlags)
 
 
-class PlainCommands:
+class ObjectCommands:
     """Builds the commands for objects of one kind. `columns` are the additional columns of `ls`: heading → function
     that returns the cell's text."""
 
@@ -161,7 +161,7 @@ class PlainCommands:
 
         return update
 
-    # ---------------------------------------------------------------------------------------- for commands by hand
+    # ---------------------------------------------------------------------------------------- for custom commands
 
     def new(self, context: typer.Context, name: str, options: NewFlags, spec: Any) -> Any:
         """Creates an object and returns it."""

@@ -45,7 +45,7 @@ def _expression(pattern: str) -> re.Pattern[str]:
 
 
 def _name(part: str) -> str:
-    """One name of a pattern. A bracket that does not end stands for itself."""
+    """One name of a pattern. An unclosed bracket is a literal."""
     found, position = "", 0
     while position < len(part):
         character = part[position]

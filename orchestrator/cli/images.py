@@ -27,28 +27,28 @@ CHUNK = 1 << 20
 
 Push = Annotated[
     bool | None,
-    typer.Option("--push/--no-push", help="Send it to the registry (default: where the swarm has one of its own)"),
+    typer.Option("--push/--no-push", help="Push the image (default: if the swarm has its own registry)"),
 ]
 
 
-def show(answers: Iterable[node.ImageProgress], quiet: bool) -> node.ImageProgress:
-    """Prints progress as it comes, and returns the last answer, which has the result."""
+def show(responses: Iterable[node.ImageProgress], quiet: bool) -> node.ImageProgress:
+    """Prints progress as it comes, and returns the last response, which has the result."""
     last = node.ImageProgress()
-    for answer in answers:
-        if answer.line and not quiet:
-            output.note(answer.line)
-        if answer.image_id or answer.digest or answer.reference:
-            last = answer
+    for response in responses:
+        if response.line and not quiet:
+            output.note(response.line)
+        if response.image_id or response.digest or response.reference:
+            last = response
     return last
 
 
-def registry_auth(made: Session, reference: str, creds: str | None) -> str:
-    """`user:password` in base64, from --creds or from the user's own logins. Empty if there is none."""
+def registry_auth(client: Session, reference: str, creds: str | None) -> str:
+    """`user:password` in base64, from --creds or from the user's Docker configuration. Empty if there is none."""
     if creds is not None:
         return base64.b64encode(creds.encode()).decode()
     from orchestrator.cli.user_credentials import image_auth
 
-    return image_auth(made, reference)
+    return image_auth(client, reference)
 
 
 def write_archive(received: Iterable[Any], archive: str) -> None:
@@ -73,18 +73,18 @@ def write_archive(received: Iterable[Any], archive: str) -> None:
 
 
 def chunks(stream: BinaryIO) -> Iterator[bytes]:
-    """What is in a file, in pieces that fit into a message."""
+    """The file's content, in chunks that fit into a message."""
     while chunk := stream.read(CHUNK):
         yield chunk
 
 
-def has_own_registry(made: Session) -> bool:
+def has_own_registry(client: Session) -> bool:
     """Whether the swarm has a default registry, to which new images are pushed.
 
     Raises Unavailable if the managers do not answer: an image that stays here would be missing on other nodes."""
     try:
-        managers = made.control()
+        managers = client.control()
     except FailedPrecondition:
         return False  # this host is a worker or in no swarm, so the image stays here
-    answer = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest(), timeout=REGISTRY_TIMEOUT)
-    return bool(answer.cluster.spec.default_registry)
+    response = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest(), timeout=REGISTRY_TIMEOUT)
+    return bool(response.cluster.spec.default_registry)

@@ -73,9 +73,9 @@ PruneFilterFlag = Annotated[  # without -f, which means --force here
 
 def session(context: typer.Context) -> Session:
     """The session for the command's global options. It closes when the command ends."""
-    made = new_session(context)
-    context.call_on_close(made.close)
-    return made
+    client = new_session(context)
+    context.call_on_close(client.close)
+    return client
 
 
 def new_session(context: typer.Context) -> Session:
@@ -90,14 +90,14 @@ def new_session(context: typer.Context) -> Session:
 
 def reading(context: typer.Context, stale: bool) -> Caller[ControlStub]:
     """Returns the caller for a command that only reads. With `stale`, the command ends with a note on how old the
-    answer may be."""
+    response may be."""
     managers = session(context).control(stale=stale)
     if stale:
-        context.call_on_close(lambda: _tell_replica(managers.replica))
+        context.call_on_close(lambda: _note_replica(managers.replica))
     return managers
 
 
-def _tell_replica(replica: Replica | None) -> None:
+def _note_replica(replica: Replica | None) -> None:
     from orchestrator.cli.formatting import output
 
     if replica is None:
@@ -120,12 +120,12 @@ def filters(words: Iterable[str] | None) -> list[Filter]:
 
 
 def pages(fetch: Callable[[str], T]) -> Iterator[T]:
-    """Yields all pages of a list. `fetch` takes a page token and returns an answer with `next_page_token`."""
+    """Yields all pages of a list. `fetch` takes a page token and returns a response with `next_page_token`."""
     token = ""
     for _ in range(MAX_PAGES):
-        answer: Any = fetch(token)
-        yield answer
-        token = answer.next_page_token
+        response: Any = fetch(token)
+        yield response
+        token = response.next_page_token
         if not token:
             return
 

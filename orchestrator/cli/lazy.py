@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from swarm.specs.setting import Flag
 
 CONTEXT_SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
-# Docker's other names of commands.
+# Docker's aliases.
 ALIASES = {"list": "ls", "remove": "rm", "up": "deploy", "down": "rm"}
 # All words after IMAGE belong to the container's command, even flags: `service create alpine ls -l`.
 REST_IS_COMMAND: dict[str, Any] = {"allow_interspersed_args": False}
@@ -42,19 +42,19 @@ class Entry:
 
 @dataclass(frozen=True)
 class Group:
-    """A group of commands below the program's own group."""
+    """A group of commands below the top-level group."""
 
     help: str
     commands: Mapping[str, Entry]
 
 
-def plain_group(help_: str, module: str, noun: str, *, prefix: str = "", update: bool = True) -> Group:
+def object_group(help_: str, module: str, noun: str, *, prefix: str = "", update: bool = True) -> Group:
     """The usual commands for objects that are called `noun` (see `cli.generic`). If their module has commands for several
     kinds, their names begin with `prefix`."""
     commands = {
         "create": Entry(f"{module}:{prefix}create", f"Create a {noun}"),
         "ls": Entry(f"{module}:{prefix}ls", f"List {noun}s"),
-        "inspect": Entry(f"{module}:{prefix}inspect", f"Show {noun}s in full"),
+        "inspect": Entry(f"{module}:{prefix}inspect", f"Show details of {noun}s"),
         "update": Entry(f"{module}:{prefix}update", f"Change {noun}s"),
         "rm": Entry(f"{module}:{prefix}rm", f"Remove {noun}s"),
     }
@@ -72,15 +72,15 @@ def load(name: str, entry: Entry) -> Any:
         group = typer.main.get_group(found)  # get_command would add flags to install completion
         group.name = name
         for command in group.commands.values():
-            _plain(command)
+            _customize(command)
         return group
     app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
     settings = {**CONTEXT_SETTINGS, **(entry.settings or {})}
     app.command(name, help=inspect.getdoc(found) or entry.help, context_settings=settings)(found)
-    return _plain(typer.main.get_command(app))
+    return _customize(typer.main.get_command(app))
 
 
-def _plain(command: Any) -> Any:
+def _customize(command: Any) -> Any:
     """Changes typer's `{SERVICE…}` to `SERVICE…` in usage lines, and marks optional arguments as `[NODE]…`. Also
     completes the words that a metavar lists."""
     for parameter in command.params:
@@ -90,11 +90,11 @@ def _plain(command: Any) -> Any:
             parameter.get_usage_pieces = lambda _, shown=shown: [shown]
         _complete_words(parameter)
     make_parser = command.make_parser
-    command.make_parser = lambda context: _with_truth_values(make_parser(context))
+    command.make_parser = lambda context: _with_boolean_values(make_parser(context))
     return command
 
 
-def _with_truth_values(parser: Any) -> Any:
+def _with_boolean_values(parser: Any) -> Any:
     """Lets flags without a value also accept one, as Docker does: `--read-only=false`."""
     match = parser._match_long_opt
 
@@ -146,7 +146,7 @@ class LazyGroup(TyperGroup):
 
 def lazy_group(name: str, group: Group) -> LazyGroup:
     """Builds a group that is a command of the group above it."""
-    made = LazyGroup(
+    built = LazyGroup(
         name=name,
         help=group.help,
         short_help=group.help,
@@ -155,7 +155,7 @@ def lazy_group(name: str, group: Group) -> LazyGroup:
         rich_markup_mode=None,
         subcommand_metavar="COMMAND [ARGS]…",
     )
-    return made.fill(group.commands)
+    return built.fill(group.commands)
 
 
 def takes(options: type[Any], settings: Sequence[Flag] = ()) -> Callable[[Callable[..., None]], Callable[..., None]]:

@@ -3,7 +3,7 @@
 To start quickly, this module imports only what every command needs. The commands are in `orchestrator.cli.commands` and are
 imported when they run (`lazy`). gRPC is imported for the first call, and rich only for output to a terminal.
 
-Every error ends in one sentence on stderr and an exit code from `swarm.errors` (docs/operating.md). `SWARMCTL_DEBUG=1` adds
+Every error results in one sentence on stderr and an exit code from `swarm.errors` (docs/operating.md). `SWARMCTL_DEBUG=1` adds
 the traceback.
 """
 
@@ -20,7 +20,7 @@ import typer
 
 from orchestrator.cli import completion, shells, streams
 from orchestrator.cli.formatting.words import visible
-from orchestrator.cli.lazy import CONTEXT_SETTINGS, REST_IS_COMMAND, Entry, Group, LazyGroup, lazy_group, plain_group
+from orchestrator.cli.lazy import CONTEXT_SETTINGS, REST_IS_COMMAND, Entry, Group, LazyGroup, lazy_group, object_group
 from orchestrator.client.target import Target
 
 # Keeps gRPC from writing its own messages to stderr. gRPC reads this variable when it is imported.
@@ -31,7 +31,7 @@ EXIT_INTERNAL, EXIT_USAGE, EXIT_INTERRUPTED = 1, 2, 130
 
 def _files(noun: str) -> Group:
     """The commands for secrets or configs. `rotate` replaces the content."""
-    group = plain_group(f"Manage {noun}s", ".files", noun, prefix=f"{noun}_")
+    group = object_group(f"Manage {noun}s", ".files", noun, prefix=f"{noun}_")
     update = Entry(f".files:{noun}_update", f"Change a {noun}, and replace the tasks that use it")
     return Group(group.help, {**group.commands, "update": update, "rotate": update})
 
@@ -41,22 +41,22 @@ _RUN_SETTINGS = {**REST_IS_COMMAND, "help_option_names": ["--help"]}
 CONTAINER_COMMANDS: dict[str, Entry] = {
     "run": Entry(".container.run:run", "Run a command in a new container on one host", _RUN_SETTINGS),
     "create": Entry(".container.run:create", "Create a container without starting it", _RUN_SETTINGS),
-    "ps": Entry(".container.listing:ps", "List the containers that people run by hand"),
-    "start": Entry(".container.lifecycle:start", "Start containers that have ended"),
+    "ps": Entry(".container.listing:ps", "List standalone containers"),
+    "start": Entry(".container.lifecycle:start", "Start stopped containers"),
     "stop": Entry(".container.lifecycle:stop", "Stop containers"),
-    "restart": Entry(".container.lifecycle:restart", "Stop containers and start them again"),
+    "restart": Entry(".container.lifecycle:restart", "Restart containers"),
     "kill": Entry(".container.lifecycle:kill", "Send a signal to containers"),
-    "pause": Entry(".container.lifecycle:pause", "Freeze all processes of containers"),
-    "unpause": Entry(".container.lifecycle:unpause", "Let paused containers go on"),
-    "wait": Entry(".container.lifecycle:wait", "Wait until containers have ended"),
+    "pause": Entry(".container.lifecycle:pause", "Pause all processes of containers"),
+    "unpause": Entry(".container.lifecycle:unpause", "Resume paused containers"),
+    "wait": Entry(".container.lifecycle:wait", "Wait until containers exit"),
     "rm": Entry(".container.lifecycle:rm", "Remove containers"),
-    "rename": Entry(".container.lifecycle:rename", "Give a container another name"),
+    "rename": Entry(".container.lifecycle:rename", "Rename a container"),
     "update": Entry(".container.lifecycle:update", "Change the limits of containers"),
-    "inspect": Entry(".container.listing:inspect", "Show containers in full"),
+    "inspect": Entry(".container.listing:inspect", "Show details of containers"),
     "port": Entry(".container.listing:port", "Show the published ports of a container"),
     "diff": Entry(".container.listing:diff", "Show which files of a container differ from its image"),
-    "commit": Entry(".container.lifecycle:commit", "Make an image of a container"),
-    "export": Entry(".container.lifecycle:export", "Write all files of a container as a tar archive"),
+    "commit": Entry(".container.lifecycle:commit", "Create an image from a container"),
+    "export": Entry(".container.lifecycle:export", "Export a container's filesystem as a tar archive"),
 }
 
 GROUPS: dict[str, Group] = {
@@ -66,18 +66,18 @@ GROUPS: dict[str, Group] = {
             "create": Entry(".service.create:create", "Create a service", REST_IS_COMMAND),
             "ls": Entry(".service.listing:ls", "List services"),
             "ps": Entry(".service.listing:ps", "List the tasks of services"),
-            "inspect": Entry(".service.listing:inspect", "Show services in full"),
+            "inspect": Entry(".service.listing:inspect", "Show details of services"),
             "scale": Entry(".service.scale:scale", "Set the number of replicas of services"),
             "update": Entry(".service.update:update", "Change a service"),
-            "rollback": Entry(".service.scale:rollback", "Return a service's tasks to an earlier spec"),
-            "explain": Entry(".system.status:explain", "Say why tasks run where they run, and not elsewhere"),
+            "rollback": Entry(".service.scale:rollback", "Roll a service back to an earlier revision"),
+            "explain": Entry(".system.status:explain", "Explain the placement of a service's tasks"),
             "history": Entry(".service.revisions:history", "List the revisions of a service"),
             "diff": Entry(".service.revisions:diff", "Show what differs between two revisions"),
             "stop": Entry(".service.scale:stop", "Stop the tasks of services, which can be started again"),
             "start": Entry(".service.scale:start", "Start services that were stopped"),
             "rebalance": Entry(".service.rebalance:rebalance", "Move tasks from crowded nodes to emptier ones"),
             "move": Entry(".service.move:move", "Move a service to another node, with its volumes"),
-            "logs": Entry(".service.logs:logs", "Show the output of a service or a task"),
+            "logs": Entry(".service.logs:logs", "Show the logs of a service or a task"),
             "rm": Entry(".service.listing:rm", "Remove services"),
         },
     ),
@@ -88,7 +88,7 @@ GROUPS: dict[str, Group] = {
             "ls": Entry(".stack.listing:ls", "List stacks"),
             "services": Entry(".stack.listing:services", "List the services of a stack"),
             "ps": Entry(".stack.listing:ps", "List the tasks of a stack"),
-            "logs": Entry(".stack.listing:logs", "Show the output of a stack"),
+            "logs": Entry(".stack.listing:logs", "Show the logs of a stack"),
             "diff": Entry(".stack.diff:diff", "Show what a deployment would change"),
             "config": Entry(".stack.listing:config", "Print the merged Compose files"),
             "rm": Entry(".stack.removal:rm", "Remove stacks"),
@@ -98,20 +98,20 @@ GROUPS: dict[str, Group] = {
         "Manage the hosts of the swarm",
         {
             "ls": Entry(".nodes:ls", "List nodes"),
-            "inspect": Entry(".nodes:inspect", "Show nodes in full"),
+            "inspect": Entry(".nodes:inspect", "Show details of nodes"),
             "ps": Entry(".nodes:ps", "List the tasks on nodes"),
             "update": Entry(".nodes:update", "Change a node's availability, role or labels"),
             "drain": Entry(".service.move:drain", "Move all tasks away from a node, with their volumes"),
-            "promote": Entry(".nodes:promote", "Make nodes managers"),
-            "demote": Entry(".nodes:demote", "Make managers workers again"),
+            "promote": Entry(".nodes:promote", "Promote nodes to managers"),
+            "demote": Entry(".nodes:demote", "Demote managers to workers"),
             "rm": Entry(".nodes:rm", "Remove nodes from the swarm"),
         },
     ),
     "container": Group(
-        "Manage the containers that people run by hand: see also run, ps, rm …",
+        "Manage standalone containers; see also run, ps, rm …",
         {
             "ls": CONTAINER_COMMANDS["ps"],
-            "prune": Entry(".container.lifecycle:prune", "Remove all containers that do not run"),
+            "prune": Entry(".container.lifecycle:prune", "Remove all stopped containers"),
             **{name: replace(entry, hidden=True) for name, entry in CONTAINER_COMMANDS.items()},
         },
     ),
@@ -120,23 +120,23 @@ GROUPS: dict[str, Group] = {
         {
             "create": Entry(".networks:create", "Create a network"),
             "ls": Entry(".networks:ls", "List networks"),
-            "inspect": Entry(".networks:inspect", "Show networks in full"),
+            "inspect": Entry(".networks:inspect", "Show details of networks"),
             "rm": Entry(".networks:rm", "Remove networks"),
             "prune": Entry(".networks:prune", "Remove the networks that no service uses"),
-            "connect": Entry(".networks:connect", "Connect a container to a further network"),
-            "disconnect": Entry(".networks:disconnect", "Take a container off a network"),
+            "connect": Entry(".networks:connect", "Connect a container to a network"),
+            "disconnect": Entry(".networks:disconnect", "Disconnect a container from a network"),
         },
     ),
     "secret": _files("secret"),
     "config": _files("config"),
     "volume": Group(
-        "Manage volumes: what containers keep on the nodes",
+        "Manage volumes",
         {
             "create": Entry(".volume.volumes:create", "Declare a volume"),
             "ls": Entry(".volume.volumes:ls", "List volumes, and the nodes that hold them"),
-            "inspect": Entry(".volume.volumes:inspect", "Show volumes in full"),
+            "inspect": Entry(".volume.volumes:inspect", "Show details of volumes"),
             "update": Entry(".volume.copies:update", "Change the labels, copies and backups of volumes"),
-            "promote": Entry(".volume.copies:promote", "Go on with a copy of a volume whose node is lost"),
+            "promote": Entry(".volume.copies:promote", "Fail over to a copy of a volume whose node is lost"),
             "rm": Entry(".volume.volumes:rm", "Remove volumes"),
             "prune": Entry(".volume.volumes:prune", "Remove unused volumes"),
             "backup": Entry(".volume.backups:backup", "Write a volume to stdout as a tar archive"),
@@ -148,44 +148,44 @@ GROUPS: dict[str, Group] = {
         "Build, move and list images on a host",
         {
             "build": Entry(".image.build:build", "Build an image from a directory"),
-            "pull": Entry(".image.images:pull", "Fetch images from a registry"),
-            "push": Entry(".image.images:push", "Send images to a registry"),
+            "pull": Entry(".image.images:pull", "Pull images from a registry"),
+            "push": Entry(".image.images:push", "Push images to a registry"),
             "ls": Entry(".image.images:ls", "List the images of a host"),
-            "inspect": Entry(".image.images:inspect", "Show images of a host in full"),
-            "tag": Entry(".image.images:tag", "Give an image of a host a further name"),
+            "inspect": Entry(".image.images:inspect", "Show details of a host's images"),
+            "tag": Entry(".image.images:tag", "Add a tag to an image"),
             "rm": Entry(".image.images:rm", "Remove images from a host"),
             "prune": Entry(".image.images:prune", "Remove unused images from a host"),
-            "import": Entry(".image.images:import_", "Make an image from a root filesystem (tar)"),
-            "load": Entry(".image.images:load", "Read images from an archive"),
-            "save": Entry(".image.images:save", "Write images to an archive"),
+            "import": Entry(".image.images:import_", "Create an image from a root filesystem (tar)"),
+            "load": Entry(".image.images:load", "Load images from an archive"),
+            "save": Entry(".image.images:save", "Save images to an archive"),
         },
     ),
     "registry": Group(
-        "Manage the swarm's logins for registries",
+        "Manage the swarm's registry credentials",
         {
             "ls": Entry(".image.login:ls", "List the registries that the swarm is logged in to"),
             "login": Entry(".image.login:login", "Log the whole swarm in to a registry"),
-            "logout": Entry(".image.login:logout", "Remove the swarm's logins for registries"),
+            "logout": Entry(".image.login:logout", "Remove the swarm's credentials for registries"),
         },
     ),
     "swarm": Group(
-        "Found, join, leave and change the swarm",
+        "Initialize, join, leave and configure the swarm",
         {
-            "init": Entry(".swarm.membership:init", "Found a swarm on this host"),
+            "init": Entry(".swarm.membership:init", "Initialize a swarm on this host"),
             "join": Entry(".swarm.membership:join", "Join this host to a swarm"),
             "join-token": Entry(".swarm.membership:join_token", "Show or rotate join tokens"),
-            "leave": Entry(".swarm.membership:leave", "Take this host out of its swarm"),
+            "leave": Entry(".swarm.membership:leave", "Remove this host from its swarm"),
             "unlock": Entry(".swarm.unlock:unlock", "Unlock this host's manager after it restarted"),
             "unlock-key": Entry(".swarm.unlock:unlock_key", "Show or rotate the key that unlocks managers"),
             "update": Entry(".swarm.membership:update", "Change settings of the swarm"),
             "notify": Entry(".swarm.notifications:notify", "Report problems to a webhook, or send it a test"),
-            "recover": Entry(".swarm.membership:recover", "Go on with this manager alone: the others are lost"),
+            "recover": Entry(".swarm.membership:recover", "Recover from a lost quorum with this manager alone"),
             "snapshot": Entry(".swarm.snapshots:app", "Save, inspect and restore the state of the swarm"),
             "ca": Entry(".swarm.ca:ca", "Print the certificate of the swarm's CA, or replace the CA"),
         },
     ),
     "system": Group(
-        "Look after the hosts of the swarm",
+        "Show and free the disk space of the swarm's hosts",
         {
             "df": Entry(".system.disk:df", "Show what takes disk space on the nodes"),
             "prune": Entry(".system.disk:prune", "Remove what no task uses from all nodes"),
@@ -197,17 +197,17 @@ GROUPS: dict[str, Group] = {
     "context": Group(
         "Name several swarms, and switch between them",
         {
-            **plain_group("", ".contexts", "context").commands,
+            **object_group("", ".contexts", "context").commands,
             "use": Entry(".contexts:use", "Send all later commands to this swarm"),
             "show": Entry(".contexts:show", "Print the name of the context in use"),
         },
     ),
     "cert": Group(
-        "Certificates for people and for services beside the swarm",
+        "Manage certificates for users and external servers",
         {
-            "issue": Entry(".swarm.certificates:issue", "Make a key and have the swarm certify it"),
+            "issue": Entry(".swarm.certificates:issue", "Create a key and issue a certificate for it"),
             "ls": Entry(".swarm.certificates:ls", "List the certificates that have not expired"),
-            "revoke": Entry(".swarm.certificates:revoke", "Have the managers refuse a certificate"),
+            "revoke": Entry(".swarm.certificates:revoke", "Revoke certificates"),
         },
     ),
 }
@@ -216,13 +216,13 @@ COMMANDS: dict[str, Entry] = {
     **CONTAINER_COMMANDS,
     "import": Entry(".stack.docker_import:import_", "Write Compose files for what a Docker Swarm runs"),
     "login": Entry(".image.login:login", "Log the whole swarm in to a registry"),
-    "logout": Entry(".image.login:logout", "Remove the swarm's logins for registries"),
+    "logout": Entry(".image.login:logout", "Remove the swarm's credentials for registries"),
     "exec": Entry(".container.exec:exec_", "Run a command in a running container or task", REST_IS_COMMAND),
-    "logs": Entry(".service.logs:target_logs", "Show the output of a container, a service or a task"),
-    "attach": Entry(".container.exec:attach", "Show what a container or task prints, and pass on signals"),
+    "logs": Entry(".service.logs:target_logs", "Show the logs of a container, a service or a task"),
+    "attach": Entry(".container.exec:attach", "Attach to a running container or task"),
     "cp": Entry(".container.cp:cp", "Copy files between a container or task and this machine"),
     "top": Entry(".container.stats:top", "Show the processes of a container or task"),
-    "stats": Entry(".container.stats:stats", "Show what containers and tasks use"),
+    "stats": Entry(".container.stats:stats", "Show the resource usage of containers and tasks"),
     "debug": Entry(".container.exec:debug", "Open a shell of the host in a container or task", REST_IS_COMMAND),
     "port-forward": Entry(".container.port_forward:port_forward", "Forward local ports to a container or task"),
     "status": Entry(".system.status:status", "Show all problems of the swarm, and what to do"),
@@ -230,10 +230,10 @@ COMMANDS: dict[str, Entry] = {
     "events": Entry(".system.events:events", "Show what happened in the swarm"),
     "dashboard": Entry(".system.dashboard:dashboard", "Show the swarm in a browser"),
     "docker-api": Entry(".system.docker_api:docker_api", "Let Docker's own clients manage the swarm"),
-    "doctor": Entry(".system.doctor:doctor", "Find what keeps the hosts from working well"),
+    "doctor": Entry(".system.doctor:doctor", "Check the hosts and their network for problems"),
     "lab": Entry(".lab:app", "A whole swarm on this machine, each host a network namespace"),
     "info": Entry(".system.info:info", "Show this host, its swarm and the managers' consensus"),
-    "version": Entry(".system.info:version", "Show the version of this program and of the manager"),
+    "version": Entry(".system.info:version", "Show the versions of swarmctl and the manager"),
 }
 
 # Docker's short forms of `image build` and the like. Help does not list them.
@@ -247,7 +247,7 @@ INSTEAD = {"compose": "stack deploy", "up": "stack deploy", "down": "stack rm"}
 
 
 class Root(LazyGroup):
-    """The program's own group of commands."""
+    """The top-level group of commands."""
 
     def __init__(self, **attributes: Any) -> None:
         super().__init__(**attributes)
@@ -264,7 +264,7 @@ class Root(LazyGroup):
 app = typer.Typer(
     cls=Root,
     name="swarmctl",
-    help="Drive a swarm: services, nodes, networks, images.",
+    help="Manage a swarm: services, stacks, containers, nodes, networks and images.",
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
     no_args_is_help=True,
@@ -307,7 +307,7 @@ def _program(
         str | None,
         typer.Option(
             "--node", envvar="SWARM_NODE", metavar="NAME", autocompletion=completion.hosts,
-            help="Talk to this host of the lab, and to no other",
+            help="Talk only to this host of the lab",
         ),
     ] = None,
     named: Annotated[
@@ -349,22 +349,22 @@ def _is_option(context: typer.Context, name: str) -> bool:
 def run(arguments: Sequence[str]) -> int:
     """Runs one command line and returns its exit code."""
     try:
-        if shells.ASKS_FOR_COMPLETION in os.environ:
+        if shells.COMPLETION_VARIABLE in os.environ:
             shells.prepare()
         words = shells.with_login_shell(arguments)
         result = typer.main.get_command(app).main(words, prog_name=shells.PROGRAM, standalone_mode=False)
         sys.stdout.flush()
         return result if isinstance(result, int) else 0
     except (KeyboardInterrupt, typer.Abort, BrokenPipeError, SystemExit) as end:
-        return _ended(end)
+        return _exit_code(end)
     except Exception as error:
         if os.environ.get("SWARMCTL_DEBUG", "") not in ("", "0"):
             raise
         return _report(error)
 
 
-def _ended(end: BaseException) -> int:
-    """The exit code after typer or a signal ended the command."""
+def _exit_code(end: BaseException) -> int:
+    """The exit code after typer or a signal stopped the command."""
     reason = end.__cause__ or end.__context__
     if isinstance(end, KeyboardInterrupt) or (isinstance(end, typer.Abort) and isinstance(reason, KeyboardInterrupt)):
         return EXIT_INTERRUPTED
@@ -376,7 +376,7 @@ def _ended(end: BaseException) -> int:
         if isinstance(reason, BrokenPipeError):  # typer converted it to SystemExit
             return 0
         return end.code if isinstance(end.code, int) else EXIT_INTERNAL
-    return _complain("aborted", EXIT_INTERNAL)
+    return _fail("aborted", EXIT_INTERNAL)
 
 
 def _report(error: Exception) -> int:
@@ -390,24 +390,24 @@ def _report(error: Exception) -> int:
     # No import is necessary: if the error is a SwarmError, its module is loaded already.
     errors = sys.modules.get("swarm.errors")
     if errors is not None and isinstance(error, errors.SwarmError):
-        return _complain(str(error), error.exit_code)
+        return _fail(str(error), error.exit_code)
     if isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8":  # an argument contains invalid UTF-8
-        return _complain(f"{error.object!r} is not text in UTF-8", EXIT_USAGE)
+        return _fail(f"{error.object!r} is not text in UTF-8", EXIT_USAGE)
     if isinstance(error, OSError) and error.strerror:
         where = f"{error.filename}: " if error.filename else ""
-        return _complain(f"{where}{error.strerror.lower()}", EXIT_INTERNAL)
-    return _complain(
+        return _fail(f"{where}{error.strerror.lower()}", EXIT_INTERNAL)
+    return _fail(
         f"swarmctl failed unexpectedly ({type(error).__name__}: {error}); SWARMCTL_DEBUG=1 shows where", EXIT_INTERNAL
     )
 
 
-def _complain(sentence: str, exit_code: int) -> int:
+def _fail(sentence: str, exit_code: int) -> int:
     print(f"Error: {visible(sentence)}", file=sys.stderr)  # noqa: T201 – the program's own output
     return exit_code
 
 
 def main() -> None:
-    """Entry point of the program."""
+    """The entry point."""
     streams.set_up()
     code = run(sys.argv[1:])
     try:

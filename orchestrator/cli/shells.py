@@ -14,7 +14,7 @@ from typing import Annotated
 import typer
 
 PROGRAM = "swarmctl"
-ASKS_FOR_COMPLETION = "_SWARMCTL_COMPLETE"  # environment variable that the shell sets to ask for completions
+COMPLETION_VARIABLE = "_SWARMCTL_COMPLETE"  # environment variable that the shell sets to ask for completions
 SHELLS = ("bash", "zsh", "fish")
 _FLAGS = ("--install-completion", "--show-completion")
 
@@ -44,8 +44,8 @@ def _install(shell: str | None) -> None:
         return
     from typer.completion import install  # type: ignore[attr-defined]
 
-    name, path = install(shell=_known(shell), prog_name=PROGRAM, complete_var=ASKS_FOR_COMPLETION)
-    typer.echo(f"Completion for {name} installed in {path}; it begins with the next shell")
+    name, path = install(shell=_known(shell), prog_name=PROGRAM, complete_var=COMPLETION_VARIABLE)
+    typer.echo(f"Completion for {name} installed in {path}; it takes effect in the next shell")
     raise typer.Exit
 
 
@@ -54,7 +54,7 @@ def _show(shell: str | None) -> None:
         return
     from typer.completion import get_completion_script  # type: ignore[attr-defined]
 
-    typer.echo(get_completion_script(prog_name=PROGRAM, complete_var=ASKS_FOR_COMPLETION, shell=_known(shell)))
+    typer.echo(get_completion_script(prog_name=PROGRAM, complete_var=COMPLETION_VARIABLE, shell=_known(shell)))
     raise typer.Exit
 
 
@@ -71,7 +71,7 @@ Install = Annotated[
         is_eager=True,
         expose_value=False,
         autocompletion=_shells,
-        help=f"Have {', '.join(SHELLS)} complete commands and names (default: the login shell)",
+        help=f"Install completion for {', '.join(SHELLS)} (default: the login shell)",
     ),
 ]
 Show = Annotated[
@@ -83,6 +83,6 @@ Show = Annotated[
         is_eager=True,
         expose_value=False,
         autocompletion=_shells,
-        help="Print what that would install",
+        help="Print the completion script",
     ),
 ]

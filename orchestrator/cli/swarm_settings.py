@@ -31,12 +31,12 @@ Advertise = Annotated[
     typer.Option(
         "--advertise-addr",
         metavar="IP[:PORT]",
-        help="Address for the others (default: of the interface that leads to them)",
+        help="Address that other nodes use (default: of the interface that routes to them)",
     ),
 ]
 
 
-Listen = Annotated[str, typer.Option("--listen-addr", metavar="IP", help="Address to listen at (default: 0.0.0.0)")]
+Listen = Annotated[str, typer.Option("--listen-addr", metavar="IP", help="Address to listen on (default: 0.0.0.0)")]
 
 
 @dataclass
@@ -49,13 +49,18 @@ class ClusterFlags:
     ] = None
     dispatcher_heartbeat: Annotated[
         str | None,
-        typer.Option("--dispatcher-heartbeat", metavar="DURATION", help="Period of heartbeats (default: by size)"),
+        typer.Option(
+            "--dispatcher-heartbeat",
+            metavar="DURATION",
+            help="Heartbeat interval (default: depends on the swarm's size)",
+        ),
     ] = None
     task_history_limit: Annotated[
-        str | None, typer.Option("--task-history-limit", metavar="N", help="Ended tasks kept for each slot (default 5)")
+        str | None,
+        typer.Option("--task-history-limit", metavar="N", help="Stopped tasks kept for each slot (default 5)"),
     ] = None
     default_registry: Annotated[
-        str | None, typer.Option("--default-registry", metavar="HOST:PORT", help="What short image names refer to")
+        str | None, typer.Option("--default-registry", metavar="HOST:PORT", help="Registry for image names without one")
     ] = None
     remote_snapshots: Annotated[
         bool | None,
@@ -72,7 +77,7 @@ class ClusterFlags:
     ] = None
 
     def apply(self, spec: types.ClusterSpec) -> None:
-        """Sets what was named. Raises InvalidArgument."""
+        """Applies the flags that were given. Raises InvalidArgument."""
         if self.cert_expiry is not None:
             spec.node_certificate_validity.CopyFrom(quantities.duration(self.cert_expiry, "--cert-expiry"))
         if self.dispatcher_heartbeat is not None:
@@ -91,7 +96,7 @@ class ClusterFlags:
 
 
 def change_cluster(managers: Caller[ControlStub], options: ClusterFlags) -> None:
-    """Applies the settings that were named, also if somebody else changes others meanwhile."""
+    """Applies the given flags, and keeps concurrent changes of other settings."""
 
     def attempt() -> None:
         read = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
@@ -109,9 +114,9 @@ def ask_for_key() -> str:
     return str(typer.prompt("Please enter unlock key", hide_input=True, err=True)).strip()
 
 
-def show_unlock_key(here: Session, *, quiet: bool = False) -> None:
+def show_unlock_key(client: Session, *, quiet: bool = False) -> None:
     """Prints the key and what it is for. Raises FailedPrecondition if the managers are not locked."""
-    key = here.control().call(lambda stub: stub.GetUnlockKey, control.GetUnlockKeyRequest()).unlock_key
+    key = client.control().call(lambda stub: stub.GetUnlockKey, control.GetUnlockKeyRequest()).unlock_key
     if not key:
         raise FailedPrecondition("no unlock key is set; `swarmctl swarm update --autolock=true` makes one")
     if quiet:

@@ -1,4 +1,4 @@
-"""The table of tasks in `service ps` and `node ps`. The tasks that a slot's present task replaced are indented below it."""
+"""The table of tasks in `service ps` and `node ps`. The tasks that a slot's current task replaced are indented below it."""
 
 from __future__ import annotations
 
@@ -55,13 +55,13 @@ def print_tasks(managers: Caller[ControlStub], wanted: list[control.Filter], opt
         return managers.call(lambda stub: stub.ListTasks, request)
 
     found: list[tuple[types.Task, control.TaskNames]] = []
-    rows: dict[str, list[str | Cell]] = {}  # made while the next page comes; a task that should run is never history
+    rows: dict[str, list[str | Cell]] = {}  # built while the next page loads; a task that should run is never history
     now = time.time()
     for page in pages_ahead(fetch):
         for task, given in zip(page.tasks, page.names, strict=True):
             names = _ids(task, given) if options.no_resolve else given
             found.append((task, names))
-            if not options.quiet and _standing(task) != _GONE:
+            if not options.quiet and _rank(task) != _GONE:
                 rows[task.id] = task_row(Line(task, names, history=False), options.no_trunc, now)
     output.print_list(
         options,
@@ -81,12 +81,12 @@ def _ids(task: types.Task, names: control.TaskNames) -> control.TaskNames:
 
 def in_order(found: Iterable[tuple[types.Task, control.TaskNames]]) -> list[Line]:
     """Sorts by service and slot (or node). Within a slot, tasks that should run come first, then prepared replacements,
-    then ended tasks; newer tasks come before older ones. All but the first task of a slot are history."""
-    keyed = [(_place(task), _standing(task), _age(task), task, names) for task, names in found]
+    then stopped tasks; newer tasks come before older ones. All but the first task of a slot are history."""
+    keyed = [(_place(task), _rank(task), _age(task), task, names) for task, names in found]
     lines = []
     before: tuple[Any, ...] | None = None
-    for place, standing, _, task, names in sorted(keyed, key=itemgetter(0, 1, 2)):
-        lines.append(Line(task, names, history=place == before and standing == _GONE))
+    for place, rank, _, task, names in sorted(keyed, key=itemgetter(0, 1, 2)):
+        lines.append(Line(task, names, history=place == before and rank == _GONE))
         before = place
     return lines
 
@@ -94,7 +94,7 @@ def in_order(found: Iterable[tuple[types.Task, control.TaskNames]]) -> list[Line
 _SERVING, _NEXT, _GONE = range(3)
 
 
-def _standing(task: types.Task) -> int:
+def _rank(task: types.Task) -> int:
     """The rank of a task in its slot. The newest task may not be the current one: a cancelled update leaves a newer
     task behind."""
     if task.desired_state >= types.TASK_STATE_SHUTDOWN:
@@ -136,7 +136,7 @@ def _desired(task: types.Task) -> types.TaskState.ValueType:
 
 
 def _has_ports(task: types.Task) -> bool:
-    """Whether the task's host has opened its ports: only while the task is placed there and has not ended."""
+    """Whether the task's host has opened its ports: only while the task is placed there and has not exited."""
     return types.TASK_STATE_ASSIGNED <= task.status.state <= types.TASK_STATE_RUNNING
 
 

@@ -1,4 +1,4 @@
-"""Reads the text files that people name. They are in UTF-8 whatever the locale says, with or without a byte order mark."""
+"""Reads the files that users name. Text is UTF-8 whatever the locale says, with or without a byte order mark."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def read_text(path: str) -> str:
     if len(data) > MAX_TEXT:
         raise InvalidArgument(f"{name} is longer than {MAX_TEXT >> 20} MiB, the most that one file may have")
     try:
-        return io.TextIOWrapper(io.BytesIO(data), encoding="utf-8-sig").read()  # also makes \r\n to \n
+        return io.TextIOWrapper(io.BytesIO(data), encoding="utf-8-sig").read()  # also converts \r\n to \n
     except UnicodeDecodeError as error:
         raise InvalidArgument(f"{name} is not a text file in UTF-8") from error
 

@@ -1,6 +1,6 @@
-"""The user's own logins for registries: those that `docker login` stored on the machine where the command runs.
+"""The user's registry credentials, which `docker login` stored on the machine where the command runs.
 
-A login is only sent for images of its registry. So commands must know which registry an image name without a host means.
+Credentials are only sent for images of their registry. So commands must know which registry an image name without a host means.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def own_login(registry: str) -> LoginSpec | None:
-    """The user's login for a registry. Raises SwarmError if Docker's configuration or one of its programs fails."""
+    """The user's credentials for a registry. Raises SwarmError if Docker's configuration or a credential helper fails."""
     config = read_config(docker_config())
     return asyncio.run(login_from(config, registry)) if has_logins(config) else None
 
@@ -35,7 +35,7 @@ def has_logins(config: dict[str, object]) -> bool:
 
 
 def service_login(managers: Caller[ControlStub], image: str) -> LoginSpec | None:
-    """The user's login for the image of a service, for `--with-registry-auth`. Raises what `own_login` raises."""
+    """The user's credentials for the image of a service, for `--with-registry-auth`. Raises what `own_login` raises."""
     from swarm.v1.control_pb2 import GetClusterRequest
 
     default = ""
@@ -44,17 +44,17 @@ def service_login(managers: Caller[ControlStub], image: str) -> LoginSpec | None
     return own_login(registry_of(image, default))
 
 
-def image_auth(made: Session, image: str) -> str:
-    """The user's login for an image of this host, as base64 of `user:password`. Empty if there is none.
+def image_auth(client: Session, image: str) -> str:
+    """The user's credentials for an image of this host, as base64 of `user:password`. Empty if there are none.
 
-    Many images need no login. So if it cannot be read, the user is told, and the command goes on without it."""
+    Many images need no credentials. So if they cannot be read, the command prints a warning and continues."""
     try:
         if not has_logins(read_config(docker_config())):
             return ""
         default = ""
         if not parse_image_reference(image).domain:
-            # Older daemons do not say which registry they would send the login to.
-            known = [state.default_registry for state in made.states() if state.HasField("default_registry")]
+            # Older daemons do not say which registry they would send the credentials to.
+            known = [state.default_registry for state in client.states() if state.HasField("default_registry")]
             if not known:
                 return ""
             default = known[0]

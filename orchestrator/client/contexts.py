@@ -1,4 +1,4 @@
-"""Keeps the user's contexts: names for the ways to several swarms.
+"""Stores the user's contexts: names for the connections to several swarms.
 
 Each context is a file NAME.json in ~/.config/swarmctl/contexts. The file `current` names the one in use.
 """

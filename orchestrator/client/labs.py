@@ -41,7 +41,7 @@ def read_hosts(name: str, root: Path | None = None) -> list[dict[str, Any]]:
         from swarm.errors import InvalidArgument
 
         raise InvalidArgument(
-            f"{path} cannot be understood ({error}); `swarmctl lab down` and `lab up` write it anew"
+            f"{path} cannot be understood ({error}); `swarmctl lab down` and `lab up` write it again"
         ) from error
 
 

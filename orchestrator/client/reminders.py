@@ -1,4 +1,4 @@
-"""Tells users that a long step is still running.
+"""Reminds users that a long step is still running.
 
 A step that usually takes a second can take minutes on a slow host.
 """
@@ -21,7 +21,7 @@ class Reminders:
         self._say = say
         self._period = period
         self._step = (step, time.monotonic())
-        self._ended = threading.Event()
+        self._exit_code = threading.Event()
         self._thread = threading.Thread(target=self._remind, name="reminders", daemon=True)
 
     def begin(self, step: str) -> None:
@@ -35,12 +35,12 @@ class Reminders:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._ended.set()
+        self._exit_code.set()
         self._thread.join()
 
     def _remind(self) -> None:
         reminded = 0.0
-        while not self._ended.wait(self._period / 10):
+        while not self._exit_code.wait(self._period / 10):
             step, began = self._step
             now = time.monotonic()
             if step and now - max(began, reminded) >= self._period:

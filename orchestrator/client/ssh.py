@@ -1,7 +1,7 @@
-"""Brings the sockets of another host to this machine through the user's own `ssh`.
+"""Forwards the sockets of another host to this machine through the user's own `ssh`.
 
 One `ssh` forwards the sockets of the manager and of `swarmd` into a private directory. Commands then work as on that host. Both
-`ssh` and the directory go away when this process ends, also if it is killed.
+`ssh` and the directory go away when this process exits, also if it is killed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pathlib import Path
 from swarm.errors import InvalidArgument, Unavailable
 from swarm.names import CONTROL_SOCKET, NODE_SOCKET
 
-TIMEOUT = 30  # seconds for the host to answer; people may take longer for a password
+TIMEOUT = 30  # seconds for the host to respond; it does not limit a password prompt
 _ADDRESS = re.compile(
     r"ssh://(?:(?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.-]*|\[[0-9a-fA-F:.]+\])(?::(?P<port>\d{1,5}))?(?P<path>/[\w./-]*)?",
     re.ASCII,
@@ -48,24 +48,24 @@ class _Tunnel:
         self._address, self._destination = address, parse(address)
         self._directory = Path(tempfile.mkdtemp(prefix="swarm-ssh-"))
         self._ssh: subprocess.Popen[bytes] | None = None
-        self._answering: dict[str, Path] = {}
-        self._remover = subprocess.Popen(  # its input ends with this process
+        self._live: dict[str, Path] = {}
+        self._remover = subprocess.Popen(  # its input closes when this process exits
             ["sh", "-c", 'read -r _; rm -rf "$0"', self._directory],
             stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True,
         )  # fmt: skip
 
     def sockets(self) -> dict[str, Path]:
         if self._ssh is None or self._ssh.poll() is not None:
-            self._ssh, self._answering = self._connect(), {}
-        for name in {CONTROL_SOCKET, NODE_SOCKET} - set(self._answering):
+            self._ssh, self._live = self._connect(), {}
+        for name in {CONTROL_SOCKET, NODE_SOCKET} - set(self._live):
             if _answers(self._directory / name):
-                self._answering[name] = self._directory / name
-        if not self._answering:
+                self._live[name] = self._directory / name
+        if not self._live:
             raise Unavailable(
                 f"{self._address}: ssh works, but nothing answers in {self._destination.run_directory}; check that swarmd "
                 "runs there, that the user is root or in the group swarm, and that sshd allows forwarding"
             )
-        return dict(self._answering)
+        return dict(self._live)
 
     def _connect(self) -> subprocess.Popen[bytes]:
         far = self._destination
@@ -77,15 +77,15 @@ class _Tunnel:
             words += ["-L", f"{self._directory / name}:{far.run_directory}/{name}"]
         words += ["-o", "ServerAliveInterval=10", "--", far.host, f"echo {_READY}; exec cat"]
         log = self._directory / "log"
-        with log.open("wb") as complaints:  # ssh asks its questions on the terminal itself
+        with log.open("wb") as errors:  # ssh asks its questions on the terminal itself
             ssh = subprocess.Popen(  # Ctrl-C is for the command, which may still have something to send
                 ["sh", "-c", 'trap "" INT; exec "$@"', "sh", *words],
-                stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=complaints,
+                stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors,
             )  # fmt: skip
         try:
             if any(_READY.encode() in line for line in ssh.stdout or ()):
                 return ssh
-            said = log.read_text(errors="replace").strip().rpartition("\n")[2].rstrip(".") or "ssh ended"
+            said = log.read_text(errors="replace").strip().rpartition("\n")[2].rstrip(".") or "ssh exited"
             raise Unavailable(f"{self._address}: {said}; `{' '.join(('ssh', *far.options, far.host))}` must work first")
         except BaseException:
             with ssh:
@@ -108,7 +108,7 @@ _lock = threading.Lock()
 
 
 def sockets_of(address: str) -> dict[str, Path]:
-    """The local paths of the host's sockets that answer, by name. Raises InvalidArgument, Unavailable."""
+    """The local paths of the host's sockets that have a server, by name. Raises InvalidArgument, Unavailable."""
     with _lock:
         if address not in _tunnels:
             _tunnels[address] = _Tunnel(address)

@@ -27,7 +27,7 @@ THIS_HOST = "this host"  # the name of the local endpoint in messages
 
 @dataclass(frozen=True)
 class Endpoint:
-    """An address where a manager or daemon may answer: a Unix socket, or HOST:PORT with the certificate in `tls`."""
+    """The address of a manager or node daemon: a Unix socket, or HOST:PORT with the certificate in `tls`."""
 
     name: str  # used in messages, for example "m1", "this host" or "10.0.0.1:2378"
     address: str
@@ -63,7 +63,7 @@ class Target:
 
     @property
     def context_name(self) -> str:
-        """The context that counts. A host or a lab overrides the one in use."""
+        """The effective context. A host or a lab overrides the one in use."""
         from orchestrator.client import contexts
 
         return self.context or (contexts.DEFAULT if self.host or self.lab else contexts.current())

@@ -12,7 +12,7 @@ from google.protobuf import json_format
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Notice
 
-from orchestrator.notifications.settling import News
+from orchestrator.notifications.settling import Changes
 
 MAX_LINES = 20  # problems in the text; the lists hold all
 MAX_TEXT = 500  # characters of one problem
@@ -23,14 +23,14 @@ _GOOGLE_CHAT = "chat.googleapis.com"
 _DISCORD_LENGTH, _GOOGLE_CHAT_LENGTH = 2000, 4096  # of a message
 
 
-def about(swarm: str, news: News) -> bytes:
-    """Says which problems appeared and which are over."""
-    lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_sentence(each)}" for each in news.appeared]
-    lines += [f"🟢 over: {_sentence(each).partition(': ')[0]}" for each in news.over]
+def about(swarm: str, changes: Changes) -> bytes:
+    """Reports which problems appeared and which are resolved."""
+    lines = [f"{'🔴' if each.severity == 'critical' else '🟠'} {_sentence(each)}" for each in changes.appeared]
+    lines += [f"🟢 over: {_sentence(each).partition(': ')[0]}" for each in changes.over]
     if len(lines) > MAX_LINES:
         lines[MAX_LINES:] = [f"… and {len(lines) - MAX_LINES} more: swarmctl status"]
     return plain(
-        swarm, lines, appeared=[_fields(each) for each in news.appeared], cleared=list(map(_fields, news.over))
+        swarm, lines, appeared=[_fields(each) for each in changes.appeared], cleared=list(map(_fields, changes.over))
     )
 
 
@@ -63,11 +63,11 @@ def _sentence(found: Finding | Notice) -> str:
     text = " ".join(filter(None, (found.name and f"{found.type} {found.name}", found.problem)))
     if isinstance(found, Finding) and found.advice:
         text += f" → {found.advice}"
-    return _harmless(_shortened(text, MAX_TEXT))
+    return _without_markup(_shortened(text, MAX_TEXT))
 
 
-def _harmless(text: str) -> str:
-    """Errors come from containers. In a chat program they must not become links or pictures, or mention anybody."""
+def _without_markup(text: str) -> str:
+    """Errors come from containers. In a chat they must not become links or pictures, or mention users."""
     printable = "".join(character if character.isprintable() else " " for character in text)
     return _MARKUP.sub("\\g<0>\u200b", printable.replace("<", "‹").replace(">", "›"))
 

@@ -1,4 +1,4 @@
-"""Runs the notifications. The leader tells of problems, and any manager that there is no leader."""
+"""Runs the notifications. The leader reports problems; any manager can report that there is no leader."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from orchestrator.consensus import Consensus, ConsensusStatus
 from orchestrator.findings.observer import Observer
 from orchestrator.identity.membership import require_cluster
 from orchestrator.notifications import messages, webhook
-from orchestrator.notifications.settling import Key, News, Settling, key_of, worth_telling
+from orchestrator.notifications.settling import Changes, Debouncer, Key, key_of, notable
 from orchestrator.store import Snapshot, Store, Transactions, Update, copy_of, features
 
 log = logging.getLogger(__name__)
 
-LOOK = 5.0  # seconds between two looks at the findings
-PAUSE = 60.0  # seconds between two messages
-LEADERLESS = 60.0  # seconds without a leader after which a manager says so
+CHECK_INTERVAL = 5.0  # seconds between two checks of the findings
+MIN_INTERVAL = 60.0  # seconds between two messages
+LEADERLESS_DELAY = 60.0  # seconds without a leader after which a manager reports it
 _BACKOFF = Backoff(first=10.0, maximum=300.0)
 
 Post = Callable[[str, bytes], Awaitable[None]]
@@ -60,7 +60,7 @@ class Notifier:
         await self._post(url, messages.for_receiver(url, message))
 
     async def test(self, url: str) -> str:
-        """Sends a test message to `url`, or to the present receiver, and returns the receiver's name.
+        """Sends a test message to `url`, or to the current receiver, and returns the receiver's name.
 
         If `url` is given and the message arrives, notifications go there from now on. Raises InvalidArgument, or
         FailedPrecondition if the message does not arrive."""
@@ -97,41 +97,41 @@ class Notifier:
     # ---------------------------------------------------------------------------------------------- on the leader
 
     async def run(self) -> None:
-        """Tells of problems until cancelled."""
-        settling, delays = Settling(), _BACKOFF.delays(self._rng)
+        """Reports problems until cancelled."""
+        settling, delays = Debouncer(), _BACKOFF.delays(self._rng)
         url, known = "", dict[Key, types.Notice]()
         self._observer.undelivered = ""  # of an earlier leadership
         while True:
-            await self._pause(LOOK)
+            await self._pause(CHECK_INTERVAL)
             cluster = self._store.snapshot().cluster
             if cluster is None or not cluster.notifications.url:
                 url = self._observer.undelivered = ""
                 continue
             if cluster.notifications.url != url:
-                settling, url = Settling(), cluster.notifications.url
+                settling, url = Debouncer(), cluster.notifications.url
                 known = {key_of(notice): notice for notice in cluster.notifications.notices}
-            found = worth_telling(await self._observer.findings())
-            news = settling.news(found, known, self._clock.monotonic())
-            if news.appeared or news.over:
+            found = notable(await self._observer.findings())
+            changes = settling.changes(found, known, self._clock.monotonic())
+            if changes.appeared or changes.over:
                 try:
-                    await self._send(url, messages.about(cluster.spec.name, news))
+                    await self._send(url, messages.about(cluster.spec.name, changes))
                 except SwarmError as error:
                     raise_if_cancelled()
-                    log.warning("a notification is tried again: %s", error)
+                    log.warning("a notification failed and will be retried: %s", error)
                     self._observer.undelivered = str(error)
                     await self._pause(next(delays))
                     continue
                 delays = _BACKOFF.delays(self._rng)
-                known = self._after(known, news)
+                known = self._after(known, changes)
             self._observer.undelivered = ""
             await self._record(url, known)
-            if news.appeared or news.over:
-                await self._pause(PAUSE)
+            if changes.appeared or changes.over:
+                await self._pause(MIN_INTERVAL)
 
-    def _after(self, known: dict[Key, types.Notice], news: News) -> dict[Key, types.Notice]:
-        over = set(map(key_of, news.over))
+    def _after(self, known: dict[Key, types.Notice], changes: Changes) -> dict[Key, types.Notice]:
+        over = set(map(key_of, changes.over))
         left = {key: notice for key, notice in known.items() if key not in over}
-        for found in news.appeared:
+        for found in changes.appeared:
             left[key_of(found)] = types.Notice(
                 type=found.type,
                 name=found.name,
@@ -142,7 +142,7 @@ class Notifier:
         return left
 
     async def _record(self, url: str, known: dict[Key, types.Notice]) -> None:
-        """Stores what the receiver knows, for the next leader. If this fails, the next look tries again."""
+        """Stores what the receiver knows, for the next leader. If this fails, the next check retries."""
         wanted = types.Notifications(url=url, notices=known.values())
 
         def decide(snapshot: Snapshot) -> list[Update]:
@@ -156,33 +156,33 @@ class Notifier:
             await self._transactions.update(decide)
         except SwarmError as error:
             raise_if_cancelled()
-            log.warning("that a notification was sent is not stored yet: %s", error)
+            log.warning("could not record that a notification was sent: %s", error)
 
     # ------------------------------------------------------------------------------------------ on every manager
 
     async def watch_leader(self, node_id: str) -> None:
-        """Tells that the swarm has no leader, if this manager is the first of those that reach each other."""
-        since, told = self._clock.monotonic(), False
+        """Reports that the swarm has no leader, if this manager is the first of those that reach each other."""
+        since, reported = self._clock.monotonic(), False
         while True:
-            await self._pause(LOOK)
+            await self._pause(CHECK_INTERVAL)
             cluster, status, now = self._store.snapshot().cluster, self._consensus.status(), self._clock.monotonic()
             if status.leader_id:
                 since = now
-            if cluster is None or not cluster.notifications.url or bool(status.leader_id) != told:
+            if cluster is None or not cluster.notifications.url or bool(status.leader_id) != reported:
                 continue
-            if not told and (now - since < LEADERLESS or not _speaks(status, node_id)):
+            if not reported and (now - since < LEADERLESS_DELAY or not _is_reporter(status, node_id)):
                 continue
-            text = "🟢 over: the managers have a leader again" if told else _leaderless(status)
+            text = "🟢 over: the managers have a leader again" if reported else _leaderless(status)
             try:
                 await self._send(cluster.notifications.url, messages.plain(cluster.spec.name, [text]))
-                told = not told
+                reported = not reported
             except SwarmError as error:
                 raise_if_cancelled()
-                log.warning("a notification is tried again: %s", error)
-                await self._pause(PAUSE)
+                log.warning("a notification failed and will be retried: %s", error)
+                await self._pause(MIN_INTERVAL)
 
 
-def _speaks(status: ConsensusStatus, node_id: str) -> bool:
+def _is_reporter(status: ConsensusStatus, node_id: str) -> bool:
     reached = [each.member.node_id for each in status.members if each.reachable and not each.learner]
     return node_id == min(reached, default="")
 

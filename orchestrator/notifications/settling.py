@@ -1,4 +1,4 @@
-"""Decides which problems are news for the receiver. Pure."""
+"""Debounces problems: decides which changes the receiver is notified of. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import NamedTuple
 from swarm.v1.overview_pb2 import Finding
 from swarm.v1.types_pb2 import Notice
 
-SETTLED = 30.0  # seconds that a problem must last, or be over, before anybody is told
+DEBOUNCE_DELAY = 30.0  # seconds that a problem must last, or be resolved, before a notification
 MAX_NOTICES = 200
 Key = tuple[str, str, str]
 
@@ -19,7 +19,7 @@ def key_of(found: Finding | Notice) -> Key:
     return found.type, found.name, "" if found.type == "service" else found.kind
 
 
-def worth_telling(findings: Iterable[Finding]) -> dict[Key, Finding]:
+def notable(findings: Iterable[Finding]) -> dict[Key, Finding]:
     """The problems, the most urgent ones if there are very many."""
     found: dict[Key, Finding] = {}
     for finding in findings:
@@ -28,24 +28,24 @@ def worth_telling(findings: Iterable[Finding]) -> dict[Key, Finding]:
     return found
 
 
-class News(NamedTuple):
+class Changes(NamedTuple):
     appeared: list[Finding]
     over: list[Notice]
 
 
 @dataclass
-class Settling:
+class Debouncer:
     """Remembers since when the problems differ from what the receiver knows."""
 
     _since: dict[Key, float] = field(default_factory=dict)
 
-    def news(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> News:
-        """`now` is a monotonic time. Younger differences come along with the first one that has lasted long enough."""
+    def changes(self, found: Mapping[Key, Finding], known: Mapping[Key, Notice], now: float) -> Changes:
+        """`now` is a monotonic time. Newer differences are batched with the first one that has lasted long enough."""
         self._since = {key: self._since.get(key, now) for key in found.keys() ^ known.keys()}
-        if not any(now - since >= SETTLED for since in self._since.values()):
-            return News([], [])
-        told = {key for key, since in self._since.items() if now - since >= SETTLED / 2}
-        return News(
-            [finding for key, finding in found.items() if key in told],
-            [notice for key, notice in known.items() if key in told],
+        if not any(now - since >= DEBOUNCE_DELAY for since in self._since.values()):
+            return Changes([], [])
+        reported = {key for key, since in self._since.items() if now - since >= DEBOUNCE_DELAY / 2}
+        return Changes(
+            [finding for key, finding in found.items() if key in reported],
+            [notice for key, notice in known.items() if key in reported],
         )

@@ -22,8 +22,8 @@ from swarm.identity import authorization
 
 from orchestrator.api.generic import PLAIN, Checks
 from orchestrator.cli import main
-from orchestrator.cli.generic import ChangeFlags, NewFlags, PlainCommands
-from orchestrator.cli.lazy import plain_group
+from orchestrator.cli.generic import ChangeFlags, NewFlags, ObjectCommands
+from orchestrator.cli.lazy import object_group
 from orchestrator.store import kinds
 from orchestrator.store.kinds import Kind
 
@@ -112,13 +112,13 @@ def change_widget(spec: Any, flags: WidgetChanges) -> None:
         spec.colour = flags.colour
 
 
-WIDGETS = PlainCommands("widget", {"COLOUR": lambda widget: widget.spec.colour})
+WIDGETS = ObjectCommands("widget", {"COLOUR": lambda widget: widget.spec.colour})
 ls, inspect, rm = WIDGETS.ls(), WIDGETS.inspect(), WIDGETS.rm()
 create = WIDGETS.create(WidgetFlags, lambda flags: WidgetSpec(colour=flags.colour, recipe=flags.recipe.encode()))
 update = WIDGETS.update(WidgetChanges, change_widget)
 
 # 6. orchestrator/cli/main.py
-GROUP = plain_group("Manage widgets", "tests.support.widget", "widget")
+GROUP = object_group("Manage widgets", "tests.support.widget", "widget")
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Parses WWW-Authenticate headers (RFC 9110, section 11.6.1): which kinds of login a registry accepts.
+"""Parses WWW-Authenticate headers (RFC 9110, section 11.6.1): which authentication schemes a registry accepts.
 
 A response may have several such headers, each with several challenges. Commas separate the challenges and also their
 parameters, so a name followed by `=` is a parameter, and any other name begins the next challenge.

@@ -1,14 +1,14 @@
-"""The logins with which this node pulls, pushes and builds.
+"""The registry credentials with which this node pulls, pushes and builds.
 
 If there are several for a registry, the first of these is used:
 
-1. the login of the request: that of a person, or of the service that needs the image;
-2. the swarm's login (`swarmctl login`), which the managers send with each session;
-3. a login of this host (`docker login`, `podman login`), in the files where buildah looks for them.
+1. those of the request: of a user, or of the service that needs the image;
+2. the swarm's (`swarmctl login`), which the managers send with each session;
+3. this host's (`docker login`, `podman login`), in the files where buildah looks for them.
 
 If the registry refuses the first or second one, pulls and lookups try the host's, which a credential helper may renew.
 
-The file with all of them is a temporary one. buildah picks the login of each registry that it talks to, mirrors included.
+The file with all of them is a temporary one. buildah picks the credentials of each registry that it talks to, mirrors included.
 """
 
 from __future__ import annotations
@@ -31,19 +31,20 @@ from agent.images.registry.short_names import user_home
 log = logging.getLogger(__name__)
 
 OwnLogins = Callable[[], Awaitable[Iterable[LoginSpec]]]  # asked only if an image must be pulled
-SESSION_TIMEOUT = 10.0  # seconds to wait for the managers' logins after a start
+SESSION_TIMEOUT = 10.0  # seconds to wait for the managers' credentials after a start
 
 
 class Logins:
-    """`use` sets the swarm's logins. Between `expect` and `use`, readers wait for a while."""
+    """`use` sets the swarm's credentials. Between `expect` and `use`, readers wait for a while."""
 
-    def __init__(self) -> None:
+    def __init__(self, session_timeout: float = SESSION_TIMEOUT) -> None:
+        self._session_timeout = session_timeout
         self._swarm: dict[str, LoginSpec] = {}
         self._known = asyncio.Event()
         self._known.set()
 
     def expect(self) -> None:
-        """The managers will send the logins soon."""
+        """The managers will send the credentials soon."""
         self._known.clear()
 
     def use(self, logins: Iterable[LoginSpec]) -> None:
@@ -51,22 +52,23 @@ class Logins:
         self._known.set()
 
     async def of_swarm(self) -> Mapping[str, LoginSpec]:
-        """The swarm's logins, by registry."""
+        """The swarm's credentials, by registry."""
         try:
-            async with asyncio.timeout(SESSION_TIMEOUT):
+            async with asyncio.timeout(self._session_timeout):
                 await self._known.wait()
         except TimeoutError:
-            log.warning("no manager has sent the logins for registries yet; going on without")
+            log.warning("no manager has sent the registry credentials yet; continuing without them")
         return self._swarm
 
     async def find(self, registry: str) -> LoginSpec | None:
-        """The login for a registry, of the swarm or else of this host. Raises SwarmError if a program does not give it."""
+        """The swarm's credentials for a registry, or else this host's. Raises SwarmError if a credential helper fails."""
         name = registry_name(registry)
         found = (await self.of_swarm()).get(name)
         return found or await login_from(await _of_host(name), name)
 
     async def fallback(self, registry: str, auth: str) -> str:
-        """The host's login as an `auth`, after the registry has refused `auth` or the swarm's. Empty if it has no other."""
+        """The host's credentials as an `auth`, after the registry has refused `auth` or the swarm's. Empty if it has no
+        other."""
         name = registry_name(registry)
         refused = auth or auth_of((await self.of_swarm()).values(), name)
         try:
@@ -78,7 +80,7 @@ class Logins:
         return other if other != refused else ""
 
     async def file(self, registry: str = "", auth: str = "", given: Iterable[LoginSpec] = ()) -> dict[str, Any]:
-        """The content of a file for buildah with all logins. Those of the request are `given`, and `auth` for `registry`.
+        """The content of a file for buildah with all credentials. Those of the request are `given`, and `auth` for `registry`.
 
         Raises InvalidArgument if `auth` is malformed."""
         logins = {**await self.of_swarm(), **{registry_name(login.name): login for login in given}}
@@ -86,7 +88,7 @@ class Logins:
             username, password = check_auth(auth)
             logins[registry_name(registry)] = LoginSpec(username=username, password=password)
         merged = await _of_host(registry and registry_name(registry))
-        for table in merged.values():  # even a login for a part of the registry would precede ours
+        for table in merged.values():  # even credentials for a part of the registry would precede ours
             for key in [key for key in table if registry_name(key) in logins]:
                 del table[key]
         merged["auths"].update({server_of(name): encoded(login) for name, login in logins.items()})
@@ -98,7 +100,7 @@ async def no_logins() -> Iterable[LoginSpec]:
 
 
 def auth_of(logins: Iterable[LoginSpec], registry: str) -> str:
-    """The login for a registry as base64 of `user:password`. Empty if there is none."""
+    """The credentials for a registry as base64 of `user:password`. Empty if there are none."""
     name = registry_name(registry)
     found = next((login for login in logins if login.name == name), None)
     return "" if found is None else base64.b64encode(f"{found.username}:{found.password}".encode()).decode()
@@ -116,7 +118,7 @@ def check_auth(auth: str) -> tuple[str, str]:
 
 
 def host_files() -> list[Path]:
-    """The files where buildah looks for logins, the most important first."""
+    """The files where buildah looks for credentials, the most important first."""
     home = user_home()
     runtime = os.environ.get("XDG_RUNTIME_DIR")
     first = Path(f"{runtime}/containers" if runtime else f"/run/containers/{os.getuid()}", "auth.json")
@@ -128,9 +130,9 @@ def host_files() -> list[Path]:
 
 
 async def _of_host(registry: str) -> dict[str, Any]:
-    """The logins of all the host's files. If several have one for a registry, the first file's is taken.
+    """The credentials in all of the host's files. If several have one for a registry, the first file's is taken.
 
-    buildah does not know `credsStore`, so this asks that program: for `registry`, or for all if that is empty."""
+    buildah does not know `credsStore`, so this asks that helper: for `registry`, or for all if that is empty."""
     merged: dict[str, Any] = {"auths": {}, "credHelpers": {}}
     for path in host_files():
         try:
@@ -149,7 +151,7 @@ async def _of_host(registry: str) -> dict[str, Any]:
 
 
 async def _stored(config: Mapping[str, Any], registry: str) -> dict[str, str]:
-    """The entry for `auths`. Empty if the program fails, because public images need no login."""
+    """The entry for `auths`. Empty if the helper fails, because public images need no credentials."""
     try:
         login = await login_from(config, registry)
     except SwarmError as error:

@@ -30,13 +30,13 @@ class Source:
     insecure: bool = False  # the server may have any certificate, or none
 
 
-def configuration_files() -> list[Path]:
+def configuration_files(host: Path = HOST_CONFIGURATION) -> list[Path]:
     """Returns the configuration files for registries. Later ones override earlier ones.
 
     If the user has a registries.conf, the host's files do not count.
     """
     user = user_home() / USER_CONFIGURATION
-    directories = [user] if (user / "registries.conf").is_file() else [HOST_CONFIGURATION, user]
+    directories = [user] if (user / "registries.conf").is_file() else [host, user]
     files = [
         path
         for directory in directories
@@ -99,7 +99,7 @@ def _source(wanted: Reference, endpoint: dict[str, Any], rest: str) -> Source:
     return Source(parse(f"{location}{rest}"), bool(endpoint.get("insecure")))
 
 
-def certificates_of(registry: str) -> Path | None:
+def certificates_of(registry: str, host: Path = HOST_CONFIGURATION) -> Path | None:
     """Returns the directory with the certificates for a registry, if there is one."""
-    places = (user_home() / USER_CONFIGURATION, HOST_CONFIGURATION, Path("/etc/docker"))
+    places = (user_home() / USER_CONFIGURATION, host, Path("/etc/docker"))
     return next((path for place in places if (path := place / _CERTIFICATES / registry).is_dir()), None)

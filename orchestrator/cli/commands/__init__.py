@@ -1,1 +1,4 @@
-"""The commands, with one module for each group. A module is imported when one of its commands runs."""
+"""The commands, one module or directory for each group. `cli.main` lists them, and imports a module when it is needed.
+
+A command parses its flags, makes calls and prints. Code that several groups need belongs in `cli` or `cli.formatting`.
+"""

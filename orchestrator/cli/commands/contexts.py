@@ -19,20 +19,20 @@ from orchestrator.client import contexts
 from orchestrator.client.contexts import Context
 from orchestrator.client.target import Target
 
-Name = Annotated[str, typer.Argument(metavar="CONTEXT", help="Its name", autocompletion=completion.contexts)]
+Name = Annotated[str, typer.Argument(metavar="CONTEXT", help="Context name", autocompletion=completion.contexts)]
 Host = Annotated[
     str, typer.Option("--host", "-H", metavar="ADDRESS", help="ssh://[USER@]HOST, HOST:PORT[,…] or unix:///PATH")
 ]
-Tls = Annotated[str, typer.Option("--tls", metavar="DIR", help="For HOST:PORT: what `swarmctl cert issue` wrote")]
+Tls = Annotated[str, typer.Option("--tls", metavar="DIR", help="For HOST:PORT: the output of `swarmctl cert issue`")]
 Lab = Annotated[str, typer.Option("--lab", metavar="NAME", help="A lab on this machine, instead of --host")]
-Docker = Annotated[str, typer.Option("--docker", metavar="host=ADDRESS", help="Docker's way to write --host")]
+Docker = Annotated[str, typer.Option("--docker", metavar="host=ADDRESS", help="Docker's syntax for --host")]
 Description = Annotated[str | None, typer.Option("--description", metavar="TEXT", help="Shown in the list")]
 
 
 def create(
     name: Name, *, host: Host = "", tls: Tls = "", lab: Lab = "", docker: Docker = "", description: Description = None
 ) -> None:
-    """Give a name to the way to a swarm.
+    """Create a context: a name for the connection to a swarm.
 
     Example: swarmctl context create shop --host ssh://ann@shop.example.com"""
     if name in contexts.names():
@@ -66,7 +66,7 @@ def _needs_certificate(host: str) -> bool:
 
 
 def _checked(context: Context) -> Context:
-    """The context with a path that holds in every directory. Opens no connection. Raises SwarmError."""
+    """Validates the context and makes its path absolute. Opens no connection. Raises SwarmError."""
     from swarm.identity.peers import TlsFiles
 
     from orchestrator.client import ssh
@@ -138,16 +138,16 @@ def inspect(
         list[str] | None,
         typer.Argument(metavar="[CONTEXT]…", help="Default: the one in use", autocompletion=completion.contexts),
     ] = None,
-    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="How to print")] = "json",
+    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")] = "json",
 ) -> None:
-    """Show contexts in full."""
+    """Show details of contexts."""
     output.check_format(form, ("json",), templates=True)
     inspect_each(names or [_in_use(context)], _document, document=dict, form=form)
 
 
 def rm(
     names: Annotated[list[str], typer.Argument(metavar="CONTEXT…", help="Names", autocompletion=completion.contexts)],
-    force: Annotated[bool, typer.Option("--force", "-f", help="Also the one in use")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Remove it even if it is in use")] = False,
 ) -> None:
     """Remove contexts. Their swarms stay as they are."""
 

@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
-from orchestrator.cli.generic import ChangeFlags, Command, NewFlags, PlainCommands, change_labels
+from orchestrator.cli.generic import ChangeFlags, Command, NewFlags, ObjectCommands, change_labels
 from orchestrator.cli.invocation import for_each, listed, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import change_service
@@ -35,7 +35,7 @@ class NewFileFlags(NewFlags):
 
     template_driver: Annotated[
         str,
-        typer.Option("--template-driver", metavar="golang", help="Fill in the content's placeholders for each task"),
+        typer.Option("--template-driver", metavar="golang", help="Render the content as a template for each task"),
     ] = ""
 
 
@@ -48,7 +48,7 @@ class FileChanges(ChangeFlags, WaitFlags):
     ] = False
 
 
-class FileCommands(PlainCommands):
+class FileCommands(ObjectCommands):
     """The commands for secrets, or those for configs. `used` returns a container's references to them."""
 
     def __init__(self, kind: str, used: Callable[[types.ContainerSpec], Iterable[types.FileReference]]) -> None:

@@ -18,7 +18,7 @@ from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.lab.layout import LabHost, LabLayout, load
 
 T = TypeVar("T")
-USUAL_MANAGERS, USUAL_WORKERS = 3, 2
+DEFAULT_MANAGERS, DEFAULT_WORKERS = 3, 2
 
 app = typer.Typer(
     help="A whole swarm on this machine, each host a network namespace",
@@ -29,7 +29,7 @@ app = typer.Typer(
 
 
 def _chosen_name(context: typer.Context, name: str | None) -> str | None:
-    """The lab that --name says, else the one of the program's own --lab."""
+    """The lab that --name says, else that of the global --lab."""
     source = context.get_parameter_source("name")
     chosen = getattr(context.find_root().obj, "lab", None)
     return chosen if chosen and (source is None or source.name != "COMMANDLINE") else name
@@ -39,7 +39,7 @@ def _host_names(context: typer.Context) -> list[str]:
     """For the shell's completion."""
     try:
         layout = _layout(context.params.get("name"))
-    except Exception:  # noqa: BLE001 – a message here would land in the middle of somebody's command line
+    except Exception:  # noqa: BLE001 – a message would garble the user's command line
         return []
     return [host.name for host in layout.hosts]
 
@@ -52,10 +52,10 @@ Found = Annotated[
     str | None,
     typer.Option(
         "--name", envvar="SWARM_LAB", metavar="NAME", callback=_chosen_name,
-        help="Name of the lab; needed where several run and none is called `default`",
+        help="Name of the lab; needed if several run and none is called `default`",
     ),
 ]  # fmt: skip
-Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json", help="How to print")]
+Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json", help="Output format")]
 Host = Annotated[str, typer.Argument(metavar="HOST", help="A host of the lab: m1, w1 …", autocompletion=_host_names)]
 Hosts = Annotated[
     list[str], typer.Argument(metavar="HOST…", help="Hosts of the lab: m1, w1 …", autocompletion=_host_names)
@@ -88,13 +88,13 @@ def up(
     name: Named = DEFAULT_LAB,
     managers: Annotated[
         int | None,
-        typer.Option(metavar="N", help=f"Number of managers, {USUAL_MANAGERS} unless given; odd numbers make sense"),
+        typer.Option(metavar="N", help=f"Number of managers, best an odd one (default {DEFAULT_MANAGERS})"),
     ] = None,
     workers: Annotated[
-        int | None, typer.Option(metavar="N", help=f"Number of workers, {USUAL_WORKERS} unless given")
+        int | None, typer.Option(metavar="N", help=f"Number of workers (default {DEFAULT_WORKERS})")
     ] = None,
     log_level: Annotated[
-        str, typer.Option(metavar="LEVEL", help="Of every daemon: debug, info, warning, error")
+        str, typer.Option(metavar="LEVEL", help="Log level of the daemons: debug, info, warning, error")
     ] = "info",
 ) -> None:
     """Build a lab and form a swarm of it. If the lab exists, start its stopped hosts and daemons.
@@ -106,9 +106,9 @@ def up(
 
     there = load(name)
     if managers is None:
-        managers = len(there.managers) if there is not None else USUAL_MANAGERS
+        managers = len(there.managers) if there is not None else DEFAULT_MANAGERS
     if workers is None:
-        workers = len(there.hosts) - len(there.managers) if there is not None else USUAL_WORKERS
+        workers = len(there.hosts) - len(there.managers) if there is not None else DEFAULT_WORKERS
     with Reminders(output.line) as steps:
         layout = _run(lab.up(name, managers, workers, steps.begin, log_level=log_level))
     output.line(f"Lab {name!r} is up: {', '.join(f'{host.name} {host.address}' for host in layout.hosts)}")
@@ -197,7 +197,7 @@ def status(name: Found = None, output_format: Format = "table") -> None:
 )
 def execute(
     host: Host,
-    command: Annotated[list[str], typer.Argument(metavar="[--] CMD…", help="What to run, with its arguments")],
+    command: Annotated[list[str], typer.Argument(metavar="[--] CMD…", help="Command to run, with its arguments")],
     name: Found = None,
 ) -> None:
     """Run a command on a host of the lab: in its network, with `swarmctl` talking to its daemon."""
@@ -214,33 +214,33 @@ def execute(
     raise typer.Exit(done.returncode)
 
 
-@app.command("env", short_help="Print the variable that leads Docker's clients to a host of the lab")
+@app.command("env", short_help="Print DOCKER_HOST for a host of the lab")
 def environment(host: Host, name: Found = None) -> None:
-    """Print the variable that leads Docker's clients to a host of the lab.
+    """Print DOCKER_HOST for a host of the lab.
 
     After `eval "$(swarmctl lab env m1)"`, `docker ps` shows the containers of m1."""
     output.line(f"export DOCKER_HOST=unix://{_layout(name).host(host).docker_socket}")
 
 
-@app.command(short_help="Pull the network cables of hosts")
+@app.command(short_help="Disconnect hosts from the network")
 def cut(hosts: Hosts, name: Found = None) -> None:
-    """Pull the network cables of hosts."""
+    """Disconnect hosts from the network."""
     from orchestrator.lab import lab
 
     _to_each(name, hosts, lab.cut)
 
 
-@app.command(short_help="Plug the network cables of hosts in again")
+@app.command(short_help="Reconnect hosts to the network")
 def heal(hosts: Hosts, name: Found = None) -> None:
-    """Plug the network cables of hosts in again."""
+    """Reconnect hosts to the network."""
     from orchestrator.lab import lab
 
     _to_each(name, hosts, lab.heal)
 
 
-@app.command(short_help="Pull hosts' power plugs: processes die, disks stay")
+@app.command(short_help="Power off hosts; their disks are kept")
 def kill(hosts: Hosts, name: Found = None) -> None:
-    """Pull the power plugs of hosts: all their processes die, their disks stay."""
+    """Power off hosts: kills all their processes, and keeps their disks."""
     from orchestrator.lab import lab
 
     _to_each(name, hosts, lab.kill)

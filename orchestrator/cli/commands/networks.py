@@ -1,4 +1,4 @@
-"""`swarmctl network create | ls | inspect | rm | prune`."""
+"""`swarmctl network create | ls | inspect | rm | prune | connect | disconnect`."""
 
 from __future__ import annotations
 
@@ -51,7 +51,9 @@ class NetworkFlags:
 
     driver: Annotated[
         str,
-        typer.Option("--driver", "-d", metavar="overlay|bridge", help="bridge: for containers that people run by hand"),
+        typer.Option(
+            "--driver", "-d", metavar="overlay|bridge", help="bridge: for the standalone containers of one host"
+        ),
     ] = "overlay"
     node: OnNode = ""
     subnet: Annotated[
@@ -60,9 +62,9 @@ class NetworkFlags:
     gateway: Annotated[
         list[str] | None, typer.Option("--gateway", metavar="ADDRESS", help="Default: the subnet's first address")
     ] = None
-    internal: Annotated[bool, typer.Option("--internal", help="No way outside")] = False
-    attachable: Annotated[bool, typer.Option("--attachable", help="Containers outside services may join")] = False
-    ingress: Annotated[bool, typer.Option("--ingress", help="The network of the published ports")] = False
+    internal: Annotated[bool, typer.Option("--internal", help="No access to external networks")] = False
+    attachable: Annotated[bool, typer.Option("--attachable", help="Let standalone containers attach")] = False
+    ingress: Annotated[bool, typer.Option("--ingress", help="Create the ingress network for published ports")] = False
     label: Annotated[list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Label")] = None
     opt: Annotated[list[str] | None, typer.Option("--opt", "-o", metavar="KEY=VALUE", help="Driver option")] = None
     scope: Annotated[str, typer.Option("--scope", metavar="swarm", help="Accepted for compatibility")] = "swarm"
@@ -82,8 +84,8 @@ def create(
         output.line(bridges.create(host, spec, labels(options.opt or (), "--opt")))
         return
     request = control.CreateNetworkRequest(spec=new_spec(name, options))
-    answer = session(context).control().call(lambda stub: stub.CreateNetwork, request)
-    output.line(answer.network.id)
+    response = session(context).control().call(lambda stub: stub.CreateNetwork, request)
+    output.line(response.network.id)
 
 
 def new_spec(name: str, options: NetworkFlags) -> types.NetworkSpec:
@@ -110,13 +112,13 @@ def new_spec(name: str, options: NetworkFlags) -> types.NetworkSpec:
 @takes(SwarmListOptions)
 def ls(context: typer.Context, filter_: FilterFlag = None, *, node: OnNode = "", options: SwarmListOptions) -> None:
     """List the networks of the swarm and of this host, or only those of a node."""
-    wanted, made = filters(filter_), session(context)
-    alone = bool(node) or not made.has_managers
+    wanted, client = filters(filter_), session(context)
+    alone = bool(node) or not client.has_managers
     found: list[types.Network] = []
     if not alone:
         pages = listed(reading(context, options.stale), lambda stub: stub.ListNetworks, wanted)
         found += [network for page in pages for network in page.networks]
-    found += bridges.networks(ContainerHost(made, node), wanted, alone=alone)
+    found += bridges.networks(ContainerHost(client, node), wanted, alone=alone)
     output.print_list(
         options,
         COLUMNS,
@@ -133,10 +135,10 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, node: OnNode = "",
     )
 
 
-def _found(made: Session, node: str, in_swarm: Callable[[], T], on_host: Callable[[ContainerHost], T]) -> T:
+def _found(client: Session, node: str, in_swarm: Callable[[], T], on_host: Callable[[ContainerHost], T]) -> T:
     """Tries the networks of the swarm, then those of this host; with `node`, only those of that node."""
-    host = ContainerHost(made, node)
-    if node or not made.has_managers:
+    host = ContainerHost(client, node)
+    if node or not client.has_managers:
         return on_host(host)
     try:
         return in_swarm()
@@ -153,13 +155,13 @@ def _scope(network: types.Network) -> str:
 
 @takes(InspectOptions)
 def inspect(context: typer.Context, networks: Networks, *, node: OnNode = "", options: InspectOptions) -> None:
-    """Show networks in full."""
-    made = session(context)
+    """Show details of networks."""
+    client = session(context)
 
     def get(reference: str) -> control.GetNetworkResponse:
         request = control.GetRequest(reference=reference)
         return _found(
-            made,
+            client,
             node,
             lambda: reading(context, options.stale).call(lambda stub: stub.GetNetwork, request),
             lambda host: control.GetNetworkResponse(network=bridges.find(host, reference)),
@@ -169,10 +171,10 @@ def inspect(context: typer.Context, networks: Networks, *, node: OnNode = "", op
     inspect_each(networks, get, document=_document, pretty=pretty, form=options.format)
 
 
-def _document(answer: control.GetNetworkResponse) -> dict[str, Any]:
+def _document(response: control.GetNetworkResponse) -> dict[str, Any]:
     """The network, and its subnet also where Docker has it."""
-    subnet = {"subnet": answer.network.subnet, "gateway": answer.network.gateway}
-    return {**as_json(answer), "scope": _scope(answer.network), "ipam": {"driver": "default", "config": [subnet]}}
+    subnet = {"subnet": response.network.subnet, "gateway": response.network.gateway}
+    return {**as_json(response), "scope": _scope(response.network), "ipam": {"driver": "default", "config": [subnet]}}
 
 
 def rm(
@@ -183,15 +185,15 @@ def rm(
     node: OnNode = "",
 ) -> None:
     """Remove networks."""
-    made = session(context)
+    client = session(context)
 
     def remove(reference: str) -> None:
         request = control.RemoveRequest(reference=reference)
         try:
             _found(
-                made,
+                client,
                 node,
-                lambda: made.control().call(lambda stub: stub.RemoveNetwork, request),
+                lambda: client.control().call(lambda stub: stub.RemoveNetwork, request),
                 lambda host: bridges.remove(host, reference),
             )
         except NotFound:
@@ -206,14 +208,14 @@ def rm(
 def prune(
     context: typer.Context,
     filter_: PruneFilterFlag = None,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")] = False,
 ) -> None:
     """Remove the networks that no service uses."""
     managers = session(context).control()
     pages = listed(managers, lambda stub: stub.ListNetworks, filters(filter_))
     found = [network for page in pages for network in page.networks]
     if not force:
-        typer.confirm("This removes all networks that no service uses. Go on?", abort=True, err=True)
+        typer.confirm("This removes all networks that no service uses. Continue?", abort=True, err=True)
 
     def remove(network_id: str) -> None:
         with suppress(InUse, NotFound, FailedPrecondition):  # the last one: part of the swarm itself
@@ -229,14 +231,14 @@ def connect(
     network: Network,
     container: Container,
     *,
-    alias: Annotated[list[str] | None, typer.Option("--alias", metavar="NAME", help="Further name of it there")] = None,
-    ip: Annotated[str, typer.Option("--ip", metavar="ADDRESS", help="Its IPv4 address there")] = "",
+    alias: Annotated[list[str] | None, typer.Option("--alias", metavar="NAME", help="Alias in the network")] = None,
+    ip: Annotated[str, typer.Option("--ip", metavar="ADDRESS", help="IPv4 address in the network")] = "",
     link: Annotated[
         list[str] | None, typer.Option("--link", metavar="CONTAINER[:NAME]", help="Name of another container")
     ] = None,
     node: OnNode = "",
 ) -> None:
-    """Connect a container that somebody runs by hand to a further network."""
+    """Connect a standalone container to a network."""
     endpoint = containers.LocalEndpointSpec(network=network, aliases=alias or (), address=ip, links=link or ())
     request = containers.ConnectNetworkRequest(reference=container, endpoint=endpoint)
     ContainerHost(session(context), node).containers.call(lambda stub: stub.Connect, request, timeout=CALL_TIMEOUT)
@@ -247,9 +249,9 @@ def disconnect(
     network: Network,
     container: Container,
     *,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Even if it cannot be told")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Force the disconnect")] = False,
     node: OnNode = "",
 ) -> None:
-    """Take a container that somebody runs by hand off a network."""
+    """Disconnect a standalone container from a network."""
     request = containers.DisconnectNetworkRequest(reference=container, network=network, force=force)
     ContainerHost(session(context), node).containers.call(lambda stub: stub.Disconnect, request, timeout=CALL_TIMEOUT)

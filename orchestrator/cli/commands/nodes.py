@@ -43,8 +43,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 COLUMNS = ("ID", "HOSTNAME", "STATUS", "AVAILABILITY", "MANAGER STATUS", "ENGINE VERSION", "ADDRESS")
-DEMOTION = 30.0  # seconds to wait until a demoted manager is a worker
-LOOK_PERIOD = 0.2
+DEMOTION_TIMEOUT = 30.0  # seconds to wait until a demoted manager is a worker
+POLL_INTERVAL = 0.2
 _AVAILABILITIES = {
     "active": types.AVAILABILITY_ACTIVE,
     "pause": types.AVAILABILITY_PAUSE,
@@ -95,7 +95,7 @@ def left_behind(nodes: Sequence[types.Node]) -> Iterable[str]:
 
 @takes(InspectOptions)
 def inspect(context: typer.Context, nodes: Nodes, *, options: InspectOptions) -> None:
-    """Show nodes in full; `self` is the node that answers."""
+    """Show details of nodes; `self` is the node that serves the request."""
     managers = reading(context, options.stale)
 
     def get(reference: str) -> types.Node:
@@ -106,7 +106,7 @@ def inspect(context: typer.Context, nodes: Nodes, *, options: InspectOptions) ->
     statuses = manager_statuses(managers.call(lambda stub: stub.ListNodes, control.ListRequest(page_size=1)))
 
     def document(node: types.Node) -> dict[str, Any]:
-        """With what Docker says of managers, and with the address where Docker has it."""
+        """Adds the manager status and the address, in Docker's fields."""
         found, status = as_json(node), statuses.get(node.id)
         found["status"] = {**(found["status"] or {}), "address": node.description.address}
         reachability = "unreachable" if status == "Unreachable" else "reachable"
@@ -146,10 +146,12 @@ class NodeFlags:
     """The flags of `node update`."""
 
     availability: Annotated[
-        str | None, typer.Option("--availability", metavar="active|pause|drain", help="Whether it takes tasks")
+        str | None, typer.Option("--availability", metavar="active|pause|drain", help="Whether it accepts tasks")
     ] = None
-    role: Annotated[str | None, typer.Option("--role", metavar="worker|manager", help="What it shall be")] = None
-    name: Annotated[str | None, typer.Option("--name", metavar="NAME", help="Name in place of the host's own")] = None
+    role: Annotated[str | None, typer.Option("--role", metavar="worker|manager", help="Role of the node")] = None
+    name: Annotated[str | None, typer.Option("--name", metavar="NAME", help="Name to use instead of the hostname")] = (
+        None
+    )
     label_add: Annotated[list[str] | None, typer.Option("--label-add", metavar="KEY=VALUE", help="Set a label")] = None
     label_rm: Annotated[list[str] | None, typer.Option("--label-rm", metavar="KEY", help="Remove a label")] = None
 
@@ -197,12 +199,12 @@ def _word(text: str | None, known: Mapping[str, T], where: str) -> T | None:
 
 
 def promote(context: typer.Context, nodes: Nodes) -> None:
-    """Make nodes managers."""
+    """Promote nodes to managers."""
     _set_role(context, nodes, types.NODE_ROLE_MANAGER, "promoted to a manager")
 
 
 def demote(context: typer.Context, nodes: Nodes) -> None:
-    """Make managers workers again."""
+    """Demote managers to workers."""
     _set_role(context, nodes, types.NODE_ROLE_WORKER, "demoted to a worker")
 
 
@@ -226,16 +228,16 @@ def _set_role(context: typer.Context, nodes: list[str], role: int, done: str) ->
 
 
 def _until_worker(managers: Caller[ControlStub], node: types.Node) -> None:
-    """Waits until a demoted manager has left the log and its host knows this, at most for DEMOTION seconds."""
-    deadline = time.monotonic() + DEMOTION
+    """Waits until a demoted manager has left the Raft group and its host knows this, at most for DEMOTION_TIMEOUT seconds."""
+    deadline = time.monotonic() + DEMOTION_TIMEOUT
     while node.role == types.NODE_ROLE_MANAGER or _host_is_manager(node):
         if time.monotonic() > deadline:
             output.note(
-                f"Node {node.description.hostname} is still a manager after {DEMOTION:.0f} s. "
+                f"Node {node.description.hostname} is still a manager after {DEMOTION_TIMEOUT:.0f} s. "
                 "It becomes a worker as soon as it has left the log and knows this."
             )
             return
-        time.sleep(LOOK_PERIOD)
+        time.sleep(POLL_INTERVAL)
         try:
             node = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=node.id)).node
         except (NotFound, Unavailable):  # it was removed; or it is the manager that we talk to, which has stopped
@@ -248,7 +250,7 @@ def _host_is_manager(node: types.Node) -> bool:
 
 
 def _own_last(managers: Caller[ControlStub], nodes: list[str]) -> list[str]:
-    """Sorts the nodes: the manager that answers us comes last, because it may not forward requests after its demotion."""
+    """Sorts the nodes: the manager that we talk to comes last, because it may not forward requests after its demotion."""
     if len(nodes) < 2:
         return nodes
     own = self_id(managers)
@@ -269,7 +271,7 @@ def rm(
     nodes: Nodes,
     force: Annotated[
         bool,
-        typer.Option("--force", "-f", help="Even if it is not down: its certificate is revoked, its tasks given up"),
+        typer.Option("--force", "-f", help="Remove it even if it is up: revokes its certificate and orphans its tasks"),
     ] = False,
 ) -> None:
     """Remove nodes from the swarm."""
@@ -277,8 +279,8 @@ def rm(
 
     def remove(reference: str) -> None:
         request = control.RemoveNodeRequest(reference=resolve_self(managers, reference), force=force)
-        answer = managers.call(lambda stub: stub.RemoveNode, request)
+        response = managers.call(lambda stub: stub.RemoveNode, request)
         output.line(reference)
-        show_warnings(answer.warnings)
+        show_warnings(response.warnings)
 
     for_each(nodes, remove)

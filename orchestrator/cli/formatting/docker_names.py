@@ -1,8 +1,8 @@
-"""Docker's names for the fields of our objects, so that `--format` templates that people know work here.
+"""Docker's names for the fields of our objects, so that Docker's `--format` templates work here.
 
 A name may be a path: our `limits` is Docker's `Resources.Limits`. An empty name means that the object's fields belong to the
-object around it. If a name depends on the type of the object, the type stands before it. All other fields have the same name in
-Go's spelling: `published_port` is `PublishedPort`.
+object around it. If a name depends on the type of the object, it has the type as a prefix. All other fields have the same
+name in Go's spelling: `published_port` is `PublishedPort`.
 
 `orchestrator.docker.table` has the settings of services by their whole paths. A test compares the names here with it.
 """
@@ -54,7 +54,7 @@ _SPELLED = {"id": "ID", "ip": "IP", "ipam": "IPAM", "ips": "IPs", "cpus": "CPUs"
 
 
 def renamed(value: Mapping[str, Any]) -> dict[str, Any]:
-    """The object with Docker's names. What is in its fields stays as it is."""
+    """The object with Docker's names. Nested objects are unchanged."""
     kind = value.kind if isinstance(value, Fields) else ""
     found: dict[str, Any] = {}
     for name, field in value.items():
@@ -73,7 +73,7 @@ def renamed(value: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def all_renamed(value: Any) -> Any:
-    """An object and all that is in it with Docker's names."""
+    """The object and all nested objects with Docker's names."""
     if isinstance(value, UserKeys):
         return value
     if isinstance(value, Mapping):

@@ -22,7 +22,7 @@ from orchestrator.cli.formatting import words
 
 
 class UserKeys(dict[str, Any]):
-    """A map whose keys are words of users, such as labels, and not names of fields."""
+    """A map with user-defined keys, such as labels. They are never renamed."""
 
 
 class Fields(dict[str, Any]):
@@ -34,7 +34,7 @@ class Fields(dict[str, Any]):
 
 
 def as_json(message: Message) -> dict[str, Any]:
-    """A message as what `json.dumps` takes."""
+    """Converts a message for `json.dumps`."""
     found = Fields(message.DESCRIPTOR.name)
     for field in message.DESCRIPTOR.fields:
         oneof = field.containing_oneof

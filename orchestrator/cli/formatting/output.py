@@ -1,8 +1,7 @@
 """Prints the results of commands as tables, JSON or names.
 
 A terminal gets tables with colours, and a pipe gets plain aligned text. If a table is too wide for the terminal,
-`cli.formatting.tables`
-leaves out columns and shortens cells. Pipes and `--no-trunc` always get the whole table.
+`tables` drops columns and shortens cells. Pipes and `--no-trunc` always get the whole table.
 """
 
 from __future__ import annotations
@@ -31,9 +30,7 @@ LIST_FORMATS = "table|json|full|TEMPLATE"
 INSPECT_FORMATS = "json|pretty|TEMPLATE"
 Stale = Annotated[
     bool,
-    typer.Option(
-        "--stale", help="Let any one manager answer from its own replica: also without a quorum, maybe outdated"
-    ),
+    typer.Option("--stale", help="Read from any manager's replica; works without a quorum, but may be outdated"),
 ]
 
 
@@ -41,7 +38,7 @@ Stale = Annotated[
 class ListOptions:
     """The flags of all commands that print lists."""
 
-    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="How to print")] = "table"
+    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="Output format")] = "table"
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print ids only")] = False
     no_trunc: Annotated[bool, typer.Option("--no-trunc", help="Do not shorten the output")] = False
 
@@ -65,8 +62,8 @@ class SwarmListOptions(ListOptions):
 class InspectOptions:
     """The flags of all `inspect` commands."""
 
-    format: Annotated[str, typer.Option("--format", "-f", metavar=INSPECT_FORMATS, help="How to print")] = "json"
-    pretty: Annotated[bool, typer.Option("--pretty", help="Print for people instead of JSON")] = False
+    format: Annotated[str, typer.Option("--format", "-f", metavar=INSPECT_FORMATS, help="Output format")] = "json"
+    pretty: Annotated[bool, typer.Option("--pretty", help="Print human-readable text instead of JSON")] = False
     stale: Stale = False
 
     def __post_init__(self) -> None:
@@ -101,7 +98,7 @@ def line(text: str = "") -> None:
 
 
 def finished_line(text: str) -> None:
-    """Prints a line with our own colours, or with data for scripts. What others wrote in it must be visible already."""
+    """Prints a line with our own colours, or with data for scripts. Untrusted text in it must be escaped already."""
     sys.stdout.write(f"{text}\n")
 
 
@@ -113,7 +110,7 @@ def note(text: str) -> None:
 
 
 def waiting(text: str) -> None:
-    """Tells a person what the command waits for. Scripts do not need it."""
+    """Shows what the command waits for, but only on a terminal."""
     if is_terminal(sys.stderr):
         note(text)
 
@@ -143,7 +140,7 @@ def _visible(cell: Cell) -> Cell:
 
 
 def _for_reader(text: str) -> str:
-    """Scripts get the exact values of templates. A terminal must not obey them."""
+    """Scripts get the exact values of templates. For a terminal, control characters are escaped."""
     return visible(text) if sys.stdout.isatty() else text
 
 

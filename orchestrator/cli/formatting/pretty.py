@@ -78,7 +78,7 @@ def _run(run: types.JobRun) -> Iterator[str]:
         if late >= 1:
             yield f"started {wording.duration(round(late))} late"
     if not run.HasField("ended_at"):
-        yield "goes on"
+        yield "running"
         return
     end = "replaced by a later run" if run.replaced else "failed" if run.failed else "complete"
     yield f"{end} after {wording.duration(round(seconds_of(run.ended_at) - seconds_of(run.started_at)))}"
@@ -136,9 +136,9 @@ def node_lines(node: types.Node, manager_status: str = "") -> Iterator[str]:
     yield from label_lines(description.engine_labels, "Engine labels")
 
 
-def network_lines(answer: control.GetNetworkResponse) -> Iterator[str]:
+def network_lines(response: control.GetNetworkResponse) -> Iterator[str]:
     """A network and the tasks that are attached to it."""
-    network = answer.network
+    network = response.network
     yield field_line("ID", network.id)
     yield field_line("Name", network.spec.name)
     yield from label_lines(network.spec.labels)
@@ -149,8 +149,8 @@ def network_lines(answer: control.GetNetworkResponse) -> Iterator[str]:
     flags = [name for name in ("internal", "attachable", "ingress") if getattr(network.spec, name)]
     if flags:
         yield field_line("Flags", ", ".join(flags))
-    if answer.tasks:
+    if response.tasks:
         yield "Tasks:"
-    for task in answer.tasks:
+    for task in response.tasks:
         address = next((one.address for one in task.attachments if one.network_id == network.id), "")
         yield field_line(f"{task.service_name}.{task.slot or task.node_id[:12]}", address, 1)

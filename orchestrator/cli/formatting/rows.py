@@ -119,7 +119,7 @@ def task_label(task: types.Task) -> str:
 
 
 def problem_of(task: types.Task) -> str:
-    """Why a task failed, or why it gets no address or no node; empty where all is well."""
+    """Why a task failed, or why it gets no address or no node; empty if it has no problem."""
     status = task.status
     if status.error:
         output_line = status.container.last_output
@@ -130,6 +130,6 @@ def problem_of(task: types.Task) -> str:
         return status.message  # the allocator sets a message only if something is missing
     if status.state == types.TASK_STATE_PENDING and status.message.startswith("no suitable node"):
         return status.message
-    if status.state == types.TASK_STATE_RUNNING:  # what its host could not give it as asked for
+    if status.state == types.TASK_STATE_RUNNING:  # settings that its host could not apply
         return status.message.removeprefix("running").removeprefix("; ")
     return ""

@@ -21,8 +21,8 @@ from orchestrator.cli.formatting.words import wrapped
 
 GAP = 3  # spaces between the columns of a table
 EXPLANATIONS = ("ERROR", "WHY NOT")  # a table has at most one of these columns
-LEAST_EXPLANATION = 30  # characters; the minimum width of the column, so that it stays readable
-LEAST_CELL = 8  # characters; the minimum length of a shortened cell
+MIN_EXPLANATION = 30  # characters; the minimum width of the column, so that it stays readable
+MIN_CELL = 8  # characters; the minimum length of a shortened cell
 INDENT = "  "  # precedes an explanation below its row
 # Less important columns, in the order in which they are left out.
 DISPENSABLE = (
@@ -85,7 +85,7 @@ def _explanation(columns: Sequence[str]) -> int | None:
 
 
 def _fitted(all_columns: Sequence[str], all_rows: Rows, width: int) -> tuple[list[str], list[list[Cell]], list[str]]:
-    """Columns and rows that fit into `width`, and what is to stand below each row."""
+    """Columns and rows that fit into `width`, and the text to print below each row."""
     columns, rows = list(all_columns), [list(row) for row in all_rows]
     below = [""] * len(rows)
 
@@ -94,7 +94,7 @@ def _fitted(all_columns: Sequence[str], all_rows: Rows, width: int) -> tuple[lis
         position = _explanation(columns)
         if position is not None:
             words = (word for row in rows for word in row[position].text.split())
-            widths[position] = min(widths[position], max(LEAST_EXPLANATION, *map(len, words), 0))
+            widths[position] = min(widths[position], max(MIN_EXPLANATION, *map(len, words), 0))
         return _total(widths) - width
 
     def leave_out(position: int) -> list[Cell]:
@@ -130,7 +130,7 @@ def _shorten(columns: Sequence[str], rows: list[list[Cell]], excess: int, kept: 
     able = [number for number, name in enumerate(columns) if name not in kept]
     while excess > 0 and able:
         widest = max(able, key=lambda number: widths[number])
-        if widths[widest] <= max(LEAST_CELL, len(columns[widest])):
+        if widths[widest] <= max(MIN_CELL, len(columns[widest])):
             able.remove(widest)
             continue
         widths[widest] -= 1

@@ -13,12 +13,12 @@ from orchestrator.cli.progress.tracker import Tracker
 
 
 def display(quiet: bool) -> Display:
-    """That for our stdout. Used as a context."""
+    """The display that suits stdout. Use it as a context manager."""
     return Quiet() if quiet else Redrawn() if output.is_terminal() else Lines()
 
 
 class Display:
-    """How progress is shown. Used as a context."""
+    """Shows progress. A context manager."""
 
     def __enter__(self) -> Display:
         return self
@@ -38,7 +38,7 @@ class Quiet(Display):
         """Shows nothing."""
 
     def problem(self, text: str) -> None:
-        """Tells nothing."""
+        """Shows nothing."""
 
 
 class Lines(Display):
@@ -62,7 +62,7 @@ class Lines(Display):
 
 
 class Redrawn(Display):
-    """For a terminal: one line a task with a bar, redrawn in place."""
+    """For a terminal: a progress bar for each task, redrawn in place."""
 
     def __init__(self) -> None:
         from rich.console import Console

@@ -13,7 +13,7 @@ from orchestrator.cli.formatting import output
 
 # Seconds for a call in which the manager may ask a registry for the image's digest.
 RESOLVE_TIMEOUT = 30.0
-CHECK_TIMEOUT = 30.0  # seconds for the managers to ask a registry whether it accepts a login
+CHECK_TIMEOUT = 30.0  # seconds for the managers to ask a registry whether it accepts credentials
 Text = str | None
 
 
@@ -21,7 +21,7 @@ Text = str | None
 class WaitFlags:
     """Whether and how long the command waits for the service."""
 
-    detach: Annotated[bool, typer.Option("--detach", "-d", help="Return at once instead of waiting")] = False
+    detach: Annotated[bool, typer.Option("--detach", "-d", help="Return immediately instead of waiting")] = False
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Wait without showing progress")] = False
     wait_timeout: Annotated[
         Text,
@@ -35,10 +35,10 @@ class ChangeFlags(WaitFlags):
 
     no_resolve_image: Annotated[
         bool,
-        typer.Option("--no-resolve-image", help="Do not ask the registry what the tag means: each host takes its own"),
+        typer.Option("--no-resolve-image", help="Do not resolve the tag to a digest; each node uses its own image"),
     ] = False
     with_registry_auth: Annotated[
-        bool, typer.Option("--with-registry-auth", help="Nodes pull the image with your own login for its registry")
+        bool, typer.Option("--with-registry-auth", help="Send your registry credentials to the nodes")
     ] = False
 
 

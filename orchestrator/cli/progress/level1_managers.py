@@ -1,5 +1,5 @@
-"""Judges how a change of a service ended if the managers are of the first release. Those only report whether the service
-has converged, and it never converges if its tasks end, or if its update is paused.
+"""Derives the outcome of a service change for managers of feature level 1. They only report whether the service
+has converged, and it never converges if its tasks exit, or if its update is paused.
 
 An older swarm and one that is half way through an upgrade have such managers.
 """
@@ -15,8 +15,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting.rows import problem_of, task_label
 
-_UNDER_WAY = (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
-_BAD_ENDS = {
+_IN_PROGRESS = (types.UPDATE_STATE_UPDATING, types.UPDATE_STATE_ROLLBACK_STARTED)
+_FAILURES = {
     types.UPDATE_STATE_PAUSED: (control.OUTCOME_PAUSED, "the update of service {} is paused"),
     types.UPDATE_STATE_ROLLBACK_PAUSED: (control.OUTCOME_PAUSED, "the rollback of service {} is paused"),
     types.UPDATE_STATE_ROLLBACK_COMPLETED: (
@@ -24,7 +24,7 @@ _BAD_ENDS = {
         "the update of service {} failed and was rolled back",
     ),
 }
-_ENDED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_REJECTED)
+_EXITED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_REJECTED)
 
 
 def with_outcome(
@@ -53,30 +53,30 @@ def _outcome(
     service, status = progress.summary.service, progress.summary.service.update_status
     name = service.spec.name
     asked_for = before.state == types.UPDATE_STATE_ROLLBACK_STARTED
-    is_news = (status.state, status.started_at) != (before.state, before.started_at)
+    has_changed = (status.state, status.started_at) != (before.state, before.started_at)
     if (
-        is_news
-        and status.state in _BAD_ENDS
+        has_changed
+        and status.state in _FAILURES
         and not (asked_for and status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED)
     ):
-        outcome, sentence = _BAD_ENDS[status.state]
+        outcome, sentence = _FAILURES[status.state]
         return outcome, f"{sentence.format(name)}: {status.message.partition(': ')[2] or status.message}"
     if progress.converged:
         return control.OUTCOME_CONVERGED, f"service {name} {'rolled back' if asked_for else 'converged'}"
     policy = service.spec.task.restart
-    may_end = policy.max_attempts or policy.condition in (
+    may_exit = policy.max_attempts or policy.condition in (
         types.RESTART_CONDITION_NONE,
         types.RESTART_CONDITION_ON_FAILURE,
     )
-    if service.removing or status.state in _UNDER_WAY or not may_end:
+    if service.removing or status.state in _IN_PROGRESS or not may_exit:
         return control.OUTCOME_UNSPECIFIED, ""
-    if not all(task.status.state in _ENDED or _runs(task) for task in progress.tasks):
+    if not all(task.status.state in _EXITED or _runs(task) for task in progress.tasks):
         return control.OUTCOME_UNSPECIFIED, ""
     return _standstill(progress.summary, list_tasks())
 
 
 def _standstill(summary: control.ServiceSummary, tasks: Iterable[types.Task]) -> tuple[control.Outcome.ValueType, str]:
-    """The outcome if each slot has a task that runs, or one that ended and is not restarted."""
+    """The outcome if each slot has a task that runs, or one that exited and is not restarted."""
     service = summary.service
     slots: dict[int | str, list[types.Task]] = defaultdict(list)
     for task in tasks:
@@ -84,9 +84,10 @@ def _standstill(summary: control.ServiceSummary, tasks: Iterable[types.Task]) ->
     current = [
         (task, slot) for slot in slots.values() for task in slot if task.desired_state <= types.TASK_STATE_RUNNING
     ]
-    ended = [task for task, _ in current if task.status.state in _ENDED]
+    ended = [task for task, _ in current if task.status.state in _EXITED]
     settled = len(current) == summary.desired and all(
-        task.revision_id == service.revision_id and (_runs(task) or _stays_ended(task, slot, service.spec.task.restart))
+        task.revision_id == service.revision_id
+        and (_runs(task) or _stays_exited(task, slot, service.spec.task.restart))
         for task, slot in current
     )
     if not ended or not settled:
@@ -105,9 +106,9 @@ def _runs(task: types.Task) -> bool:
     return task.status.state == types.TASK_STATE_RUNNING == task.desired_state and healthy
 
 
-def _stays_ended(task: types.Task, slot: Sequence[types.Task], policy: types.RestartPolicy) -> bool:
-    """Whether the managers leave an ended task as it is, by its service's restart policy."""
-    if task.status.state not in _ENDED:
+def _stays_exited(task: types.Task, slot: Sequence[types.Task], policy: types.RestartPolicy) -> bool:
+    """Whether the managers leave an exited task as it is, by its service's restart policy."""
+    if task.status.state not in _EXITED:
         return False
     if policy.condition == types.RESTART_CONDITION_NONE:
         return True
@@ -120,7 +121,7 @@ def _stays_ended(task: types.Task, slot: Sequence[types.Task], policy: types.Res
         for other in slot
         if other.id != task.id
         and other.revision_id == task.revision_id
-        and other.status.state in _ENDED
+        and other.status.state in _EXITED
         and seconds_of(other.status.recorded_at) >= since
     ]
     return 0 < policy.max_attempts <= len(earlier)

@@ -1,4 +1,4 @@
-"""Collects the answers of `WatchService` after a change of a service, and summarises them."""
+"""Collects the responses of `WatchService` after a change of a service, and summarises them."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from orchestrator.cli.formatting.rows import problem_of, task_label
 
 @dataclass
 class Tracker:
-    """Keeps the latest answer, and remembers which errors of tasks were shown."""
+    """Keeps the latest response, and remembers which errors of tasks were shown."""
 
     latest: control.ServiceProgress = field(default_factory=control.ServiceProgress)
-    _told: set[tuple[str, str]] = field(default_factory=set)
+    _shown: set[tuple[str, str]] = field(default_factory=set)
 
     def feed(self, progress: control.ServiceProgress) -> list[str]:
-        """Takes an answer. Returns the errors of tasks that were not shown yet."""
+        """Takes a response. Returns the errors of tasks that were not shown yet."""
         self.latest = progress
         found = []
         for task in progress.tasks:
             problem = problem_of(task)
             key = (task_label(task), problem)
-            if problem and key not in self._told:
-                self._told.add(key)
+            if problem and key not in self._shown:
+                self._shown.add(key)
                 found.append(f"{key[0]}: {problem}")
         return found
 
     @property
-    def has_ended(self) -> bool:
-        """Whether the change has ended."""
+    def has_finished(self) -> bool:
+        """Whether the change has finished."""
         return bool(self.latest.outcome)
 
     @property
@@ -46,8 +46,8 @@ class Tracker:
     def waits(self) -> str:
         """What holds the change up, for example `; waiting until service db is healthy`. Empty if `feed` returned it."""
         message = self.latest.message
-        is_told = message.partition(": ")[2] in {problem for _, problem in self._told}
-        return f"; {message}" if message and not is_told and not self.has_ended else ""
+        is_shown = message.partition(": ")[2] in {problem for _, problem in self._shown}
+        return f"; {message}" if message and not is_shown and not self.has_finished else ""
 
     def summary(self) -> str:
         done, desired = self.counts
@@ -56,8 +56,8 @@ class Tracker:
         return f"overall progress: {done} out of {words.plural(desired, 'task')}{self.waits}"
 
     def remark(self) -> str:
-        """What the change still waits for after all tasks run. Empty if some tasks do not run, or if it has ended."""
+        """What the change still waits for after all tasks run. Empty if some tasks do not run, or if it has finished."""
         seconds = math.ceil(seconds_of(self.latest.watching))
-        if self.has_ended or not seconds:
+        if self.has_finished or not seconds:
             return ""
         return f"verify: Waiting {words.plural(seconds, 'second')} to verify that tasks are stable..."

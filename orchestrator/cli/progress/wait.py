@@ -1,4 +1,4 @@
-"""Waits until a change of a service has ended, and shows its progress.
+"""Waits until a change of a service has finished, and shows its progress.
 
 The managers report the progress and the outcome. If a manager is lost, the client asks another one. Ctrl-C stops only the
 waiting, not the service.
@@ -11,6 +11,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from types import FrameType
 from typing import TYPE_CHECKING
 
@@ -25,13 +26,18 @@ from orchestrator.cli.progress.display import display
 from orchestrator.cli.progress.level1_managers import with_outcome
 from orchestrator.cli.progress.tracker import Tracker
 from orchestrator.client.caller import Caller
+from orchestrator.client.failover import Outage
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
 
-APPEAR_TIMEOUT = 5.0  # seconds until every manager knows a new service
-AWAY_TIMEOUT = 60.0  # seconds without an answer from any manager before the client stops waiting
-AWAY_PAUSE = 0.5
+
+@dataclass(frozen=True)
+class Timeouts:
+    """In seconds."""
+
+    appear: float = 5.0  # until every manager knows a new service
+    outage: float = 60.0  # without a response from any manager, before the client stops waiting
 
 
 class NotConverged(DeadlineExceeded):
@@ -43,22 +49,26 @@ class _TimeIsUp(Exception):
 
 
 def wait(
-    managers: Caller[ControlStub], service: types.Service, *, quiet: bool = False, timeout: float | None = None
+    managers: Caller[ControlStub],
+    service: types.Service,
+    *,
+    quiet: bool = False,
+    timeout: float | None = None,
+    timeouts: Timeouts | None = None,
 ) -> None:
-    """Waits until a change of a service has ended. `service` is the service after the change.
+    """Waits until a change of a service has finished. `service` is the service after the change.
 
     Raises NotConverged if the change failed, or after `timeout` seconds. Returns with a note on Ctrl-C.
     """
     tracker, name = Tracker(), service.spec.name
     shown = display(quiet)
-    started = time.monotonic()
     try:
         with shown, _alarm(timeout):
-            for progress in _answers(managers, service, started, shown.problem):
+            for progress in _watch(managers, service, timeouts or Timeouts(), shown.problem):
                 for problem in tracker.feed(with_outcome(progress, service, lambda: _tasks(managers, service))):
                     shown.problem(problem)
                 shown.show(tracker)
-                if tracker.has_ended:
+                if tracker.has_finished:
                     break
     except KeyboardInterrupt:
         output.note(
@@ -74,7 +84,7 @@ def wait(
             f"service {name} did not converge within {words.duration(timeout or 0)}: "
             f"{done} of {words.plural(desired, 'task')} {state}{reason}{tracker.waits}; it goes on in the background"
         ) from None
-    if not tracker.has_ended:
+    if not tracker.has_finished:
         raise NotFound(f"service {name} was removed while it was waited for")
     message = tracker.latest.message or f"service {name} converged"
     if tracker.latest.outcome == control.OUTCOME_PAUSED:
@@ -102,37 +112,30 @@ def _tasks(managers: Caller[ControlStub], service: types.Service) -> Iterator[ty
         yield from page.tasks
 
 
-def _give_up_in_time(error: Unavailable, service: types.Service, since: float) -> None:
-    """Waits briefly. Raises the error if no manager has answered for AWAY_TIMEOUT."""
-    if time.monotonic() - since > AWAY_TIMEOUT:
-        raise Unavailable(
-            f"{error}; service {service.spec.name} is in the swarm and goes on in the background"
-        ) from error
-    threading.Event().wait(AWAY_PAUSE)
-
-
-def _answers(
-    managers: Caller[ControlStub], service: types.Service, started: float, tell: Callable[[str], None]
+def _watch(
+    managers: Caller[ControlStub], service: types.Service, timeouts: Timeouts, warn: Callable[[str], None]
 ) -> Iterator[control.ServiceProgress]:
-    """Yields the answers of the stream. Asks again if a manager does not know a new service yet, or if no manager
-    answers: the change continues without this client. Raises Unavailable if no manager answers for AWAY_TIMEOUT."""
-    watch = control.WatchServiceRequest(reference=service.id, before=service.update_status)
-    away_since = 0.0
+    """Yields the service's progress. Retries if a manager does not know a new service yet, or if no manager responds: the
+    change continues without this client. Raises Unavailable after a long outage."""
+    request = control.WatchServiceRequest(reference=service.id, before=service.update_status)
+    started, outage, warned = time.monotonic(), Outage(timeouts.outage), False
     while True:
         try:
-            for progress in managers.stream(lambda stub: stub.WatchService, lambda: watch):
-                away_since = 0.0
+            for progress in managers.stream(lambda stub: stub.WatchService, lambda: request):
+                outage.recovered()
+                warned = False
                 yield progress
             return
         except NotFound as error:
-            if time.monotonic() - started > APPEAR_TIMEOUT:
-                raise NotFound(f"service {service.spec.name} is not there any more") from error
-            threading.Event().wait(0.1)
+            if time.monotonic() - started > timeouts.appear:
+                raise NotFound(f"service {service.spec.name} no longer exists") from error
+            time.sleep(0.1)
         except Unavailable as error:
-            if not away_since:
-                away_since = time.monotonic()
-                tell(f"{error}; waiting for one")
-            _give_up_in_time(error, service, away_since)
+            if not warned:
+                warn(f"{error}; waiting for one")
+                warned = True
+            final = Unavailable(f"{error}; service {service.spec.name} is in the swarm and goes on in the background")
+            time.sleep(outage.retry_delay(final))
 
 
 @contextlib.contextmanager

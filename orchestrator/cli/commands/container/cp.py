@@ -25,9 +25,9 @@ class CopyFlags:
     """The flags of `cp`."""
 
     archive: Annotated[bool, typer.Option("--archive", "-a", help="Keep the owners of files")] = False
-    follow_link: Annotated[
-        bool, typer.Option("--follow-link", "-L", help="If SOURCE is a link, copy what it leads to")
-    ] = False
+    follow_link: Annotated[bool, typer.Option("--follow-link", "-L", help="Follow SOURCE if it is a symbolic link")] = (
+        False
+    )
     node: OnNode = ""
 
 
@@ -37,7 +37,7 @@ def cp(
     source: Annotated[
         str, typer.Argument(metavar="SOURCE", help="CONTAINER:PATH or TASK:PATH, a local path, or - for a tar archive")
     ],
-    target: Annotated[str, typer.Argument(metavar="TARGET", help="As SOURCE; one of both is in a task")],
+    target: Annotated[str, typer.Argument(metavar="TARGET", help="Like SOURCE; exactly one of them is in a container")],
     *,
     options: CopyFlags,
 ) -> None:
@@ -54,7 +54,7 @@ def cp(
     if not (path if task else other_path):
         raise InvalidArgument("the path in the task or container is missing; write web:/etc/hosts")
     if target == "-" and sys.stdout.isatty():
-        raise InvalidArgument("an archive would not look good in a terminal; name a directory, or use a pipe")
+        raise InvalidArgument("refusing to write an archive to a terminal; name a directory, or use a pipe")
     if task:
         opening = inside.Opening(reference=task, copy=inside.CopyFiles(path=path, follow_link=options.follow_link))
         owner = None if options.archive else (os.geteuid(), os.getegid())
@@ -71,7 +71,7 @@ def cp(
 
 
 def split(word: str) -> tuple[str, str]:
-    """`web:/etc` → (`web`, `/etc`); a path here has no task. A text that begins with / or . is always a path."""
+    """`web:/etc` → (`web`, `/etc`); a local path has no task. A text that begins with / or . is always a path."""
     task, colon, path = word.partition(":")
     return (task, path) if colon and not word.startswith(("/", ".")) and "/" not in task else ("", word)
 
@@ -101,15 +101,15 @@ def _copy(context: typer.Context, opening: inside.Opening, work: Callable[[IO[by
 
     thread = threading.Thread(target=do, daemon=True)
     thread.start()
-    told = False
+    reported = False
     try:
         code = Client(managers, opening, stdin=ours, stdout=ours).run()
-        told = code != 0
+        reported = code != 0
     except BrokenPipeError:  # the local thread failed to unpack the archive
         code = 1
     finally:
         os.close(ours)
     thread.join()
-    if failures and not told:  # an error inside the task was shown already, and caused the local one
+    if failures and not reported:  # an error inside the task was shown already, and caused the local one
         raise failures[0]
     return code

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 class ExecFlags:
     """The flags of `exec`."""
 
-    interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Pass on standard input")] = False
-    tty: Annotated[bool, typer.Option("--tty", "-t", help="Give the command a terminal")] = False
+    interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Forward standard input")] = False
+    tty: Annotated[bool, typer.Option("--tty", "-t", help="Allocate a pseudo-terminal")] = False
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Leave the command running in the background")] = False
     env: Annotated[
         list[str] | None, typer.Option("--env", "-e", metavar="NAME[=VALUE]", help="Set a variable; may be repeated")
@@ -33,11 +33,11 @@ class ExecFlags:
     ] = None
     user: Annotated[str, typer.Option("--user", "-u", metavar="NAME|UID[:GROUP|GID]", help="Run as this user")] = ""
     workdir: Annotated[str, typer.Option("--workdir", "-w", metavar="DIR", help="Working directory")] = ""
-    detach_keys: Annotated[
-        str, typer.Option("--detach-keys", metavar="KEYS", help="Keys that leave the command running")
-    ] = "ctrl-p,ctrl-q"
+    detach_keys: Annotated[str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")] = (
+        "ctrl-p,ctrl-q"
+    )
     privileged: Annotated[
-        bool, typer.Option("--privileged", help="With all capabilities; not in tasks, for which there is `debug`")
+        bool, typer.Option("--privileged", help="Run with all capabilities; for tasks, use `debug`")
     ] = False
     node: OnNode = ""
 
@@ -46,11 +46,11 @@ class ExecFlags:
 def exec_(
     context: typer.Context,
     target: ContainerOrTask,
-    command: Annotated[list[str], typer.Argument(metavar="COMMAND [ARG]…", help="What to run")],
+    command: Annotated[list[str], typer.Argument(metavar="COMMAND [ARG]…", help="Command to run")],
     *,
     options: ExecFlags,
 ) -> None:
-    """Run a command in a running task, on whatever node that is, or in a container that somebody runs by hand."""
+    """Run a command in a running task on any node, or in a standalone container."""
     from swarm.v1 import inside_pb2 as inside
 
     interactive = options.interactive and not options.detach
@@ -65,7 +65,7 @@ def exec_(
             privileged=options.privileged,
         ),
     )
-    code = converse(
+    code = _run_session(
         context, opening, tty=options.tty, keys=options.detach_keys, detached=options.detach, node=options.node
     )
     raise typer.Exit(code)
@@ -76,28 +76,28 @@ def attach(
     target: ContainerOrTask,
     *,
     sig_proxy: Annotated[
-        bool, typer.Option("--sig-proxy/--no-sig-proxy", help="Pass on Ctrl-C and other signals, or only leave")
+        bool, typer.Option("--sig-proxy/--no-sig-proxy", help="Forward Ctrl-C and other signals, instead of detaching")
     ] = True,
-    no_stdin: Annotated[bool, typer.Option("--no-stdin", help="Do not pass on standard input")] = False,
+    no_stdin: Annotated[bool, typer.Option("--no-stdin", help="Do not forward standard input")] = False,
     detach_keys: Annotated[
-        str, typer.Option("--detach-keys", metavar="KEYS", help="Keys that leave a container running")
+        str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")
     ] = "ctrl-p,ctrl-q",
     node: OnNode = "",
 ) -> None:
-    """Show what a running task or container prints from now on. Ends with it, and with its exit code. Signals go there.
+    """Attach to a running task or container: show its new output, forward signals, and exit with its exit code.
 
-    A container that somebody runs by hand also takes input.
+    A standalone container also gets standard input.
     """
     from swarm.v1 import inside_pb2 as inside
 
-    from orchestrator.cli.attach import accompany
+    from orchestrator.cli.attach import attach_terminal
     from orchestrator.cli.exec_client import Client
 
-    made = session(context)
-    if found := container_named(made, node, target):
-        raise typer.Exit(accompany(*found, stdin=not no_stdin, keys=detach_keys, forward_signals=sig_proxy))
+    connection = session(context)
+    if found := container_named(connection, node, target):
+        raise typer.Exit(attach_terminal(*found, stdin=not no_stdin, keys=detach_keys, forward_signals=sig_proxy))
     opening = inside.Opening(reference=target, attach=inside.AttachTask())
-    raise typer.Exit(Client(made.inside(), opening, forward_signals=sig_proxy).run())
+    raise typer.Exit(Client(connection.inside(), opening, forward_signals=sig_proxy).run())
 
 
 def debug(
@@ -114,13 +114,13 @@ def debug(
     from swarm.v1 import inside_pb2 as inside
 
     opening = inside.Opening(reference=target, stdin=True, debug=inside.DebugShell(arguments=command or []))
-    raise typer.Exit(converse(context, opening, tty=sys.stdin.isatty(), keys="", node=node))
+    raise typer.Exit(_run_session(context, opening, tty=sys.stdin.isatty(), keys="", node=node))
 
 
-def converse(
+def _run_session(
     context: typer.Context, opening: inside.Opening, *, tty: bool, keys: str, detached: bool = False, node: str = ""
 ) -> int:
-    """Opens a session and is its terminal until it ends. Returns the exit code."""
+    """Runs a session on this terminal. Returns the exit code."""
     from swarm.errors import InvalidArgument
     from swarm.v1 import inside_pb2 as inside
 

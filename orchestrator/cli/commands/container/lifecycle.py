@@ -1,5 +1,5 @@
 """`swarmctl start | stop | restart | kill | pause | unpause | rm | rename | wait | update | commit | export | container prune`:
-changes containers that people run by hand, and takes their files."""
+changes and exports standalone containers."""
 
 from __future__ import annotations
 
@@ -26,11 +26,17 @@ if TYPE_CHECKING:
 
 FILES_TIMEOUT = 3600.0
 
-StopSignal = Annotated[str, typer.Option("--signal", "-s", metavar="SIGNAL", help="Instead of the container's own")]
+StopSignal = Annotated[
+    str, typer.Option("--signal", "-s", metavar="SIGNAL", help="Stop signal (default: the container's)")
+]
 Seconds = Annotated[
     int | None,
     typer.Option(
-        "--time", "--timeout", "-t", metavar="SECONDS", help="Until it is killed (default: as it is set; -1: never)"
+        "--time",
+        "--timeout",
+        "-t",
+        metavar="SECONDS",
+        help="Seconds until it is killed (default: the container's; -1: never)",
     ),
 ]
 
@@ -62,23 +68,23 @@ def start(
     context: typer.Context,
     references: Containers,
     *,
-    attach: Annotated[bool, typer.Option("--attach", "-a", help="Show its output until it ends")] = False,
-    interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Pass on standard input")] = False,
+    attach: Annotated[bool, typer.Option("--attach", "-a", help="Show its output until it exits")] = False,
+    interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Forward standard input")] = False,
     detach_keys: Annotated[
-        str, typer.Option("--detach-keys", metavar="KEYS", help="Keys that leave the container running")
+        str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")
     ] = "ctrl-p,ctrl-q",
     node: OnNode = "",
 ) -> None:
-    """Start containers that have ended, or were only created."""
+    """Start stopped or newly created containers."""
     if not attach and not interactive:
         _each(context, node, references, lambda stub: stub.Start, _by_reference)
         return
     if len(references) > 1:
         raise InvalidArgument("only one container can have this terminal; start the others without --attach")
-    from orchestrator.cli.attach import accompany
+    from orchestrator.cli.attach import attach_terminal
 
     host = ContainerHost(session(context), node)
-    raise typer.Exit(accompany(host, host.find(references[0]), start=True, stdin=interactive, keys=detach_keys))
+    raise typer.Exit(attach_terminal(host, host.find(references[0]), start=True, stdin=interactive, keys=detach_keys))
 
 
 def stop(
@@ -102,13 +108,13 @@ def restart(
     signal: StopSignal = "",
     node: OnNode = "",
 ) -> None:
-    """Stop containers and start them again."""
+    """Restart containers."""
     request, timeout = _stopping(seconds, signal)
     _each(context, node, references, lambda stub: stub.Restart, request, timeout=timeout)
 
 
 def _stopping(seconds: int | None, signal: str) -> tuple[Callable[[str], Message], float]:
-    """The request for a reference, and how long to wait for its answer."""
+    """The request for a reference, and the timeout of the call."""
     span = None if seconds is None else Duration(seconds=seconds)
     timeout = FILES_TIMEOUT if seconds is None or seconds < 0 else CALL_TIMEOUT + seconds
     return lambda each: containers.StopContainerRequest(reference=each, timeout=span, signal=signal), timeout
@@ -118,7 +124,7 @@ def kill(
     context: typer.Context,
     references: Containers,
     *,
-    signal: Annotated[str, typer.Option("--signal", "-s", metavar="SIGNAL", help="What to send")] = "KILL",
+    signal: Annotated[str, typer.Option("--signal", "-s", metavar="SIGNAL", help="Signal to send")] = "KILL",
     node: OnNode = "",
 ) -> None:
     """Send a signal to containers."""
@@ -130,12 +136,12 @@ def kill(
 
 
 def pause(context: typer.Context, references: Containers, *, node: OnNode = "") -> None:
-    """Freeze all processes of containers."""
+    """Pause all processes of containers."""
     _each(context, node, references, lambda stub: stub.Pause, _by_reference)
 
 
 def unpause(context: typer.Context, references: Containers, *, node: OnNode = "") -> None:
-    """Let paused containers go on."""
+    """Resume paused containers."""
     _each(context, node, references, lambda stub: stub.Unpause, _by_reference)
 
 
@@ -144,9 +150,9 @@ def rm(
     references: Containers,
     *,
     force: Annotated[
-        bool, typer.Option("--force", "-f", help="Kill them first if they run; a missing one is no error")
+        bool, typer.Option("--force", "-f", help="Kill running containers, and ignore missing ones")
     ] = False,
-    volumes: Annotated[bool, typer.Option("--volumes", "-v", help="Also their volumes without a name")] = False,
+    volumes: Annotated[bool, typer.Option("--volumes", "-v", help="Also remove their anonymous volumes")] = False,
     node: OnNode = "",
 ) -> None:
     """Remove containers with their files."""
@@ -169,24 +175,24 @@ def rm(
 def rename(
     context: typer.Context,
     reference: Container,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Its new name")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="New name")],
     *,
     node: OnNode = "",
 ) -> None:
-    """Give a container another name."""
+    """Rename a container."""
     request = containers.RenameContainerRequest(reference=reference, name=name)
     ContainerHost(session(context), node).containers.call(lambda stub: stub.Rename, request)
 
 
 def wait(context: typer.Context, references: Containers, *, node: OnNode = "") -> None:
-    """Wait until containers have ended, and print their exit codes."""
+    """Wait until containers exit, and print their exit codes."""
     host = ContainerHost(session(context), node)
 
     def wait_for(reference: str) -> None:
         request = containers.WaitContainerRequest(reference=reference)
-        for answer in host.containers.stream(lambda stub: stub.Wait, lambda: request):
-            if answer.ended:
-                output.line(str(answer.exit_code))
+        for response in host.containers.stream(lambda stub: stub.Wait, lambda: request):
+            if response.ended:
+                output.line(str(response.exit_code))
 
     for_each(references, wait_for)
 
@@ -220,15 +226,16 @@ def commit(
     reference: Container,
     image: Annotated[str, typer.Argument(metavar="[IMAGE]", help="NAME[:TAG] of the new image")] = "",
     *,
-    author: Annotated[str, typer.Option("--author", "-a", metavar="NAME", help="Who made it")] = "",
+    author: Annotated[str, typer.Option("--author", "-a", metavar="NAME", help="Author of the image")] = "",
     change: Annotated[
-        list[str] | None, typer.Option("--change", "-c", metavar="INSTRUCTION", help='As CMD ["sh"] or ENV A=b')
+        list[str] | None,
+        typer.Option("--change", "-c", metavar="INSTRUCTION", help='For example CMD ["sh"] or ENV A=b'),
     ] = None,
-    message: Annotated[str, typer.Option("--message", "-m", metavar="TEXT", help="What changed")] = "",
-    pause: Annotated[bool, typer.Option("--pause", "-p", help="Freeze the container meanwhile")] = True,
+    message: Annotated[str, typer.Option("--message", "-m", metavar="TEXT", help="Commit message")] = "",
+    pause: Annotated[bool, typer.Option("--pause", "-p", help="Pause the container during the commit")] = True,
     node: OnNode = "",
 ) -> None:
-    """Make an image of what a container changed."""
+    """Create an image from a container's changes."""
     request = containers.CommitRequest(
         reference=reference, image=image, changes=change or (), message=message, author=author, pause=pause
     )
@@ -240,14 +247,12 @@ def export(
     context: typer.Context,
     reference: Container,
     *,
-    target: Annotated[
-        str, typer.Option("--output", "-o", metavar="FILE", help="Where to write (default: stdout)")
-    ] = "-",
+    target: Annotated[str, typer.Option("--output", "-o", metavar="FILE", help="Output file (default: stdout)")] = "-",
     node: OnNode = "",
 ) -> None:
-    """Write all files of a container as a tar archive."""
+    """Export a container's filesystem as a tar archive."""
     if target == "-" and sys.stdout.isatty():
-        raise InvalidArgument("an archive would not look good in a terminal; name a file with --output, or use a pipe")
+        raise InvalidArgument("refusing to write an archive to a terminal; name a file with --output, or use a pipe")
     from orchestrator.cli.images import write_archive
 
     host = ContainerHost(session(context), node)
@@ -258,14 +263,14 @@ def export(
 def prune(
     context: typer.Context,
     *,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")] = False,
     node: OnNode = "",
 ) -> None:
-    """Remove all containers that do not run."""
+    """Remove all stopped containers."""
     if (
         not force
         and sys.stdin.isatty()
-        and not typer.confirm("This removes all containers that do not run. Go on?", err=True)
+        and not typer.confirm("This removes all stopped containers. Continue?", err=True)
     ):
         raise typer.Exit(1)
     host = ContainerHost(session(context), node)

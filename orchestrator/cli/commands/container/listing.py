@@ -1,4 +1,4 @@
-"""`swarmctl ps | inspect | port | diff`: shows containers that people run by hand. JSON and templates have Docker's names."""
+"""`swarmctl ps | inspect | port | diff`: shows standalone containers. JSON and templates have Docker's names."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from orchestrator.client.session import Session
 from orchestrator.docker.containers import FILTERS, chosen, inspected, listed
 
 COLUMNS = ("CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES")
-MAX_NODES_AT_ONCE = 16
+MAX_CONCURRENT_NODES = 16
 MAX_COMMAND = 20  # characters
 _KINDS = ("C", "A", "D")  # changed, added, deleted
 
@@ -33,18 +33,20 @@ _KINDS = ("C", "A", "D")  # changed, added, deleted
 class PsFlags(ListOptions):
     """The flags of `ps`."""
 
-    every: Annotated[bool, typer.Option("--all", "-a", help="Also those that do not run")] = False
+    every: Annotated[bool, typer.Option("--all", "-a", help="Include stopped containers")] = False
     filter: FilterFlag = None
-    last: Annotated[int, typer.Option("--last", "-n", metavar="N", help="The N newest ones, in any state")] = 0
-    latest: Annotated[bool, typer.Option("--latest", "-l", help="The newest one, in any state")] = False
-    size: Annotated[bool, typer.Option("--size", "-s", help="What they wrote to their file systems")] = False
+    last: Annotated[
+        int, typer.Option("--last", "-n", metavar="N", help="Show the N newest containers, in any state")
+    ] = 0
+    latest: Annotated[bool, typer.Option("--latest", "-l", help="Show the newest container, in any state")] = False
+    size: Annotated[bool, typer.Option("--size", "-s", help="Show the sizes of their writable layers")] = False
     node: OnNode = ""
-    all_nodes: Annotated[bool, typer.Option("--all-nodes", help="Those of all nodes of the swarm")] = False
+    all_nodes: Annotated[bool, typer.Option("--all-nodes", help="List the containers of all nodes")] = False
 
 
 @takes(PsFlags)
 def ps(context: typer.Context, *, options: PsFlags) -> None:
-    """List the containers that people run by hand on this host, on any node, or on all.
+    """List the standalone containers of this host, of another node, or of all nodes.
 
     The tasks of services are in `node ps` and `service ps`.
     """
@@ -53,10 +55,10 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
         if each.key not in FILTERS:
             raise InvalidArgument(f"there is no filter {each.key!r}; there are {', '.join(FILTERS)}")
         wanted.setdefault(each.key, []).append(each.value)
-    made = session(context)
-    nodes = _all_nodes(made) if options.all_nodes else [options.node]
-    with ThreadPoolExecutor(MAX_NODES_AT_ONCE) as threads:
-        by_node = dict(zip(nodes, threads.map(lambda node: _containers(made, node, options), nodes), strict=True))
+    client = session(context)
+    nodes = _all_nodes(client) if options.all_nodes else [options.node]
+    with ThreadPoolExecutor(MAX_CONCURRENT_NODES) as threads:
+        by_node = dict(zip(nodes, threads.map(lambda node: _containers(client, node, options), nodes), strict=True))
     node_of = {each.id: node for node, found in by_node.items() for each in found}
     now, limit = time.time(), 1 if options.latest else options.last
     found = chosen(chain(*by_node.values()), wanted, all_=options.every, limit=limit, now=now)
@@ -72,16 +74,18 @@ def ps(context: typer.Context, *, options: PsFlags) -> None:
     )
 
 
-def _all_nodes(made: Session) -> list[str]:
-    answers = listed_objects(made.control(), lambda stub: stub.ListNodes)
-    return [node.spec.name or node.description.hostname or node.id for answer in answers for node in answer.nodes]
+def _all_nodes(client: Session) -> list[str]:
+    responses = listed_objects(client.control(), lambda stub: stub.ListNodes)
+    return [node.spec.name or node.description.hostname or node.id for response in responses for node in response.nodes]
 
 
-def _containers(made: Session, node: str, options: PsFlags) -> Sequence[containers.LocalContainer]:
+def _containers(client: Session, node: str, options: PsFlags) -> Sequence[containers.LocalContainer]:
     request = containers.ListContainersRequest(sizes=options.size)
     try:
         return (
-            ContainerHost(made, node).containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT).containers
+            ContainerHost(client, node)
+            .containers.call(lambda stub: stub.List, request, timeout=CALL_TIMEOUT)
+            .containers
         )
     except SwarmError as error:
         if not options.all_nodes:
@@ -126,7 +130,7 @@ def _fields(each: dict[str, Any], options: PsFlags) -> dict[str, Any]:
 
 
 def ports_text(ports: Iterable[dict[str, Any]]) -> str:
-    """`0.0.0.0:8080->80/tcp, 443/tcp`. Ports in a row are a range."""
+    """`0.0.0.0:8080->80/tcp, 443/tcp`. Consecutive ports become a range."""
     rows: list[list[tuple[str, str, int, int]]] = []  # of (address, protocol, port of the host, port of the container)
     for port in sorted(ports, key=lambda port: (port.get("IP", ""), port["Type"], port["PrivatePort"])):
         one = (port.get("IP", ""), port["Type"], port.get("PublicPort", 0), port["PrivatePort"])
@@ -148,14 +152,14 @@ def inspect(
     context: typer.Context,
     references: Containers,
     *,
-    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="How to print")] = "json",
-    size: Annotated[bool, typer.Option("--size", "-s", help="Also what it wrote to its file system")] = False,
+    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")] = "json",
+    size: Annotated[bool, typer.Option("--size", "-s", help="Show the size of the writable layer")] = False,
     kind: Annotated[
         str, typer.Option("--type", metavar="container", help="Other objects: `service inspect` …")
     ] = "container",
     node: OnNode = "",
 ) -> None:
-    """Show containers in full."""
+    """Show details of containers."""
     output.check_format(form, ("json",), templates=True)
     if kind != "container":
         raise InvalidArgument(f"this shows containers; write `swarmctl {kind} inspect`")
@@ -177,7 +181,7 @@ def port(
     *,
     node: OnNode = "",
 ) -> None:
-    """Show at which ports of the host a container answers."""
+    """Show the published ports of a container."""
     number, _, protocol = wanted.partition("/")
     found = ContainerHost(session(context), node).find(reference)
     places = [
@@ -195,8 +199,8 @@ def port(
 def diff(context: typer.Context, reference: Container, *, node: OnNode = "") -> None:
     """Show which files of a container differ from its image: added (A), changed (C), deleted (D)."""
     request = containers.ContainerRequest(reference=reference)
-    answer = ContainerHost(session(context), node).containers.call(
+    response = ContainerHost(session(context), node).containers.call(
         lambda stub: stub.Changes, request, timeout=CALL_TIMEOUT
     )
-    for change in answer.changes:
+    for change in response.changes:
         output.line(f"{_KINDS[change.kind]} {change.path}")

@@ -20,9 +20,9 @@ def port_forward(
     context: typer.Context,
     target: ContainerOrTask,
     ports: Annotated[
-        list[str], typer.Argument(metavar="[LOCAL:]PORT…", help="8080:80 leads from 8080 here to 80 there")
+        list[str], typer.Argument(metavar="[LOCAL:]PORT…", help="8080:80 forwards local port 8080 to port 80")
     ],
-    address: Annotated[str, typer.Option("--address", metavar="IP", help="Where to listen")] = "127.0.0.1",
+    address: Annotated[str, typer.Option("--address", metavar="IP", help="Address to listen on")] = "127.0.0.1",
     *,
     node: OnNode = "",
 ) -> None:
@@ -34,7 +34,7 @@ def port_forward(
     opening = inside.Opening(reference=target)
     managers = session_caller(session(context), opening, node)
     managers.call(lambda stub: stub.Look, inside.LookRequest(references=[opening.reference]))
-    room = threading.Semaphore(MAX_CONNECTIONS)
+    slots = threading.Semaphore(MAX_CONNECTIONS)
     with selectors.DefaultSelector() as waiting:
         for local, remote in pairs:
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
@@ -45,10 +45,10 @@ def port_forward(
             for key, _ in waiting.select():
                 assert isinstance(key.fileobj, socket.socket)
                 connection, _ = key.fileobj.accept()
-                room.acquire()
+                slots.acquire()
                 threading.Thread(
                     target=forward_connection,
-                    args=(context, target, key.data, connection, room),
+                    args=(context, target, key.data, connection, slots),
                     kwargs={"node": node},
                     daemon=True,
                 ).start()
@@ -70,7 +70,7 @@ def forward_connection(
     target: str,
     port: int,
     connection: socket.socket,
-    room: threading.Semaphore,
+    slots: threading.Semaphore,
     *,
     node: str = "",
 ) -> None:
@@ -81,15 +81,15 @@ def forward_connection(
     from orchestrator.cli.exec_client import Client
 
     opening = inside.Opening(reference=target, stdin=True, forward=inside.ForwardPort(port=port))
-    made = new_session(context)
+    client = new_session(context)
     try:
         with connection:
             here = connection.fileno()
-            Client(session_caller(made, opening, node), opening, stdin=here, stdout=here, forward_signals=False).run()
+            Client(session_caller(client, opening, node), opening, stdin=here, stdout=here, forward_signals=False).run()
     except ConnectionError:
-        pass  # the local program has closed the connection
+        pass  # the local client has closed the connection
     except (SwarmError, OSError) as error:
         output.note(f"Error: {error}")
     finally:
-        made.close()
-        room.release()
+        client.close()
+        slots.release()

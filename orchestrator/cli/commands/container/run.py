@@ -1,4 +1,4 @@
-"""`swarmctl run` and `swarmctl create`: containers that belong to one host and to no service."""
+"""`swarmctl run` and `swarmctl create`: standalone containers."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ class CreateFlags:
         "missing"
     )
     platform: Annotated[str, typer.Option("--platform", metavar="OS/ARCHITECTURE", help="Platform of the image")] = ""
-    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not show how the image is pulled")] = False
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not show the progress of the pull")] = False
     cidfile: Annotated[
-        Path | None, typer.Option("--cidfile", metavar="FILE", help="Write the container's id there")
+        Path | None, typer.Option("--cidfile", metavar="FILE", help="Write the container's id to this file")
     ] = None
 
     def __post_init__(self) -> None:
@@ -53,11 +53,11 @@ class CreateFlags:
 class RunFlags(CreateFlags):
     """The same for `run`."""
 
-    detach: Annotated[bool, typer.Option("--detach", "-d", help="Leave it in the background and print its id")] = False
-    detach_keys: Annotated[
-        str, typer.Option("--detach-keys", metavar="KEYS", help="Keys that leave the container running")
-    ] = "ctrl-p,ctrl-q"
-    sig_proxy: Annotated[bool, typer.Option("--sig-proxy", help="Pass on Ctrl-C and other signals")] = True
+    detach: Annotated[bool, typer.Option("--detach", "-d", help="Run it in the background and print its id")] = False
+    detach_keys: Annotated[str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")] = (
+        "ctrl-p,ctrl-q"
+    )
+    sig_proxy: Annotated[bool, typer.Option("--sig-proxy", help="Forward Ctrl-C and other signals")] = True
 
 
 @takes(RunFlags, flags())
@@ -78,22 +78,22 @@ def run(context: typer.Context, image: Image, command: Command = None, *, option
 def _run(context: typer.Context, image: str, command: list[str], options: RunFlags, given: Given) -> int:
     host = ContainerHost(session(context), options.node)
     spec = new_container(image, command, given, SettingContext(os.environ, read_text=read_text))
-    # A terminal's input stays open for whoever attaches later. Else the command hears of its end.
+    # A terminal's input stays open for clients that attach later. Otherwise the command gets end of file.
     spec.stdin_once = spec.stdin and not options.detach and not spec.task.container.tty
     if not options.detach:
-        from orchestrator.cli.attach import accompany, check_terminal  # not for `--help`
+        from orchestrator.cli.attach import attach_terminal, check_terminal  # not for `--help`
 
         check_terminal(spec, stdin=spec.stdin)
-    made = _create(host, spec, options)
+    container_id = _create(host, spec, options)
     if options.detach:
         host.containers.call(
-            lambda stub: stub.Start, containers.ContainerRequest(reference=made), timeout=START_TIMEOUT
+            lambda stub: stub.Start, containers.ContainerRequest(reference=container_id), timeout=START_TIMEOUT
         )
-        output.line(made)
+        output.line(container_id)
         return 0
-    return accompany(
+    return attach_terminal(
         host,
-        containers.LocalContainer(id=made, spec=spec),
+        containers.LocalContainer(id=container_id, spec=spec),
         start=True,
         keys=options.detach_keys,
         forward_signals=options.sig_proxy,
@@ -122,18 +122,18 @@ def _create(host: ContainerHost, spec: containers.LocalContainerSpec, options: C
     if options.pull == "always":
         _pull(host, image, quiet=options.quiet)
     try:
-        answer = host.containers.call(lambda stub: stub.Create, request, timeout=CREATE_TIMEOUT)
+        response = host.containers.call(lambda stub: stub.Create, request, timeout=CREATE_TIMEOUT)
     except NotFound:
         if options.pull == "never" or _has_image(host, image):
             raise
         output.waiting(f"Image {image} is not on this node yet")
         _pull(host, image, quiet=options.quiet)
-        answer = host.containers.call(lambda stub: stub.Create, request, timeout=CREATE_TIMEOUT)
-    for warning in answer.warnings:
+        response = host.containers.call(lambda stub: stub.Create, request, timeout=CREATE_TIMEOUT)
+    for warning in response.warnings:
         output.note(f"Warning: {warning}")
     if options.cidfile is not None:
-        options.cidfile.write_text(answer.id)
-    return answer.id
+        options.cidfile.write_text(response.id)
+    return response.id
 
 
 def _has_image(host: ContainerHost, image: str) -> bool:
@@ -145,9 +145,9 @@ def _has_image(host: ContainerHost, image: str) -> bool:
 
 
 def _pull(host: ContainerHost, image: str, *, quiet: bool) -> None:
-    """Uses the user's own login for the registry."""
+    """Uses the user's credentials for the registry."""
     from orchestrator.cli.images import TRANSFER_TIMEOUT, registry_auth, show
 
     request = node.ImageRequest(reference=image, registry_auth=registry_auth(host.session, image, None))
-    answers = host.images.stream(lambda stub: stub.Pull, lambda: request, timeout=TRANSFER_TIMEOUT)
-    show((answer for answer in answers if not answer.line.startswith("sha256:")), quiet)
+    responses = host.images.stream(lambda stub: stub.Pull, lambda: request, timeout=TRANSFER_TIMEOUT)
+    show((response for response in responses if not response.line.startswith("sha256:")), quiet)

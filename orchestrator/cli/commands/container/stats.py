@@ -1,5 +1,4 @@
-"""`swarmctl top` and `swarmctl stats`: show the processes and the resource usage of tasks, and of containers that people run by
-hand."""
+"""`swarmctl top` and `swarmctl stats`: show the processes and the resource usage of tasks and standalone containers."""
 
 from __future__ import annotations
 
@@ -35,16 +34,16 @@ _HEADINGS = {"ID": "TASK ID", "Container": "TASK ID", **dict(zip(FIELDS, COLUMNS
 
 def top(context: typer.Context, target: ContainerOrTask, *, node: OnNode = "") -> None:
     """Show the processes of a running container or task, or of all tasks of a service."""
-    made = session(context)
-    if found := container_named(made, node, target):
+    client = session(context)
+    if found := container_named(client, node, target):
         check_running(found[1])
-    answer = Usage(made, node, [target]).look(processes=True)
+    response = Usage(client, node, [target]).sample(processes=True)
     rows = [
         (
             task.task_name, str(process.pid), str(process.parent), str(process.uid), words.about(process.age),
             _clock(process.cpu_seconds), words.size(process.memory_bytes), process.command,
         )
-        for task in answer.tasks
+        for task in response.tasks
         for process in task.processes
     ]  # fmt: skip
     output.table(("TASK", "PID", "PPID", "UID", "AGE", "CPU TIME", "MEMORY", "COMMAND"), rows)
@@ -54,8 +53,8 @@ def top(context: typer.Context, target: ContainerOrTask, *, node: OnNode = "") -
 class StatsFlags:
     """The flags of `stats`."""
 
-    no_stream: Annotated[bool, typer.Option("--no-stream", help="Show one result and end")] = False
-    format: Annotated[str, typer.Option("--format", metavar=output.LIST_FORMATS, help="How to print")] = "table"
+    no_stream: Annotated[bool, typer.Option("--no-stream", help="Show one result and exit")] = False
+    format: Annotated[str, typer.Option("--format", metavar=output.LIST_FORMATS, help="Output format")] = "table"
     node: OnNode = ""
 
     def __post_init__(self) -> None:
@@ -76,12 +75,12 @@ def stats(
     *,
     options: StatsFlags,
 ) -> None:
-    """Show what running tasks and containers use: processors, memory, network, disks, processes."""
+    """Show the resource usage of running tasks and containers: CPU, memory, network, disk and processes."""
     usage = Usage(session(context), options.node, targets or [])
-    before = usage.look()
+    before = usage.sample()
     while True:
         time.sleep(PERIOD)
-        now = usage.look()
+        now = usage.sample()
         if options.format == "full":
             output.print_json([as_json(task) for task in now.tasks])
         else:
@@ -97,25 +96,26 @@ def stats(
 
 
 class Usage:
-    """What the targets use: containers of one host, and tasks. Without targets: all tasks, and all containers of the host."""
+    """The resource usage of the targets: containers of one host, and tasks. Without targets: all tasks, and all
+    containers of the host."""
 
-    def __init__(self, made: Session, node: str, targets: list[str]) -> None:
-        self._session = made
-        self._host = ContainerHost(made, node)
+    def __init__(self, client: Session, node: str, targets: list[str]) -> None:
+        self._session = client
+        self._host = ContainerHost(client, node)
         self._every = not targets
-        found = {target: container_named(made, node, target) for target in targets}
+        found = {target: container_named(client, node, target) for target in targets}
         self._tasks = [target for target, one in found.items() if one is None]
         self._names = {one[1].id: one[1].name for one in found.values() if one is not None}
-        self._has_tasks = bool(self._tasks) or (self._every and not node and made.has_managers)
+        self._has_tasks = bool(self._tasks) or (self._every and not node and client.has_managers)
 
-    def look(self, *, processes: bool = False) -> inside.LookResponse:
-        answer = self._containers(processes)
+    def sample(self, *, processes: bool = False) -> inside.LookResponse:
+        response = self._containers(processes)
         if self._has_tasks:
             request = inside.LookRequest(references=self._tasks, processes=processes)
-            answer.MergeFrom(self._session.inside().call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
-        for notice in answer.notices:
+            response.MergeFrom(self._session.inside().call(lambda stub: stub.Look, request, timeout=ALL_NODES_TIMEOUT))
+        for notice in response.notices:
             output.note(notice)
-        return answer
+        return response
 
     def _containers(self, processes: bool) -> inside.LookResponse:
         if self._every:
@@ -123,10 +123,10 @@ class Usage:
         if not self._names:
             return inside.LookResponse()
         request = inside.LookRequest(references=list(self._names), processes=processes)
-        answer = self._host.inside.call(lambda stub: stub.Look, request)
-        for usage in answer.tasks:
+        response = self._host.inside.call(lambda stub: stub.Look, request)
+        for usage in response.tasks:
             usage.task_name, usage.node_name = self._names[usage.task_id], self._host.node or THIS_HOST
-        return answer
+        return response
 
     def _running(self) -> dict[str, str]:
         """All containers of the host, by id. Raises SwarmError if there is nothing else to show."""
@@ -143,7 +143,7 @@ class Usage:
 
 
 def rows(before: Iterable[inside.TaskUsage], now: Iterable[inside.TaskUsage]) -> list[tuple[str, ...]]:
-    """By name. CPU is what was used between the two looks: 100 % is one processor."""
+    """By name. CPU usage is measured between the two samples; 100 % is one CPU."""
     earlier = {task.task_id: task for task in before}
     found: list[tuple[str, ...]] = []
     for task in sorted(now, key=lambda task: task.task_name):

@@ -31,7 +31,7 @@ class BuildFlags:
     ] = None
     label: Annotated[list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Label of the image")] = None
     target: Annotated[str, typer.Option("--target", metavar="STAGE", help="Build up to this stage")] = ""
-    no_cache: Annotated[bool, typer.Option("--no-cache", help="Run every step anew")] = False
+    no_cache: Annotated[bool, typer.Option("--no-cache", help="Do not use the build cache")] = False
     push: Push = None
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print the image's id only")] = False
 
@@ -39,15 +39,15 @@ class BuildFlags:
 @takes(BuildFlags)
 def build(
     context: typer.Context,
-    directory: Annotated[str, typer.Argument(metavar="DIR", help="What the file's COPY refers to")],
+    directory: Annotated[str, typer.Argument(metavar="DIR", help="Build context")],
     *,
     options: BuildFlags,
 ) -> None:
     """Build an image from a directory."""
-    made = session(context)
+    client = session(context)
     pushed = options.push
     if pushed is None:
-        pushed = bool(options.tag) and has_own_registry(made)
+        pushed = bool(options.tag) and has_own_registry(client)
     if pushed and not options.tag:
         raise InvalidArgument("--push needs --tag: an image without a name has no place in a registry")
     arguments = environment(options.build_arg or (), os.environ, "--build-arg")
@@ -60,4 +60,4 @@ def build(
         push=pushed,
         labels=labels(options.label or (), "--label"),
     )
-    output.line(build_image(made, directory, wanted, quiet=options.quiet))
+    output.line(build_image(client, directory, wanted, quiet=options.quiet))

@@ -36,20 +36,20 @@ Credentials = Annotated[
     typer.Option(
         "--creds",
         metavar="USER[:PASSWORD]",
-        help="Login (default: that of docker's config file); the password is asked for, or read from stdin",
+        help="Credentials (default: from Docker's config file); a missing password is read from stdin",
     ),
 ]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print the result only")]
 
 
 def pull(context: typer.Context, images: Images, creds: Credentials = None, quiet: Quiet = False) -> None:
-    """Fetch images from a registry."""
-    made = session(context)
-    caller = made.images()
+    """Pull images from a registry."""
+    client = session(context)
+    caller = client.images()
     creds = with_password(creds)
 
     def pull_one(reference: str) -> None:
-        request = node.ImageRequest(reference=reference, registry_auth=registry_auth(made, reference, creds))
+        request = node.ImageRequest(reference=reference, registry_auth=registry_auth(client, reference, creds))
         last = show(caller.stream(lambda stub: stub.Pull, lambda: request, timeout=TRANSFER_TIMEOUT), quiet)
         output.line(pinned(last.reference or reference, last.digest))
 
@@ -57,13 +57,13 @@ def pull(context: typer.Context, images: Images, creds: Credentials = None, quie
 
 
 def push(context: typer.Context, images: Images, creds: Credentials = None, quiet: Quiet = False) -> None:
-    """Send images to a registry."""
-    made = session(context)
-    caller = made.images()
+    """Push images to a registry."""
+    client = session(context)
+    caller = client.images()
     creds = with_password(creds)
 
     def push_one(reference: str) -> None:
-        request = node.ImageRequest(reference=reference, registry_auth=registry_auth(made, reference, creds))
+        request = node.ImageRequest(reference=reference, registry_auth=registry_auth(client, reference, creds))
         last = show(caller.stream(lambda stub: stub.Push, lambda: request, timeout=TRANSFER_TIMEOUT), quiet)
         output.line(pinned(last.reference or reference, last.digest))
 
@@ -76,7 +76,7 @@ def pinned(reference: str, digest: str) -> str:
 
 
 def with_password(creds: str | None) -> str | None:
-    """USER:PASSWORD. Asks for a missing password, because everybody on the host can read command lines."""
+    """USER:PASSWORD. Asks for a missing password, because all users of the host can read command lines."""
     if creds is None or ":" in creds:
         return creds
     if sys.stdin.isatty():
@@ -90,11 +90,11 @@ ImageLine = tuple[node.ImageInfo, Sequence[str | Cell]]
 @takes(ListOptions)
 def ls(context: typer.Context, *, options: ListOptions) -> None:
     """List the images of a host."""
-    answer = session(context).images().call(lambda stub: stub.List, node.ListImagesRequest(), timeout=60.0)
+    response = session(context).images().call(lambda stub: stub.List, node.ListImagesRequest(), timeout=60.0)
     if options.quiet or options.format == "full":
-        lines: list[ImageLine] = [(image, ()) for image in answer.images]
+        lines: list[ImageLine] = [(image, ()) for image in response.images]
     else:
-        lines = [(image, row) for image in answer.images for row in image_rows(image, options.no_trunc)]
+        lines = [(image, row) for image in response.images for row in image_rows(image, options.no_trunc)]
         lines.sort(key=lambda line: [cell.text if isinstance(cell, Cell) else cell for cell in line[1]])
     output.print_list(
         options,
@@ -136,8 +136,8 @@ def rm(
 
     def remove(reference: str) -> None:
         request = node.RemoveImageRequest(reference=reference, force=force)
-        answer = caller.call(lambda stub: stub.Remove, request, timeout=60.0)
-        output.line(answer.image_id or reference)
+        response = caller.call(lambda stub: stub.Remove, request, timeout=60.0)
+        output.line(response.image_id or reference)
 
     for_each(images, remove)
 
@@ -147,19 +147,19 @@ def prune(
     every: Annotated[
         bool, typer.Option("--all", "-a", help="All images that no container uses, not only those without a tag")
     ] = False,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")] = False,
 ) -> None:
     """Remove unused images from a host."""
-    kind = "all images that no container of this host stands on" if every else "all images without a tag"
-    if not force and sys.stdin.isatty() and not typer.confirm(f"This removes {kind}. Go on?", err=True):
+    kind = "all images that no container of this host uses" if every else "all images without a tag"
+    if not force and sys.stdin.isatty() and not typer.confirm(f"This removes {kind}. Continue?", err=True):
         raise typer.Exit(1)
     request = node.PruneImagesRequest(all=every)
-    answer = session(context).images().call(lambda stub: stub.Prune, request, timeout=PRUNE_TIMEOUT)
-    for image in answer.removed:
+    response = session(context).images().call(lambda stub: stub.Prune, request, timeout=PRUNE_TIMEOUT)
+    for image in response.removed:
         for name in image.names:
             output.line(f"untagged: {name}")
         output.line(f"deleted: {image.id}")
-    output.line(f"Total reclaimed space: {words.size(answer.reclaimed_bytes)}")
+    output.line(f"Total reclaimed space: {words.size(response.reclaimed_bytes)}")
 
 
 def import_(
@@ -168,16 +168,17 @@ def import_(
     reference: Annotated[str, typer.Argument(metavar="IMAGE", help="NAME[:TAG] of the new image")],
     *,
     change: Annotated[
-        list[str] | None, typer.Option("--change", "-c", metavar="INSTRUCTION", help='As CMD ["sh"] or ENV A=b')
+        list[str] | None,
+        typer.Option("--change", "-c", metavar="INSTRUCTION", help='For example CMD ["sh"] or ENV A=b'),
     ] = None,
     push: Push = None,
     quiet: Quiet = False,
 ) -> None:
-    """Make an image from a root filesystem (tar)."""
-    made = session(context)
-    caller = made.images()
-    pushed = has_own_registry(made) if push is None else push
-    auth = registry_auth(made, reference, None) if pushed else ""
+    """Create an image from a root filesystem (tar)."""
+    client = session(context)
+    caller = client.images()
+    pushed = has_own_registry(client) if push is None else push
+    auth = registry_auth(client, reference, None) if pushed else ""
     with opened(archive) as stream:
 
         def requests() -> Iterator[node.ImportRequest]:
@@ -200,12 +201,12 @@ def load(
     ] = "-",
     quiet: Quiet = False,
 ) -> None:
-    """Read images from an archive."""
+    """Load images from an archive."""
     caller = session(context).images()
     with opened(archive) as stream:
         requests = (node.ImageChunk(data=chunk) for chunk in chunks(stream))
-        for answer in caller.send_stream(lambda stub: stub.Load, requests, timeout=TRANSFER_TIMEOUT):
-            name = answer.reference or answer.image_id
+        for response in caller.send_stream(lambda stub: stub.Load, requests, timeout=TRANSFER_TIMEOUT):
+            name = response.reference or response.image_id
             if name:
                 said = "Loaded image ID" if name.startswith("sha256:") else "Loaded image"
                 output.line(name if quiet else f"{said}: {name}")
@@ -214,13 +215,11 @@ def load(
 def save(
     context: typer.Context,
     images: Images,
-    archive: Annotated[
-        str, typer.Option("--output", "-o", metavar="FILE", help="Where to write (default: stdout)")
-    ] = "-",
+    archive: Annotated[str, typer.Option("--output", "-o", metavar="FILE", help="Output file (default: stdout)")] = "-",
 ) -> None:
-    """Write images to an archive."""
+    """Save images to an archive."""
     if archive == "-" and sys.stdout.isatty():
-        raise InvalidArgument("an archive would not look good in a terminal; name a file with --output, or use a pipe")
+        raise InvalidArgument("refusing to write an archive to a terminal; name a file with --output, or use a pipe")
     request = node.SaveImageRequest(references=images)
     write_archive(
         session(context).images().stream(lambda stub: stub.Save, lambda: request, timeout=TRANSFER_TIMEOUT), archive
@@ -247,7 +246,7 @@ def opened(path: str) -> Iterator[BinaryIO]:
 class ImageInspectOptions:
     """The flags of `image inspect`."""
 
-    format: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="How to print")] = "json"
+    format: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")] = "json"
 
     def __post_init__(self) -> None:
         output.check_format(self.format, ("json",), templates=True)
@@ -255,7 +254,7 @@ class ImageInspectOptions:
 
 @takes(ImageInspectOptions)
 def inspect(context: typer.Context, images: Named, *, options: ImageInspectOptions) -> None:
-    """Show images of a host in full: names, digest, size, platform, layers and configuration."""
+    """Show details of a host's images: names, digest, size, platform, layers and configuration."""
     caller = session(context).images()
 
     def get(reference: str) -> node.InspectImageResponse:
@@ -264,23 +263,23 @@ def inspect(context: typer.Context, images: Named, *, options: ImageInspectOptio
     inspect_each(images, get, document=document, form=options.format)
 
 
-def document(answer: node.InspectImageResponse) -> dict[str, Any]:
+def document(response: node.InspectImageResponse) -> dict[str, Any]:
     """One object with the fields of `image ls` and of the image's configuration."""
     return {
-        **as_json(answer.image),
-        "architecture": answer.architecture,
-        "os": answer.os,
-        "layers": list(answer.layers),
-        "config": json.loads(answer.config or "{}", object_hook=UserKeys),
+        **as_json(response.image),
+        "architecture": response.architecture,
+        "os": response.os,
+        "layers": list(response.layers),
+        "config": json.loads(response.config or "{}", object_hook=UserKeys),
     }
 
 
 def tag(
     context: typer.Context,
     source: Annotated[str, typer.Argument(metavar="IMAGE", help="NAME[:TAG], NAME@DIGEST or id")],
-    target: Annotated[str, typer.Argument(metavar="NAME[:TAG]", help="The further name; `image push` sends it")],
+    target: Annotated[str, typer.Argument(metavar="NAME[:TAG]", help="The new name")],
 ) -> None:
-    """Give an image of a host a further name."""
+    """Add a tag to an image."""
     request = node.TagImageRequest(source=source, target=target)
-    answer = session(context).images().call(lambda stub: stub.Tag, request, timeout=60.0)
-    output.line(answer.reference)
+    response = session(context).images().call(lambda stub: stub.Tag, request, timeout=60.0)
+    output.line(response.reference)

@@ -1,4 +1,4 @@
-"""`swarmctl login | logout | registry ls`: the swarm's logins for registries, one for each.
+"""`swarmctl login | logout | registry ls`: the swarm's registry credentials, one set for each registry.
 
 All nodes use them to pull, push and build. No command shows a password.
 """
@@ -21,7 +21,7 @@ from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.generic import PlainCommands
+from orchestrator.cli.generic import ObjectCommands
 from orchestrator.cli.invocation import FilterFlag, filters, for_each, listed, reading, retry_conflicts, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress.flags import CHECK_TIMEOUT
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from orchestrator.client.caller import Caller
 
-LOGINS = PlainCommands("login")
+LOGINS = ObjectCommands("login")
 
 
 @dataclass
@@ -41,11 +41,15 @@ class LoginFlags:
     username: Annotated[str | None, typer.Option("--username", "-u", metavar="USER", help="User name")] = None
     password: Annotated[
         str | None,
-        typer.Option("--password", "-p", help="Password or token; everybody on this host can read it, so use a pipe"),
+        typer.Option(
+            "--password",
+            "-p",
+            help="Password or token; other users of this host can see it, so prefer --password-stdin",
+        ),
     ] = None
     password_stdin: Annotated[bool, typer.Option("--password-stdin", help="Read the password from stdin")] = False
     no_check: Annotated[
-        bool, typer.Option("--no-check", help="Store the login even if the managers cannot reach the registry")
+        bool, typer.Option("--no-check", help="Store the credentials even if the managers cannot reach the registry")
     ] = False
 
 
@@ -58,7 +62,7 @@ def login(
 ) -> None:
     """Log the whole swarm in to a registry.
 
-    All nodes then use this login for images of the registry. Without REGISTRY, it is for Docker Hub.
+    All nodes then use these credentials for images of the registry. The default REGISTRY is Docker Hub.
     """
     username, password = credentials(options)
     wanted = LoginSpec(name=registry_name(registry), username=username, password=password)
@@ -96,7 +100,7 @@ def ask(what: str, *, hidden: bool = False) -> str:
 
 
 def store(managers: Caller[ControlStub], wanted: LoginSpec) -> None:
-    """Creates the login for a registry, or replaces it."""
+    """Creates or replaces the credentials for a registry."""
 
     def replace(spec: LoginSpec) -> None:
         spec.username, spec.password = wanted.username, wanted.password
@@ -114,9 +118,9 @@ def logout(
         typer.Argument(metavar="[REGISTRY…]", help="HOST[:PORT]", autocompletion=completion.names_of("login")),
     ] = None,
 ) -> None:
-    """Remove the swarm's logins for registries.
+    """Remove the swarm's credentials for registries.
 
-    Nodes do not use them for the next pull any more. Without REGISTRY, it is the one for Docker Hub.
+    Nodes stop using them with the next pull. The default REGISTRY is Docker Hub.
     """
     managers = session(context).control()
 

@@ -19,7 +19,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output, words
-from orchestrator.cli.generic import PlainCommands
+from orchestrator.cli.generic import ObjectCommands
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import change_node
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL = 0.5  # seconds
 MIN_RATE = 64 << 10  # bytes per second
-_VOLUMES = PlainCommands("volume")
+_VOLUMES = ObjectCommands("volume")
 
 
 @dataclass

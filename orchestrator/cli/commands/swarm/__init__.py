@@ -1,0 +1,1 @@
+"""`swarmctl swarm` and `swarmctl cert`: membership, settings, certificates, snapshots. They share `cli.swarm_settings`."""

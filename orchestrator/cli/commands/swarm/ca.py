@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from orchestrator.client.caller import Caller
 
-LOOK_PERIOD = 0.5  # seconds between two checks of a rotation's progress
+POLL_INTERVAL = 0.5  # seconds between two checks of a rotation's progress
 _END = "-----END CERTIFICATE-----\n"
 
 
@@ -30,7 +30,7 @@ class AuthorityFlags:
     """The flags of `swarm ca`."""
 
     rotate: Annotated[bool, typer.Option("--rotate", help="Replace the CA, and all nodes' certificates")] = False
-    detach: Annotated[bool, typer.Option("--detach", "-d", help="Return at once instead of waiting")] = False
+    detach: Annotated[bool, typer.Option("--detach", "-d", help="Return immediately instead of waiting")] = False
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Wait without showing progress")] = False
     ca_cert: Annotated[
         str | None,
@@ -43,7 +43,7 @@ class AuthorityFlags:
         str | None,
         typer.Option("--cert-expiry", metavar="DURATION", help="Validity of nodes' certificates from now on"),
     ] = None
-    format: Annotated[str, typer.Option("--format", metavar="pem|json", help="How to print")] = "pem"
+    format: Annotated[str, typer.Option("--format", metavar="pem|json", help="Output format")] = "pem"
 
     def __post_init__(self) -> None:
         output.check_format(self.format, ("pem", "json"))
@@ -65,7 +65,7 @@ def ca(context: typer.Context, *, options: AuthorityFlags) -> None:
         _rotate(managers, options)
         if options.detach:
             return
-    certificates = _look(managers).cluster.ca.certificate_pem.decode()
+    certificates = _get_cluster(managers).cluster.ca.certificate_pem.decode()
     if options.format == "json":
         output.print_json({"certificate_pem": certificates})
     else:
@@ -98,19 +98,19 @@ def _wait(managers: Caller[ControlStub], quiet: bool) -> None:
     """Waits until the swarm trusts only the new CA."""
     shown = None
     while True:
-        answer = _look(managers)
-        if not answer.HasField("rotation"):
+        response = _get_cluster(managers)
+        if not response.HasField("rotation"):
             break
-        if answer.rotation != shown and not quiet:
-            shown = answer.rotation
+        if response.rotation != shown and not quiet:
+            shown = response.rotation
             waiting = f"; waiting for {', '.join(shown.waiting_for)}" if shown.waiting_for else ""
             output.note(f"{shown.renewed} of {shown.nodes} nodes have a certificate of the new CA{waiting}")
-        time.sleep(LOOK_PERIOD)
+        time.sleep(POLL_INTERVAL)
     if not quiet:
         output.note(
             "The rotation is complete. The join tokens have changed: `swarmctl swarm join-token worker|manager`."
         )
 
 
-def _look(managers: Caller[ControlStub]) -> control.GetClusterResponse:
+def _get_cluster(managers: Caller[ControlStub]) -> control.GetClusterResponse:
     return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest())

@@ -36,37 +36,41 @@ SHORT_SERIAL = 12  # characters of a serial number in a table; enough to disting
 
 def issue(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Who it is for: a person, or a server's name")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the user or server")],
     *,
     directory: Annotated[
         str, typer.Option("--output", "-o", metavar="DIR", help="Where node.key, node.pem and ca.pem are written")
     ],
     role: Annotated[
         str,
-        typer.Option("--role", metavar="admin|viewer|server", help="What it allows: all, reading, or being a server"),
+        typer.Option(
+            "--role",
+            metavar="admin|viewer|server",
+            help="admin: full access; viewer: read-only; server: for a TLS server",
+        ),
     ] = "admin",
     address: Annotated[
         list[str] | None, typer.Option("--address", metavar="ADDRESS", help="Host name or IP address of a server")
     ] = None,
     force: Annotated[bool, typer.Option("--force", help="Replace the certificate in DIR")] = False,
 ) -> None:
-    """Make a key and have the swarm certify it."""
+    """Create a key and issue a certificate for it."""
     if role not in ROLES:
         raise InvalidArgument(f"--role {role!r} is not known; write one of {', '.join(ROLES)}")
     if role == "server" and not address:
-        raise InvalidArgument("--role server needs --address: the host names and IP addresses that it answers at")
+        raise InvalidArgument("--role server needs --address: the host names and IP addresses of the server")
     if role != "server" and address:
-        raise InvalidArgument("--address belongs to --role server: people have no address")
+        raise InvalidArgument("--address belongs to --role server: users have no address")
     files = TlsFiles(Path(directory))
     if files.key.exists() and not force:
         raise AlreadyExists(f"{directory} holds a key already; name another directory, or replace it with --force")
     managers = session(context).control()
     keys = new_key_and_request(name)
-    answer = managers.call(
+    response = managers.call(
         lambda stub: stub.IssueCertificate,
         control.IssueCertificateRequest(csr_pem=keys.csr_pem, role=role, name=name, addresses=address or ()),
     )
-    files.write(keys.key_pem, answer.certificate_pem, answer.ca_pem)
+    files.write(keys.key_pem, response.certificate_pem, response.ca_pem)
     output.line(f"Certificate of {name} ({role}) written to {directory}")
     if role != "server":
         where = _manager_addresses(managers)
@@ -74,7 +78,7 @@ def issue(
 
 
 def _manager_addresses(managers: Caller[ControlStub]) -> str:
-    """Of all managers, as `--host` takes them."""
+    """The addresses of all managers, in the format of `--host`."""
     try:
         members = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).raft.members
     except SwarmError:
@@ -86,13 +90,13 @@ def _manager_addresses(managers: Caller[ControlStub]) -> str:
 
 @takes(output.ListOptions)
 def ls(context: typer.Context, *, options: output.ListOptions) -> None:
-    """List the certificates of people and servers that have not expired."""
-    answer = session(context).control().call(lambda stub: stub.GetCluster, control.GetClusterRequest())
+    """List the certificates of users and servers that have not expired."""
+    response = session(context).control().call(lambda stub: stub.GetCluster, control.GetClusterRequest())
     now = time.time()
     output.print_list(
         options,
         COLUMNS,
-        [each for each in answer.cluster.certificates if each.expires_at.seconds > now],
+        [each for each in response.cluster.certificates if each.expires_at.seconds > now],
         row=lambda each: _row(each, now, options.no_trunc),
         identity=lambda each: each.serial,
         document=as_json,
@@ -118,7 +122,7 @@ def revoke(
         typer.Argument(metavar="NAME|SERIAL…", help="All certificates of a name, or one by its serial number"),
     ],
 ) -> None:
-    """Revoke certificates of people and servers: the managers refuse them at once."""
+    """Revoke certificates of users and servers: the managers refuse them immediately."""
     managers = session(context).control()
     for reference in certificates:
         request = control.RevokeCertificateRequest(reference=reference)

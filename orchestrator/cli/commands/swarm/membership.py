@@ -42,7 +42,7 @@ _AVAILABILITIES = {
 }
 
 Availability = Annotated[
-    str, typer.Option("--availability", metavar="active|pause|drain", help="Whether this host takes tasks")
+    str, typer.Option("--availability", metavar="active|pause|drain", help="Whether this host accepts tasks")
 ]
 
 
@@ -54,7 +54,7 @@ class InitFlags(ClusterFlags):
     listen_addr: Listen = ""
     availability: Availability = "active"
     default_addr_pool: Annotated[
-        list[str] | None, typer.Option("--default-addr-pool", metavar="CIDR", help="Where subnets come from")
+        list[str] | None, typer.Option("--default-addr-pool", metavar="CIDR", help="Address pool for subnets")
     ] = None
     default_addr_pool_mask_length: Annotated[
         str | None,
@@ -73,7 +73,7 @@ class InitFlags(ClusterFlags):
 
 @takes(InitFlags)
 def init(context: typer.Context, *, options: InitFlags) -> None:
-    """Found a swarm on this host, which becomes its first manager."""
+    """Initialize a swarm on this host, which becomes its first manager."""
     if options.force_new_cluster:
         recover_here(session(context), dry_run=False)
         return
@@ -89,13 +89,13 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
         spec=spec,
         availability=_availability(options.availability),
     )
-    with Reminders(output.note, "founding the swarm"):
-        answer = session(context).local().call(lambda stub: stub.Init, request, timeout=MEMBERSHIP_TIMEOUT)
-    output.line(f"Swarm initialized: this host, {answer.node_id}, is now a manager.")
+    with Reminders(output.note, "initializing the swarm"):
+        response = session(context).local().call(lambda stub: stub.Init, request, timeout=MEMBERSHIP_TIMEOUT)
+    output.line(f"Swarm initialized: this host, {response.node_id}, is now a manager.")
     output.line()
     output.line("To add a worker to this swarm, run on it:")
     output.line()
-    output.line(f"    {join_command(answer.worker_token, answer.address)}")
+    output.line(f"    {join_command(response.worker_token, response.address)}")
     output.line()
     output.line("To add a manager, run `swarmctl swarm join-token manager` and follow what it says.")
     if options.autolock:
@@ -111,7 +111,7 @@ def join_command(token: str, address: str) -> str:
 class JoinFlags:
     """The flags of `swarm join`."""
 
-    token: Annotated[str, typer.Option("--token", metavar="TOKEN", help="Of `swarm join-token`, or @FILE")]
+    token: Annotated[str, typer.Option("--token", metavar="TOKEN", help="Token from `swarm join-token`, or @FILE")]
     advertise_addr: Advertise = ""
     listen_addr: Listen = ""
     availability: Availability = "active"
@@ -140,15 +140,15 @@ def join(
         availability=_availability(options.availability),
     )
     with Reminders(output.note, "joining the swarm"):
-        answer = session(context).local().call(lambda stub: stub.Join, request, timeout=MEMBERSHIP_TIMEOUT)
-    role = "manager" if answer.role == types.NODE_ROLE_MANAGER else "worker"
+        response = session(context).local().call(lambda stub: stub.Join, request, timeout=MEMBERSHIP_TIMEOUT)
+    role = "manager" if response.role == types.NODE_ROLE_MANAGER else "worker"
     output.line(f"This node joined a swarm as a {role}.")
 
 
 def join_token(
     context: typer.Context,
-    role: Annotated[str, typer.Argument(metavar="worker|manager", help="What hosts with this token become")],
-    rotate: Annotated[bool, typer.Option("--rotate", help="Make a new one; the old one is worth nothing then")] = False,
+    role: Annotated[str, typer.Argument(metavar="worker|manager", help="Role of the hosts that join")],
+    rotate: Annotated[bool, typer.Option("--rotate", help="Create a new token, and invalidate the old one")] = False,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print the token only")] = False,
 ) -> None:
     """Show or rotate a join token."""
@@ -157,10 +157,10 @@ def join_token(
     managers = session(context).control()
     if rotate:
         number = types.NODE_ROLE_WORKER if role == "worker" else types.NODE_ROLE_MANAGER
-        answer = managers.call(lambda stub: stub.RotateJoinToken, control.RotateJoinTokenRequest(role=number))
+        response = managers.call(lambda stub: stub.RotateJoinToken, control.RotateJoinTokenRequest(role=number))
     else:
-        answer = managers.call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest())
-    token = answer.worker if role == "worker" else answer.manager
+        response = managers.call(lambda stub: stub.GetJoinTokens, control.GetJoinTokensRequest())
+    token = response.worker if role == "worker" else response.manager
     if quiet:
         output.line(token)
         return
@@ -169,16 +169,18 @@ def join_token(
         output.line()
     output.line(f"To add a {role} to this swarm, run on it:")
     output.line()
-    output.line(f"    {join_command(token, ' '.join(answer.addresses))}")
+    output.line(f"    {join_command(token, ' '.join(response.addresses))}")
 
 
 def leave(
     context: typer.Context,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Even if the swarm loses its quorum, or itself")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", "-f", help="Leave even if the swarm loses its quorum or last manager")
+    ] = False,
 ) -> None:
-    """Take this host out of its swarm."""
+    """Remove this host from its swarm."""
     caller = session(context).local()
-    step = "Leaving the swarm: this host's tasks end first, and others take over…"
+    step = "Leaving the swarm: this host's tasks stop first, and other nodes take over…"
     output.waiting(step)
     with Reminders(output.note, step):
         caller.call(lambda stub: stub.Leave, node.LeaveRequest(force=force), timeout=LEAVE_TIMEOUT)
@@ -221,17 +223,17 @@ def _availability(word: str) -> types.Availability.ValueType:
 
 def recover(
     context: typer.Context,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say what this would mean")] = False,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Do it")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would happen")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="Perform the recovery")] = False,
 ) -> None:
-    """Go on with this host's manager alone, after the others were lost for good. Services, networks and workers stay."""
+    """Continue with this host's manager alone, after the others are permanently lost. Keeps services, networks and workers."""
     if dry_run == force:
         raise InvalidArgument("say either --dry-run, to see what would happen, or --force, to do it")
     recover_here(session(context), dry_run=dry_run)
 
 
 def recover_here(session: Session, *, dry_run: bool) -> None:
-    """Makes the manager of the session's host the only one, or says what that would mean."""
+    """Makes the manager of the session's host the only one, or shows what would happen."""
     request = node.RecoverRequest(dry_run=dry_run)
     daemon = session.local()
     try:
@@ -239,7 +241,7 @@ def recover_here(session: Session, *, dry_run: bool) -> None:
     except ManagerLocked:
         request.unlock_key = ask_for_key()
         found = daemon.call(lambda stub: stub.Recover, request, timeout=RECOVERY_TIMEOUT)
-    verb = "would go on" if dry_run else "goes on"
+    verb = "would continue" if dry_run else "continues"
     output.line(
         f"Manager {found.node_id} {verb} alone, with the log up to entry {found.last_index}, term {found.term}."
     )
@@ -250,6 +252,6 @@ def recover_here(session: Session, *, dry_run: bool) -> None:
             f"Manager {lost.node_id} at {lost.address} {'would be' if dry_run else 'is'} removed from the swarm."
         )
     if dry_run:
-        output.line("Nothing was changed; do it with --force, where these managers are lost for good.")
+        output.line("Nothing was changed; use --force if these managers are permanently lost.")
     elif found.lost:
-        output.line("Their hosts, if they come back, must leave (`swarmctl swarm leave --force`) and join anew.")
+        output.line("Their hosts, if they come back, must leave (`swarmctl swarm leave --force`) and join again.")

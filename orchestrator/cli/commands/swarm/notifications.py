@@ -17,13 +17,13 @@ TIMEOUT = 30.0  # seconds; the manager gives the receiver 15
 def notify(
     context: typer.Context,
     url: Annotated[
-        str, typer.Argument(metavar="[URL]", help="Webhook that takes JSON, or @FILE (default: test the present one)")
+        str, typer.Argument(metavar="[URL]", help="Webhook that accepts JSON, or @FILE (default: test the current one)")
     ] = "",
-    off: Annotated[bool, typer.Option("--off", help="Report nothing from now on")] = False,
+    off: Annotated[bool, typer.Option("--off", help="Turn notifications off")] = False,
 ) -> None:
-    """Report problems of the swarm to a webhook: when they appear, and when they are over.
+    """Report problems of the swarm to a webhook: when they appear, and when they are resolved.
 
-    Sends a test message first. A URL that does not take it is not kept.
+    Sends a test message first. The URL is only stored if it accepts that message.
     """
     if off and url:
         raise InvalidArgument("--off takes no URL")
@@ -32,10 +32,10 @@ def notify(
 
         url = read_text(url[1:]).strip()  # a file keeps the secret out of the list of processes
     request = overview.NotifyRequest(url=url, off=off)
-    answer = session(context).overview().call(lambda stub: stub.Notify, request, timeout=TIMEOUT)
+    response = session(context).overview().call(lambda stub: stub.Notify, request, timeout=TIMEOUT)
     if off:
         output.line("The swarm sends no notifications.")
     elif url:
-        output.line(f"{answer.receiver} got a test message. The swarm reports its problems there from now on.")
+        output.line(f"{response.receiver} got a test message. The swarm reports its problems there from now on.")
     else:
-        output.line(f"{answer.receiver} got a test message.")
+        output.line(f"{response.receiver} got a test message.")

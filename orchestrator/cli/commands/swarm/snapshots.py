@@ -49,34 +49,35 @@ def save(context: typer.Context, file: Annotated[Path, typer.Argument(metavar="F
                 stream.write(chunk.data)
             stream.flush()
             os.fsync(stream.fileno())
-        held = read(partial)
+        contents = read(partial)
         partial.rename(file)
     except OSError as error:
         raise InvalidArgument(f"{file} cannot be written: {error.strerror}") from error
     finally:
         partial.unlink(missing_ok=True)
-    counts = f"{words.plural(held['services'], 'service')}, {words.plural(held['nodes'], 'node')}"
-    output.line(f"Saved {file}: entry {held['index']}, {counts}; checked.")
+    counts = f"{words.plural(contents['services'], 'service')}, {words.plural(contents['nodes'], 'node')}"
+    output.line(f"Saved {file}: entry {contents['index']}, {counts}; checked.")
 
 
 @app.command()
 def inspect(
     file: File,
-    output_format: Annotated[str, typer.Option("--format", metavar="text|json", help="How to print")] = "text",
+    output_format: Annotated[str, typer.Option("--format", metavar="text|json", help="Output format")] = "text",
 ) -> None:
     """Check a snapshot and show what it holds."""
     output.check_format(output_format, ("text", "json"))
-    held = read(file)
+    contents = read(file)
     if output_format == "json":
-        output.print_json(held)
+        output.print_json(contents)
         return
-    versions = f"epoch {held['epoch']}, feature level {held['feature_level']}"
-    output.line(f"Swarm:     {held['cluster_name']} ({held['cluster_id']}), {versions}")
+    versions = f"epoch {contents['epoch']}, feature level {contents['feature_level']}"
+    output.line(f"Swarm:     {contents['cluster_name']} ({contents['cluster_id']}), {versions}")
     output.line(
-        f"Log:       entry {held['index']}, term {held['term']}; {words.plural(held['state_bytes'], 'byte')} of state"
+        f"Log:       entry {contents['index']}, term {contents['term']}; "
+        f"{words.plural(contents['state_bytes'], 'byte')} of state"
     )
-    output.line("Managers:  " + ", ".join(f"{each['node_id']} at {each['address']}" for each in held["managers"]))
-    counts = ", ".join(words.plural(held[f"{kind}s"], kind) for kind in ("service", "task", "node", "network"))
+    output.line("Managers:  " + ", ".join(f"{each['node_id']} at {each['address']}" for each in contents["managers"]))
+    counts = ", ".join(words.plural(contents[f"{kind}s"], kind) for kind in ("service", "task", "node", "network"))
     output.line(f"Objects:   {counts}")
 
 
@@ -84,13 +85,13 @@ def inspect(
 def restore(
     context: typer.Context,
     file: File,
-    force: Annotated[bool, typer.Option("--force", "-f", help="On a manager: give up the state that it has")] = False,
+    force: Annotated[bool, typer.Option("--force", "-f", help="On a manager: discard its current state")] = False,
     advertise_addr: Advertise = "",
     listen_addr: Listen = "",
 ) -> None:
-    """Found a swarm on this host from a snapshot.
+    """Initialize a swarm on this host from a snapshot.
 
-    This host is its one manager. Its workers find it at the address of one of the managers that they know.
+    This host becomes its only manager. Its workers find it at the address of one of the managers that they know.
     """
     caller = session(context).local()
     state = caller.call(lambda stub: stub.GetState, node.GetStateRequest())
@@ -100,13 +101,13 @@ def restore(
         path=str(file.absolute()), advertise_address=advertise_addr, listen_address=listen_addr
     )
     try:
-        made = caller.call(lambda stub: stub.Restore, request, timeout=TRANSFER_TIMEOUT)
+        restored = caller.call(lambda stub: stub.Restore, request, timeout=TRANSFER_TIMEOUT)
     except ManagerLocked:
         request.unlock_key = ask_for_key()
-        made = caller.call(lambda stub: stub.Restore, request, timeout=TRANSFER_TIMEOUT)
+        restored = caller.call(lambda stub: stub.Restore, request, timeout=TRANSFER_TIMEOUT)
     output.line(
-        f"Restored entry {made.index} with {words.plural(made.services, 'service')}; "
-        f"this host, {made.node_id}, is the manager."
+        f"Restored entry {restored.index} with {words.plural(restored.services, 'service')}; "
+        f"this host, {restored.node_id}, is the manager."
     )
     output.note(
         "Nodes, certificates and join tokens that were removed, revoked or rotated after the snapshot was saved are valid "
@@ -116,7 +117,7 @@ def restore(
 
 
 def read(file: Path) -> dict[str, Any]:
-    """What a snapshot holds, as the manager program says: it knows the format. Raises InvalidArgument."""
+    """A summary of the snapshot. A manager process reads it, because only that knows the format. Raises InvalidArgument."""
     import asyncio
 
     command = python("-m", "orchestrator.manager", "inspect", str(file))
@@ -124,7 +125,7 @@ def read(file: Path) -> dict[str, Any]:
     if done.exit_code != 0:
         raise InvalidArgument(done.complaint.removeprefix("error: "))
     try:
-        held: dict[str, Any] = json.loads(done.stdout)
+        contents: dict[str, Any] = json.loads(done.stdout)
     except ValueError as error:
-        raise InternalError(f"the manager program did not say what {file} holds: {done.text!r}") from error
-    return held
+        raise InternalError(f"the manager process returned no summary of {file}: {done.text!r}") from error
+    return contents

@@ -18,15 +18,18 @@ START_TIMEOUT = 30.0  # seconds for an unlocked manager to start serving
 
 def unlock(context: typer.Context) -> None:
     """Unlock the manager of this host. Asks for the key, or reads it from stdin."""
-    here = session(context)
-    lock = here.manager_lock()
+    client = session(context)
+    lock = client.manager_lock()
     lock.call(lambda stub: stub.Unlock, control.UnlockRequest(unlock_key=ask_for_key()))
     deadline = time.monotonic() + START_TIMEOUT
     while True:
         try:
-            here.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
+            client.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
             return
-        except (Unavailable, ManagerLocked) as error:  # the manager is still starting, or its lock still answers
+        except (
+            Unavailable,
+            ManagerLocked,
+        ) as error:  # the manager is still starting, or still reports that it is locked
             if time.monotonic() > deadline:
                 raise Unavailable(f"the manager is unlocked and does not serve yet: {error}") from error
             time.sleep(0.2)
@@ -34,14 +37,14 @@ def unlock(context: typer.Context) -> None:
 
 def unlock_key(
     context: typer.Context,
-    rotate: Annotated[bool, typer.Option("--rotate", help="Make a new one, and lock all managers with it")] = False,
+    rotate: Annotated[bool, typer.Option("--rotate", help="Create a new key, and lock all managers with it")] = False,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print the key only")] = False,
 ) -> None:
     """Show or rotate the key that unlocks managers."""
-    here = session(context)
+    client = session(context)
     if rotate:
-        here.control().call(lambda stub: stub.RotateUnlockKey, control.RotateUnlockKeyRequest())
+        client.control().call(lambda stub: stub.RotateUnlockKey, control.RotateUnlockKeyRequest())
         if not quiet:
             output.line("Successfully rotated manager unlock key.")
             output.line()
-    show_unlock_key(here, quiet=quiet)
+    show_unlock_key(client, quiet=quiet)

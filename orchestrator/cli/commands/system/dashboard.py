@@ -26,10 +26,10 @@ from orchestrator.cli.dashboard.site import Site
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import new_session
 
-ANSWER_TIMEOUT = 60.0  # seconds; a manager may ask a registry, and look for a leader
+RESPONSE_TIMEOUT = 60.0  # seconds; a manager may ask a registry, and look for a leader
 MAX_CONNECTIONS = 64
 TOKEN_BYTES = 16  # the link with two tokens fits into 80 columns
-OPENING_TIME = 30.0  # seconds in which a browser starts and reads its first page
+BROWSER_TIMEOUT = 30.0  # seconds in which a browser starts and reads its first page
 
 
 def dashboard(
@@ -44,7 +44,7 @@ def dashboard(
 ) -> None:
     """Show the swarm in a browser, until Ctrl-C.
 
-    The page has the rights of this command. Its link works in one browser, on this machine."""
+    The dashboard has the rights of this command. Its link works in one browser, on this machine."""
     with closing(new_session(context)) as session:  # fails now if it cannot work
         session.control(stale=True).call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     gc.enable()  # unlike other commands, this one runs for hours
@@ -53,7 +53,7 @@ def dashboard(
 
 
 async def _serve(guard: Guard, site: Site, port: int, browser: bool) -> None:
-    server = HttpServer(site.handle, Limits(connections=MAX_CONNECTIONS, response=ANSWER_TIMEOUT))
+    server = HttpServer(site.handle, Limits(connections=MAX_CONNECTIONS, response=RESPONSE_TIMEOUT))
     try:
         await server.start("127.0.0.1", port)
     except OSError as error:
@@ -61,12 +61,12 @@ async def _serve(guard: Guard, site: Site, port: int, browser: bool) -> None:
     link = guard.link(server.port)
     output.line(link)
     sys.stdout.flush()
-    output.note("Open this link on this machine. It works in one browser. Ctrl-C ends the dashboard.")
+    output.note("Open this link on this machine. It works in one browser. Ctrl-C stops the dashboard.")
     if browser and _has_desktop():
         with _private_page(link) as page:
             await asyncio.to_thread(webbrowser.open, page.as_uri())
             with suppress(TimeoutError):
-                async with asyncio.timeout(OPENING_TIME):
+                async with asyncio.timeout(BROWSER_TIMEOUT):
                     await guard.opened.wait()
     await asyncio.Event().wait()
 

@@ -12,7 +12,7 @@ import typer
 from swarm.errors import Unavailable
 
 SOCKET = "/var/run/docker.sock"
-PIECE = 1 << 18  # bytes
+CHUNK = 1 << 18  # bytes
 
 
 def dial_stdio(context: typer.Context) -> None:
@@ -31,13 +31,13 @@ def dial_stdio(context: typer.Context) -> None:
             ) from error
         threading.Thread(target=_send_input, args=(connection,), daemon=True).start()
         with contextlib.suppress(ConnectionResetError):  # the server did not need all of the input
-            while piece := connection.recv(PIECE):
-                sys.stdout.buffer.write(piece)
+            while chunk := connection.recv(CHUNK):
+                sys.stdout.buffer.write(chunk)
                 sys.stdout.buffer.flush()
 
 
 def _send_input(connection: socket.socket) -> None:
     with contextlib.suppress(OSError):  # the reading side notices the end too
-        while piece := os.read(0, PIECE):
-            connection.sendall(piece)
+        while chunk := os.read(0, CHUNK):
+            connection.sendall(chunk)
         connection.shutdown(socket.SHUT_WR)

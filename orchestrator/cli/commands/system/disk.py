@@ -30,7 +30,7 @@ ITEM_COLUMNS = ("NODE", "TYPE", "NAME", "SIZE", "CREATED", "USED BY")
 class DiskFlags:
     """The flags of `system df`."""
 
-    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="How to print")] = "table"
+    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="Output format")] = "table"
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Show each image, container, volume and log")] = False
 
 
@@ -44,19 +44,19 @@ def df(
     """Show what takes disk space on the nodes, and how much `system prune --all` can free."""
     how = ListOptions(format=options.format)
     request = system.DiskUsageRequest(nodes=nodes, items=options.verbose)
-    answer = session(context).system().call(lambda stub: stub.GetDiskUsage, request, timeout=TIMEOUT)
+    response = session(context).system().call(lambda stub: stub.GetDiskUsage, request, timeout=TIMEOUT)
     if options.verbose:
         output.print_list(
-            how, ITEM_COLUMNS, list(_items(answer.usage)),
+            how, ITEM_COLUMNS, list(_items(response.usage)),
             row=lambda one: _item_row(*one), identity=lambda one: one[1].name, document=lambda one: as_json(one[1]),
         )  # fmt: skip
     else:
         output.print_list(
-            how, COLUMNS, answer.usage,
+            how, COLUMNS, response.usage,
             row=_row, identity=lambda usage: usage.type, document=as_json,
             fields=lambda usage: {"TotalCount": str(usage.total)},
         )  # fmt: skip
-    for each in answer.missing:
+    for each in response.missing:
         output.note(f"{each}. It is missing here.")
 
 
@@ -94,7 +94,7 @@ class PruneFlags:
         list[str] | None,
         typer.Option("--filter", metavar="KEY=VALUE", help="until=TIME or AGE, label=KEY[=VALUE], node=NODE"),
     ] = None
-    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask")] = False
+    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")] = False
 
 
 @takes(PruneFlags)
@@ -106,16 +106,16 @@ def prune(context: typer.Context, *, options: PruneFlags) -> None:
         output.note(f"This removes {where}:")
         output.note(f"  - all images {'that no task uses' if options.all else 'without a tag that no task uses'}")
         output.note("  - the build cache")
-        output.note("  - the logs of tasks that have ended")
+        output.note("  - the logs of stopped tasks")
         if options.volumes:
             output.note("  - all anonymous volumes that no task uses, and all unused copies of volumes")
-        typer.confirm("Go on?", abort=True, err=True)
-    made = session(context)
-    answer = made.system().call(lambda stub: stub.Prune, request, timeout=TIMEOUT)
-    reclaimed = sum(pruned.reclaimed_bytes for pruned in answer.pruned)
-    rows = [(pruned.node_name, pruned.type, name) for pruned in answer.pruned for name in pruned.names]
+        typer.confirm("Continue?", abort=True, err=True)
+    client = session(context)
+    response = client.system().call(lambda stub: stub.Prune, request, timeout=TIMEOUT)
+    reclaimed = sum(pruned.reclaimed_bytes for pruned in response.pruned)
+    rows = [(pruned.node_name, pruned.type, name) for pruned in response.pruned for name in pruned.names]
     if options.volumes:
-        managers = made.control()
+        managers = client.control()
         labels = [control.Filter(key="label", value=label) for label in request.labels]
         for name in unused(managers, labels, every=False):
             reclaimed += remove_everywhere(managers, name)
@@ -126,7 +126,7 @@ def prune(context: typer.Context, *, options: PruneFlags) -> None:
     if rows:
         output.table(("NODE", "TYPE", "REMOVED"), rows)
     output.line(f"Total reclaimed space: {words.size(reclaimed)}")
-    for each in answer.missing:
+    for each in response.missing:
         output.note(f"{each}. Nothing was removed there.")
 
 

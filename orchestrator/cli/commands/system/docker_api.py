@@ -27,13 +27,13 @@ SOCKET = "/run/swarm-docker.sock"
 def docker_api(
     context: typer.Context,
     socket: Annotated[
-        Path, typer.Option("--socket", metavar="PATH", help="Where clients connect; only this user can")
+        Path, typer.Option("--socket", metavar="PATH", help="Socket to listen on; only this user can connect")
     ] = Path(SOCKET),
 ) -> None:
     """Serve Docker's API for the swarm, until Ctrl-C.
 
     `docker service`, `node`, `stack`, `network`, `secret` and `config` work with it. `docker ps`, `logs`, `exec` and `stats`
-    show the containers of all nodes. Programs such as Traefik work too. All have the rights of this command."""
+    show the containers of all nodes. Tools such as Traefik work too. All have the rights of this command."""
     with closing(new_session(context)) as session:  # fails now if it cannot work
         session.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     gc.enable()  # unlike other commands, this one runs for months
@@ -49,7 +49,7 @@ async def _serve(managers: Callable[[], Sequence[Endpoint]], socket: Path) -> No
         raise FailedPrecondition(f"--socket {socket}: {(error.strerror or str(error)).lower()}") from error
     output.line(f"export DOCKER_HOST=unix://{socket.absolute()}")
     sys.stdout.flush()
-    output.note("Set this variable for Docker's clients. Ctrl-C ends the API.")
+    output.note("Set this variable for Docker's clients. Ctrl-C stops the API.")
     try:
         await asyncio.Event().wait()
     finally:

@@ -24,8 +24,8 @@ COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")
 class DoctorFlags:
     """The flags of `doctor`."""
 
-    fix: Annotated[bool, typer.Option("--fix", help="Program networks anew if they are not as they should be")] = False
-    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="How to print")] = "table"
+    fix: Annotated[bool, typer.Option("--fix", help="Repair networks that differ from their desired state")] = False
+    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="Output format")] = "table"
 
 
 @takes(DoctorFlags)
@@ -35,25 +35,27 @@ def doctor(
     *,
     options: DoctorFlags,
 ) -> None:
-    """Look for what keeps hosts from working well: kernel, programs, control groups, disk, clock, firewall, the ports and
-    packets between hosts, and networks that somebody changed.
+    """Check the hosts for problems: kernel, binaries, cgroups, disk, clock, firewall, the ports and packets between
+    hosts, and networks that were changed externally.
 
-    Ends with exit code 1 if problems are left.
+    Exits with code 1 if problems are left.
     """
     how = ListOptions(format=options.format)
     request = system.DiagnoseRequest(nodes=nodes, fix=options.fix)
-    answer = session(context).system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)
-    problems = sum(not finding.note for finding in answer.findings)
+    response = session(context).system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)
+    problems = sum(not finding.note for finding in response.findings)
     if how.is_table:
-        output.line(f"{words.plural(problems, 'problem') if problems else 'No problems'} on {', '.join(answer.nodes)}")
-        if answer.findings:
+        output.line(
+            f"{words.plural(problems, 'problem') if problems else 'No problems'} on {', '.join(response.nodes)}"
+        )
+        if response.findings:
             output.line()
-        for finding in answer.findings:
+        for finding in response.findings:
             for line in finding_lines(_shown(finding), text_width()):
                 output.line(line)
     else:
         output.print_list(
-            how, COLUMNS, answer.findings,
+            how, COLUMNS, response.findings,
             row=lambda finding: (finding.name, finding.type, finding.problem, finding.advice),
             identity=lambda finding: finding.type, document=as_json,
         )  # fmt: skip

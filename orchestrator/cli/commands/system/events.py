@@ -1,4 +1,4 @@
-"""`swarmctl events`: prints what happened in the swarm, and goes on with `--follow`."""
+"""`swarmctl events`: prints what happened in the swarm, and streams new events with `--follow`."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ from orchestrator.cli.times import moment
 class EventFlags:
     """The flags of `events`."""
 
-    follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Go on with new events; only these, without --since")
-    ] = False
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Stream new events; add --since for past ones too")] = (
+        False
+    )
     since: Annotated[
-        str | None, typer.Option("--since", metavar="TIME", help="From a time (2026-01-31T12:00:00) or age (10m) on")
+        str | None, typer.Option("--since", metavar="TIME", help="Since a time (2026-01-31T12:00:00) or age (10m)")
     ] = None
     until: Annotated[str | None, typer.Option("--until", metavar="TIME", help="Up to a time or age")] = None
     filter: Annotated[
         list[str] | None,
         typer.Option("--filter", metavar="KEY=VALUE", help="Show only what matches, as in type=node or service=web"),
     ] = None
-    format: Annotated[str, typer.Option("--format", metavar="json|TEMPLATE", help="How to print")] = "text"
+    format: Annotated[str, typer.Option("--format", metavar="json|TEMPLATE", help="Output format")] = "text"
     no_trunc: Annotated[bool, typer.Option("--no-trunc", help="Show ids and exact times")] = False
 
     def __post_init__(self) -> None:
@@ -57,16 +57,16 @@ def events(context: typer.Context, *, options: EventFlags) -> None:
     )
     managers = session(context).overview()
     show = printer(options)
-    answers: Any = managers.stream(lambda stub: stub.ListEvents, lambda: request)
-    for answer in answers:
-        request.after = answer.index  # after a lost connection, continue from here
-        for event in answer.events:
+    responses: Any = managers.stream(lambda stub: stub.ListEvents, lambda: request)
+    for response in responses:
+        request.after = response.index  # after a lost connection, continue from here
+        for event in response.events:
             show(event)
         sys.stdout.flush()
 
 
 def printer(options: EventFlags) -> Any:
-    """What prints one event."""
+    """Returns the function that prints one event."""
     if options.format == "text":
         whole = options.no_trunc or not output.is_terminal()
         return lambda event: output.line(docker_line(event) if whole else short_line(event))

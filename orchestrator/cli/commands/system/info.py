@@ -17,24 +17,24 @@ from orchestrator.cli.formatting.rows import name_of
 from orchestrator.cli.invocation import listed, session
 from orchestrator.client.session import Session
 
-Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json|TEMPLATE", help="How to print")]
+Format = Annotated[str, typer.Option("--format", "-f", metavar="table|json|TEMPLATE", help="Output format")]
 
 
 def info(
     context: typer.Context,
     output_format: Format = "table",
     _stale: Annotated[
-        bool, typer.Option("--stale", help="Changes nothing: one manager's own view is what this command always shows")
+        bool, typer.Option("--stale", help="No effect: this command always shows one manager's own view")
     ] = False,
 ) -> None:
     """Show this host, its swarm and the managers' consensus."""
     output.check_format(output_format, templates=True)
-    made = session(context)
-    states = made.states()
+    connection = session(context)
+    states = connection.states()
     failure: SwarmError | None = None
     swarm = None
     try:
-        swarm = made.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
+        swarm = connection.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
     except SwarmError as error:
         failure = error
     if output_format != "table":
@@ -49,7 +49,7 @@ def info(
         document = {"swarm": shown, "nodes": [as_json(state) for state in states]}
         output.print_document(output_format, document)
     else:
-        names = _names(made) if swarm is not None else {}
+        names = _names(connection) if swarm is not None else {}
         for state in states:
             _host_lines(state, names)
         if swarm is not None:
@@ -60,10 +60,10 @@ def info(
         raise failure
 
 
-def _names(made: Session) -> dict[str, str]:
-    """The names of nodes by id. Empty if no manager answers; ids are shown instead."""
+def _names(connection: Session) -> dict[str, str]:
+    """The names of nodes by id. Empty if no manager responds; ids are shown instead."""
     try:
-        managers = made.control(stale=True)  # works without a leader
+        managers = connection.control(stale=True)  # works without a leader
         return {
             node.id: name_of(node)
             for page in listed(managers, lambda stub: stub.ListNodes, timeout=2.0)
@@ -113,7 +113,7 @@ def _swarm_lines(swarm: control.GetInfoResponse, names: dict[str, str]) -> None:
 
 
 def version(context: typer.Context, output_format: Format = "table") -> None:
-    """Show the version of this program and, where one answers, of the manager."""
+    """Show the version of swarmctl, and of the manager if one is reachable."""
     output.check_format(output_format, templates=True)
     client = {"version": VERSION, "python": platform.python_version()}
     manager = _manager_version(context)

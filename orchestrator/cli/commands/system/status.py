@@ -21,48 +21,48 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 
 LEADER_TIMEOUT = 1.0  # seconds to find a leader after a manager said that there is none
-Format = Annotated[str, typer.Option("--format", "-f", metavar="text|json|TEMPLATE", help="How to print")]
+Format = Annotated[str, typer.Option("--format", "-f", metavar="text|json|TEMPLATE", help="Output format")]
 
 
 def status(context: typer.Context, output_format: Format = "text") -> None:
-    """Show all problems of the swarm, and what to do. Ends with exit code 1 if there is a problem."""
+    """Show all problems of the swarm, and what to do. Exits with code 1 if there is a problem."""
     output.check_format(output_format, ("text", "json"), templates=True)
-    answer = _status(context)
-    problems = sum(not finding.note for finding in answer.findings)
+    response = _status(context)
+    problems = sum(not finding.note for finding in response.findings)
     if output_format == "text":
         rows = shutil.get_terminal_size().lines if output.is_terminal() else 0
-        for line in status_lines(answer, text_width(), rows):
+        for line in status_lines(response, text_width(), rows):
             output.line(line)
     else:
-        output.print_document(output_format, as_json(answer))
+        output.print_document(output_format, as_json(response))
     if problems:
         raise typer.Exit(EXIT_PROBLEMS)
 
 
 def _status(context: typer.Context) -> overview.GetStatusResponse:
-    """The leader's answer. Without a leader, that of any manager, which still knows what is missing."""
+    """The leader's response. Without a leader, that of any manager, which still knows what is missing."""
     target: Target = context.find_root().obj
-    made = Session(target.find(), failover_timeout=LEADER_TIMEOUT)
-    context.call_on_close(made.close)
-    managers = made.overview()
+    client = Session(target.find(), failover_timeout=LEADER_TIMEOUT)
+    context.call_on_close(client.close)
+    managers = client.overview()
     try:
         return managers.call(lambda stub: stub.GetStatus, overview.GetStatusRequest())
     except Unavailable:
         return managers.call(lambda stub: stub.GetStatus, overview.GetStatusRequest(stale=True))
 
 
-def status_lines(answer: overview.GetStatusResponse, columns: int, rows: int = 0) -> Iterator[str]:
+def status_lines(response: overview.GetStatusResponse, columns: int, rows: int = 0) -> Iterator[str]:
     """The text for one screen. With `rows`, leaves out the last findings if there are too many."""
-    problems = sum(not finding.note for finding in answer.findings)
-    leader = f"leader {answer.leader}" if answer.leader else "no leader, so this may be outdated"
+    problems = sum(not finding.note for finding in response.findings)
+    leader = f"leader {response.leader}" if response.leader else "no leader, so this may be outdated"
     size = (
-        f"{plural(answer.nodes, 'node')}, {plural(answer.managers, 'manager')} ({leader}), "
-        f"{plural(answer.services, 'service')}, {plural(answer.running_tasks, 'running task')}"
+        f"{plural(response.nodes, 'node')}, {plural(response.managers, 'manager')} ({leader}), "
+        f"{plural(response.services, 'service')}, {plural(response.running_tasks, 'running task')}"
     )
-    heading = f"{plural(problems, 'problem')} in the swarm" if problems else "The swarm is well"
+    heading = f"{plural(problems, 'problem')} in the swarm" if problems else "The swarm is healthy"
     first = textwrap.wrap(f"{heading}: {size}", columns)
     yield from first
-    blocks = [list(finding_lines(finding, columns)) for finding in answer.findings]
+    blocks = [list(finding_lines(finding, columns)) for finding in response.findings]
     # Beside the findings, there are an empty line, the last line and the prompt.
     left = rows - len(first) - 3 if rows else sum(map(len, blocks))
     if blocks:
@@ -76,29 +76,29 @@ def status_lines(answer: overview.GetStatusResponse, columns: int, rows: int = 0
 
 
 def explain(context: typer.Context, service: Service, output_format: Format = "text") -> None:
-    """Say for each node whether it can take another task of the service, and why not."""
+    """Show for each node whether it can take another task of the service, and why not."""
     output.check_format(output_format, ("text", "json"), templates=True)
     request = overview.ExplainServiceRequest(reference=service)
-    answer = session(context).overview().call(lambda stub: stub.ExplainService, request)
+    response = session(context).overview().call(lambda stub: stub.ExplainService, request)
     if output_format != "text":
-        output.print_document(output_format, as_json(answer))
+        output.print_document(output_format, as_json(response))
         return
-    summary = answer.summary
+    summary = response.summary
     output.line(f"Service {summary.service.spec.name}: {summary.running} of {summary.desired} tasks running")
     if summary.service.stopped:
         output.line(f"It is stopped; `swarmctl service start {summary.service.spec.name}` starts it.")
     elif summary.service.waiting:
         output.line("It waits for other services (--depends-on).")
-    for task in answer.waiting:
+    for task in response.waiting:
         for line in textwrap.wrap(f"Task {task.task_name} waits: {task.reason}", text_width(), subsequent_indent="  "):
             output.line(line)
     output.line()
     output.table(
-        ("NODE", "TASKS", "ALL TASKS", "ANOTHER TASK", "WHY NOT"), [_verdict_row(node) for node in answer.nodes]
+        ("NODE", "TASKS", "ALL TASKS", "ANOTHER TASK", "WHY NOT"), [_verdict_row(node) for node in response.nodes]
     )
-    if any(node.next for node in answer.nodes):
+    if any(node.next for node in response.nodes):
         output.line()
-        output.line(rule(answer.spread))
+        output.line(rule(response.spread))
 
 
 def _verdict_row(node: overview.NodeVerdict) -> Sequence[str | Cell]:

@@ -19,7 +19,7 @@ from orchestrator.client.session import Session
 from orchestrator.client.target import Target
 
 MANAGER_TIMEOUT = 3.0  # seconds to find a working manager before the screen says that there is none
-AT_ONCE = 5.0  # seconds
+QUICK_FAILURE = 5.0  # seconds
 _PROGRAM = python("-c", "from orchestrator.swarmctl import main; main()")
 
 
@@ -29,7 +29,7 @@ def watch(
         float, typer.Option("--interval", "-n", metavar="SECONDS", min=0.5, help="Time between updates")
     ] = 2.0,
 ) -> None:
-    """Show services, nodes, tasks and problems, live. Keys lead to logs and to a shell in a task."""
+    """Show services, nodes, tasks and problems, live. Keys open the logs of a task, or a shell in it."""
     if not (output.is_terminal() and sys.stdin.isatty()):
         raise InvalidArgument(
             "watch needs a terminal; for scripts there are `swarmctl events --follow` and `service ls`"
@@ -57,12 +57,12 @@ def use_for_children(target: Target) -> None:
 
 
 def run_shell(command: Sequence[str]) -> None:
-    """Gives the terminal to a command. If it fails at once, the user has time to read why."""
+    """Gives the terminal to a command. If it fails immediately, the user has time to read why."""
     began = time.monotonic()
     code = subprocess.run(command, check=False).returncode
     if code in (126, 127):
         sys.stdout.write("The image may have no shell; `swarmctl debug TASK` opens one with the host's tools.\n")
-    if code and time.monotonic() - began < AT_ONCE:
-        sys.stdout.write("Press Enter to go on. ")
+    if code and time.monotonic() - began < QUICK_FAILURE:
+        sys.stdout.write("Press Enter to continue. ")
         sys.stdout.flush()
         sys.stdin.readline()

@@ -25,7 +25,7 @@ from orchestrator.cli.commands.volume.volumes import Name, Node
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
-from orchestrator.cli.generic import PlainCommands
+from orchestrator.cli.generic import ObjectCommands
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress import wait
@@ -42,7 +42,7 @@ LIST_TIMEOUT = 150.0
 STOP_TIMEOUT = 1800.0
 POLL_INTERVAL = 0.5  # seconds
 CHUNK_BYTES = 256 << 10
-_VOLUMES = PlainCommands("volume")
+_VOLUMES = ObjectCommands("volume")
 
 
 def backup(

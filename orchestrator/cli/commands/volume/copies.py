@@ -23,7 +23,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import completion
 from orchestrator.cli.backup_flags import BackupFlags
 from orchestrator.cli.formatting import output
-from orchestrator.cli.generic import ChangeFlags, PlainCommands, change_labels
+from orchestrator.cli.generic import ChangeFlags, ObjectCommands, change_labels
 from orchestrator.cli.invocation import for_each, session
 from orchestrator.cli.lazy import takes
 
@@ -37,7 +37,7 @@ POLL_INTERVAL = 0.5  # seconds
 PROMOTION_TIMEOUT = TAKEOVER_DELAY + 30.0  # seconds
 
 _names = completion.names_of("volume")
-_VOLUMES = PlainCommands("volume")
+_VOLUMES = ObjectCommands("volume")
 
 
 @dataclass

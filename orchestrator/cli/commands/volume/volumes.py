@@ -20,7 +20,7 @@ from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.generic import NewFlags, PlainCommands
+from orchestrator.cli.generic import NewFlags, ObjectCommands
 from orchestrator.cli.invocation import (
     FilterFlag,
     PruneFilterFlag,
@@ -43,7 +43,7 @@ Names = Annotated[list[str], typer.Argument(metavar="VOLUME…", help="Names", a
 Node = Annotated[
     str, typer.Option("--node", metavar="NODE", help="Only on this node", autocompletion=completion.names_of("node"))
 ]
-_VOLUMES = PlainCommands("volume")
+_VOLUMES = ObjectCommands("volume")
 
 
 @dataclass

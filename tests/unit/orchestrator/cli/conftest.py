@@ -185,3 +185,16 @@ def swarmctl(script: Script, serve: Callable[..., Served], capsys: pytest.Captur
         return Result(code, captured.out, captured.err)
 
     return run
+
+
+class VirtualTime:
+    """Stands in for the module `time`: sleeping advances the clock and returns immediately."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, seconds: float) -> None:
+        self.now += seconds

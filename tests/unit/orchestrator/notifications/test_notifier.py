@@ -14,8 +14,8 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 from swarm.v1.overview_pb2 import GetStatusRequest, NotifyRequest
 
-from orchestrator.notifications.notifier import LEADERLESS, Notifier
-from orchestrator.notifications.settling import SETTLED
+from orchestrator.notifications.notifier import LEADERLESS_DELAY, Notifier
+from orchestrator.notifications.settling import DEBOUNCE_DELAY
 from orchestrator.store import Update, copy_of
 from tests.unit.orchestrator.api.support import CONTEXT, Api
 
@@ -88,9 +88,9 @@ def another_leader(api: Api) -> Notifier:
 async def test_a_moment_is_no_news(api: Api) -> None:
     for _ in range(5):
         await set_state(api, types.NODE_STATE_DOWN)
-        assert await run_for(api, SETTLED / 2) == []
+        assert await run_for(api, DEBOUNCE_DELAY / 2) == []
         await set_state(api, types.NODE_STATE_READY)
-        assert await run_for(api, SETTLED / 2) == []
+        assert await run_for(api, DEBOUNCE_DELAY / 2) == []
 
 
 async def test_status_says_that_the_receiver_takes_nothing_and_the_message_arrives_later(api: Api) -> None:
@@ -136,7 +136,7 @@ async def test_a_swarm_without_a_leader_says_so_once(api: Api) -> None:
 
     assert await run_for(api, 500, watch) == []
     api.log.lose_leadership()
-    assert await run_for(api, LEADERLESS / 2, watch) == []
+    assert await run_for(api, LEADERLESS_DELAY / 2, watch) == []
     (message,) = await run_for(api, 500, watch)
     assert "the managers have no leader" in message["text"]
 

@@ -12,7 +12,7 @@ from swarm.errors import InvalidArgument, Unavailable
 from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.notifications import messages, webhook
-from orchestrator.notifications.settling import News
+from orchestrator.notifications.settling import Changes
 
 
 @asynccontextmanager
@@ -85,7 +85,7 @@ def test_other_urls_are_refused(url: str) -> None:
 
 def text_of(*problems: str) -> str:
     found = [Finding(type="service", name="web", problem=problem, severity="critical") for problem in problems]
-    text: str = json.loads(messages.about("shop", News(found, [])))["text"]
+    text: str = json.loads(messages.about("shop", Changes(found, [])))["text"]
     return text
 
 

@@ -12,7 +12,6 @@ import pytest
 from swarm.errors import InvalidArgument
 from swarm.v1.types_pb2 import LoginSpec
 
-from agent.images.registry import credentials as module
 from agent.images.registry.credentials import Logins, auth_of
 
 
@@ -95,7 +94,8 @@ async def test_a_pull_right_after_the_start_waits_for_the_managers_logins(monkey
     assert not asking.done()
     held.use([login("r.example")])
     assert set(await asking) == {"r.example"}
-    monkeypatch.setattr(module, "SESSION_TIMEOUT", 0.01)
+    held = Logins(session_timeout=0.01)
+    held.use([login("r.example")])
     held.expect()
     assert set(await held.of_swarm()) == {"r.example"}, "without managers, pulls go on with what is known"
 

@@ -92,17 +92,16 @@ def test_what_cannot_be_used_is_told(text: str, reason: str) -> None:
 
 def test_the_files_that_buildah_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     host, user = tmp_path / "etc", tmp_path / "home/.config/containers"
-    monkeypatch.setattr(sources, "HOST_CONFIGURATION", host)
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     for path in (host / "registries.conf", host / "registries.conf.d/1.conf", user / "registries.conf.d/2.conf"):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("")
-    assert [path.name for path in sources.configuration_files()] == ["registries.conf", "1.conf", "2.conf"]
+    assert [path.name for path in sources.configuration_files(host)] == ["registries.conf", "1.conf", "2.conf"]
     (user / "registries.conf").write_text("")
-    assert [path.name for path in sources.configuration_files()] == ["registries.conf", "2.conf"]
+    assert [path.name for path in sources.configuration_files(host)] == ["registries.conf", "2.conf"]
 
-    assert sources.certificates_of("a.lan:5000") is None
+    assert sources.certificates_of("a.lan:5000", host) is None
     (host / "certs.d/a.lan:5000").mkdir(parents=True)
-    assert sources.certificates_of("a.lan:5000") == host / "certs.d/a.lan:5000"
+    assert sources.certificates_of("a.lan:5000", host) == host / "certs.d/a.lan:5000"
     (user / "certs.d/a.lan:5000").mkdir(parents=True)
-    assert sources.certificates_of("a.lan:5000") == user / "certs.d/a.lan:5000"
+    assert sources.certificates_of("a.lan:5000", host) == user / "certs.d/a.lan:5000"

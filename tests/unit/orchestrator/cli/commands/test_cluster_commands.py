@@ -16,7 +16,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands import nodes
 from orchestrator.cli.commands.swarm import ca
-from tests.unit.orchestrator.cli.conftest import Result, Script
+from tests.unit.orchestrator.cli.conftest import Result, Script, VirtualTime
 
 Run = Callable[..., Result]
 
@@ -136,7 +136,7 @@ def demotion(*steps: tuple[int, int]) -> list[control.GetNodeResponse]:
 def test_a_demotion_waits_until_the_role_has_changed_and_the_host_knows_it(
     script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
 ) -> None:
-    monkeypatch.setattr(nodes, "LOOK_PERIOD", 0.0)
+    monkeypatch.setattr(nodes, "time", VirtualTime())
     worker, manager = types.NODE_ROLE_WORKER, types.NODE_ROLE_MANAGER
     first, *later = demotion((manager, manager), (manager, manager), (worker, manager), (worker, worker))
     first.node.spec.desired_role = manager
@@ -149,13 +149,13 @@ def test_a_demotion_waits_until_the_role_has_changed_and_the_host_knows_it(
 def test_a_demotion_that_takes_long_is_not_waited_for_for_ever(
     script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(nodes, "DEMOTION", 0.0)
+    monkeypatch.setattr(nodes, "time", VirtualTime())
     [stays] = demotion((types.NODE_ROLE_MANAGER, types.NODE_ROLE_MANAGER))
     script.answers["GetNode"] = stays
     script.answers["UpdateNode"] = control.UpdateNodeResponse(node=stays.node)
     result = swarmctl("node", "demote", "m2")
     assert result.code == 0
-    assert "Node m2 is still a manager after 0 s" in result.err
+    assert "Node m2 is still a manager after 30 s" in result.err
 
 
 def test_the_manager_that_is_asked_is_demoted_last(script: Script, swarmctl: Run) -> None:
@@ -337,7 +337,7 @@ def test_a_certificate_is_made_of_a_key_that_stays_here(script: Script, swarmctl
 def test_the_ca_is_rotated_and_the_progress_shown(
     script: Script, swarmctl: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ca, "LOOK_PERIOD", 0.0)
+    monkeypatch.setattr(ca, "time", VirtualTime())
     new, old = "-----BEGIN CERTIFICATE-----\nnew\n-----END CERTIFICATE-----\n", "-----BEGIN CERTIFICATE-----\nold\n"
     cluster = types.Cluster(ca=types.CertificateAuthorityState(certificate_pem=(new + old).encode()))
     under_way = [

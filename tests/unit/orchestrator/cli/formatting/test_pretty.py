@@ -49,7 +49,7 @@ def test_the_runs_of_a_job_say_how_they_ended() -> None:
         " 1:                  planned 1970-01-01T00:01:00Z, failed after 3s",
         " 2:                  planned 1970-01-01T00:02:00Z, started 30s late, complete after 1m",
         " 3:                  started 1970-01-01T00:05:00Z, replaced by a later run after 1s",
-        " 4:                  started 1970-01-01T00:05:01Z, goes on",
+        " 4:                  started 1970-01-01T00:05:01Z, running",
     ]
 
 

@@ -31,31 +31,27 @@ class Away:
         yield progress(3, True)
 
 
-def test_managers_that_are_all_away_are_waited_for(monkeypatch: Any, capsys: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.setattr(waiting, "AWAY_PAUSE", 0.01)
+def test_managers_that_are_all_away_are_waited_for(capsys: pytest.CaptureFixture[str]) -> None:
     waiting.wait(cast(Any, Away(3)), service())
     shown = capsys.readouterr()
     assert shown.err == "no manager is reachable; waiting for one\n"
     assert shown.out.splitlines()[-1] == "verify: Service web converged"
 
 
-def test_managers_that_stay_away_are_given_up_and_the_service_is_said_to_go_on(monkeypatch: Any) -> None:
-    monkeypatch.setattr(waiting, "AWAY_PAUSE", 0.01)
-    monkeypatch.setattr(waiting, "AWAY_TIMEOUT", 0.05)
+def test_managers_that_stay_away_are_given_up_and_the_service_is_said_to_go_on() -> None:
     with pytest.raises(
         Unavailable, match="no manager is reachable; service web is in the swarm and goes on in the back"
     ):
-        waiting.wait(cast(Any, Away(10**9)), service(), quiet=True)
+        waiting.wait(cast(Any, Away(10**9)), service(), quiet=True, timeouts=waiting.Timeouts(outage=0.05))
 
 
-def test_a_service_that_is_gone_is_called_by_its_name(monkeypatch: Any) -> None:
+def test_a_service_that_is_gone_is_called_by_its_name() -> None:
     class Gone:
         def stream(self, *_: Any) -> Iterator[control.ServiceProgress]:
             raise NotFound('service "276f4jne" was not found')
 
-    monkeypatch.setattr(waiting, "APPEAR_TIMEOUT", 0.0)
-    with pytest.raises(NotFound, match=r"^service web is not there any more"):
-        waiting.wait(cast(Any, Gone()), service(), quiet=True)
+    with pytest.raises(NotFound, match=r"^service web no longer exists"):
+        waiting.wait(cast(Any, Gone()), service(), quiet=True, timeouts=waiting.Timeouts(appear=0.0))
 
 
 def test_bars_fit_the_terminal() -> None:

@@ -539,10 +539,9 @@ def test_ps_says_why_nothing_is_heard_of_a_task(script: Script, swarmctl: Run) -
     assert "the node is down: no heartbeat for 3 s" in swarmctl("service", "ps", "web").out
 
 
-def test_the_time_to_wait_may_end_in_the_middle_of_a_connect(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_time_to_wait_may_end_in_the_middle_of_a_connect() -> None:
     """`--wait-timeout` was without effect, and swarmctl waited for as long as it took, where the time ended while it knocked at
     a manager that was away: that was taken for one more failure to connect."""
-    monkeypatch.setattr(waiting, "AWAY_TIMEOUT", 1.0)
 
     class Away:
         def stream(self, *_: object) -> Iterator[control.ServiceProgress]:
@@ -553,7 +552,7 @@ def test_the_time_to_wait_may_end_in_the_middle_of_a_connect(monkeypatch: pytest
             yield control.ServiceProgress()
 
     with pytest.raises(waiting.NotConverged, match="did not converge within 50ms"):
-        waiting.wait(cast("Any", Away()), service(), quiet=True, timeout=0.05)
+        waiting.wait(cast("Any", Away()), service(), quiet=True, timeout=0.05, timeouts=waiting.Timeouts(outage=1.0))
 
 
 @pytest.mark.parametrize(("error", "code"), [(NotFound("none"), 3), (KeyboardInterrupt(), 130)])

@@ -38,7 +38,7 @@ def run(managers: ServedApi, capsys: pytest.CaptureFixture[str]) -> Run:
 
 def test_the_exit_code_says_whether_the_swarm_is_well(managers: ServedApi, run: Run) -> None:
     code, out = run("status")
-    assert code == 0 and out.startswith("The swarm is well: 1 node, 1 manager (leader host1)")
+    assert code == 0 and out.startswith("The swarm is healthy: 1 node, 1 manager (leader host1)")
     assert out.count("- The swarm has one host") == 1 and "!" not in out
     down = copy_of(managers.api.snapshot.nodes["m1"])
     down.status.state = types.NODE_STATE_DOWN
