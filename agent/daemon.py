@@ -79,7 +79,6 @@ class Daemon:
         clock: Clock,
         rng: random.Random,
         use_registry: Callable[[str], None],
-        manager_program: tuple[str, ...] = (),
     ) -> None:
         self._options = options
         self._runtime = runtime
@@ -105,7 +104,6 @@ class Daemon:
             counters=self._metrics.tasks,
             freezer=freezer,
             until_serving=self._may_serve.wait,
-            manager_program=manager_program,
         )
         self.membership = Membership(parts, self._add_services)
         self._standalone = StandaloneContainers(self._engine, networks, Records(directories), parts.new_rng())

@@ -17,7 +17,6 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
 from swarm.errors import InternalError, SwarmError
-from swarm.host.python import python
 from swarm.names import CONTROL_SOCKET
 from swarm.rpc.retry import Backoff
 
@@ -49,7 +48,7 @@ class ManagerProcess:
         arguments: Callable[[], Sequence[str]],
         rng: random.Random,
         *,
-        program: Sequence[str] = python("-m", "orchestrator.manager", "run"),
+        program: Sequence[str],
         ready_timeout: float = READY_TIMEOUT,
     ) -> None:
         self._ready_timeout = ready_timeout

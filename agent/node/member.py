@@ -27,7 +27,6 @@ from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
 from agent.logs.reading import last_line
-from agent.node.callers import is_unknown_manager
 from agent.node.description import describe
 from agent.node.host_problems import (
     HostProblems,
@@ -38,7 +37,7 @@ from agent.node.host_problems import (
     memory_problems,
 )
 from agent.node.parts import NodeParts
-from agent.node.record import NodeFile, NodeRecord
+from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
 from agent.node.role import NodeRole
 from agent.session.assigned import Assigned
 from agent.session.mirror import Mirror, Self

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from swarm.clock import Clock
+from swarm.host.python import python
 
 from agent.containers.engine import Engine
 from agent.images.interface import ImageStore
@@ -42,7 +43,7 @@ class NodeParts:
     use_registry: Callable[[str], None]  # tells the image store the cluster's default registry
     counters: TaskCounters = field(default_factory=TaskCounters)
     until_serving: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)  # waits until the services may answer
-    manager_program: tuple[str, ...] = ()  # tests replace the manager program with this
+    manager_program: Sequence[str] = python("-m", "orchestrator.manager", "run")
     leave_timeouts: LeaveTimeouts = LeaveTimeouts()
     new_session: type[SessionClient] = SessionClient
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep  # waits between two attempts

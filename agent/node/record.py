@@ -8,12 +8,12 @@ programs read it as the list of its keys.
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 
 from swarm.errors import FailedPrecondition, ResourceExhausted
-from swarm.identity.peers import write_atomically
+from swarm.identity.peers import Peer, Role, write_atomically
 from swarm.names import AGENT_PORT
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
@@ -90,3 +90,11 @@ class NodeFile:
 
     def remove(self) -> None:
         self.path.unlink(missing_ok=True)
+
+
+def is_unknown_manager(peer: Peer, managers: Collection[str]) -> bool:
+    """True if `peer` must be refused. `managers` are the manager ids from the last session. Before the first session
+    the list is empty, and no manager needs to call this node yet.
+
+    The certificate alone is not enough: that of a removed or demoted manager can be valid for months."""
+    return peer.role is Role.MANAGER and peer.name not in managers

@@ -183,8 +183,7 @@ class NodeRole:
 
     def _new_manager(self) -> ManagerProcess:
         parts = self._parts
-        program = {"program": parts.manager_program} if parts.manager_program else {}
-        return ManagerProcess(parts.options, self._arguments, parts.new_rng(), **program)
+        return ManagerProcess(parts.options, self._arguments, parts.new_rng(), program=parts.manager_program)
 
     def _arguments(self) -> list[str]:
         """The options for `orchestrator.manager run` on this node."""

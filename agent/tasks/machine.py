@@ -85,11 +85,6 @@ class TaskMachine:
     def finished(self) -> bool:
         return self.phase in (Phase.DONE, Phase.FORGOTTEN)
 
-    @property
-    def holds_container(self) -> bool:
-        """Whether the task may legitimately have a container, a network namespace or a root filesystem."""
-        return self.phase not in (Phase.NEW, Phase.DONE, Phase.FORGOTTEN)
-
     def handle(self, event: Event) -> list[Command]:
         """Returns the commands to run. Raises AssertionError if the event is impossible in the current phase."""
         handler = _TABLE.get((self.phase, type(event)))

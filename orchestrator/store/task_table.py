@@ -121,9 +121,6 @@ class TaskTable(Table[Task]):
     def on_node(self, node_id: str) -> Iterator[Task]:
         return self._with_ids(self._tally("node", node_id))
 
-    def count_on_node(self, node_id: str) -> int:
-        return len(self._tally("node", node_id))
-
     def node_ids(self) -> Iterable[str]:
         """The ids of the nodes that have tasks, including removed nodes."""
         return [owner for name, owner in self._tallies if name == "node"]

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 import typer
-from swarm.clock import ManualClock
 from swarm.errors import (
     AlreadyExists,
     Conflict,
@@ -35,6 +34,7 @@ from agent.session.objects import NamedObjects
 from orchestrator.cli import completion, main
 from orchestrator.store import Create, Remove, Store, Transactions, Update, copy_of, features, kinds
 from tests.support import widget
+from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 from tests.support.widget import WIDGET, Widget, WidgetSpec
 from tests.unit.orchestrator.api.support import ServedApi, web

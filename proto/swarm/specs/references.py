@@ -34,11 +34,6 @@ class ImageReference:
     tag: str
     digest: str
 
-    @property
-    def default_service_name(self) -> str:
-        """The default name of a service with this image: the last part of the path."""
-        return self.path.rpartition("/")[2]
-
 
 def parse_image_reference(text: str) -> ImageReference:
     """Raises InvalidArgument, which says which part is malformed."""

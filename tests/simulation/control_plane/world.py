@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, cast
 
-from swarm.clock import ManualClock, timestamp
+from swarm.clock import timestamp
 from swarm.feature_levels import known_to_nodes
 from swarm.ids import id_source
 from swarm.v1.store_pb2 import Command, CommandResult
@@ -77,6 +77,7 @@ from orchestrator.store import (
 from orchestrator.store.changes import to_action
 from tests.simulation.control_plane.deliveries import Deliveries, NoLoop
 from tests.simulation.control_plane.rules import Rules
+from tests.support.clock import ManualClock
 
 DOWN_AFTER = 3.0  # seconds without a heartbeat
 _STEPS = (

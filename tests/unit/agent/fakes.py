@@ -14,7 +14,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm.clock import ManualClock
 from swarm.errors import NotFound, SwarmError
 from swarm.packing import packed
 from swarm.specs.ports import PortKey
@@ -59,6 +58,7 @@ from agent.tasks.host import TaskCounters, TaskHost
 from agent.tasks.records import TaskRecords
 from agent.tasks.supervisor import TaskSupervisor
 from agent.volumes.store import VolumeStore
+from tests.support.clock import ManualClock
 
 ONE_PERCENT_FREE = os.statvfs_result((4096, 4096, 1_000_000, 10_000, 10_000, 0, 0, 0, 0, 255))
 IMAGE = Image("sha256:id", "sha256:digest", "docker.io/library/web:latest", ImageConfig(command=("serve",)))

@@ -8,7 +8,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from swarm.clock import ManualClock, duration
+from swarm.clock import duration
 from swarm.errors import DeadlineExceeded, InvalidArgument
 from swarm.signals import parse_signal
 from swarm.v1 import types_pb2 as types
@@ -18,6 +18,7 @@ from agent.containers.health import HealthMonitor, HealthTracker, ProbeResult
 from agent.containers.settings import HealthCheck, HostPaths, container_settings
 from agent.images.interface import ImageConfig
 from agent.runtime.interface import BindMount, ExecResult, Paused, TmpfsMount
+from tests.support.clock import ManualClock
 
 IMAGE = ImageConfig(entrypoint=("/entry",), command=("run",), environment=("A=1", "B=2"), user="web", directory="/srv")
 PATHS = HostPaths(Path("/v"), Path("/e"), Path("/l"), Path("/f"), Path("/r"), Path("/n"))

@@ -10,12 +10,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from swarm.clock import ManualClock
 from swarm.identity.peers import Peer, Role
 
 from agent.node import host_problems
 from agent.node.host_problems import HostProblems, certificate_problems, clock_problems, disk_problems, memory_problems
 from agent.session.clocks import ClockComparison
+from tests.support.clock import ManualClock
 from tests.unit.agent.nodes import Node
 
 GIB = 1 << 30

@@ -149,7 +149,9 @@ async def test_a_manager_that_cannot_be_looked_at_does_not_count_as_stopped(
         pid = earlier.pid
         running.cancel()  # the daemon ends
         await asyncio.gather(running, return_exceptions=True)
-        manager = ManagerProcess(Options(state=tmp_path / "state", run=tmp_path / "run"), lambda: [], random.Random(1))
+        manager = ManagerProcess(
+            Options(state=tmp_path / "state", run=tmp_path / "run"), lambda: [], random.Random(1), program=("true",)
+        )
         with monkeypatch.context() as short, pytest.raises((OSError, InternalError), match="memory"):
             short.setattr(owner, name, Short(1))
             await manager.stop()

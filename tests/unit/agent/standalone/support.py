@@ -7,7 +7,6 @@ import random
 from dataclasses import replace
 from pathlib import Path
 
-from swarm.clock import ManualClock
 from swarm.errors import NotFound
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
@@ -24,6 +23,7 @@ from agent.services.containers import NodeContainersService
 from agent.standalone.containers import StandaloneContainers
 from agent.standalone.records import Records
 from agent.volumes.store import VolumeStore
+from tests.support.clock import ManualClock
 from tests.unit.agent.fakes import FakeDataPlane, FakeImages, FakeRuntime
 
 

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from swarm.clock import ManualClock
 from swarm.errors import Unavailable
 from swarm.ids import id_source
 from swarm.rpc.servers import RpcServer
@@ -32,6 +31,7 @@ from orchestrator.identity.membership import bootstrap_objects
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.notifications.webhook import receiver
 from orchestrator.store import Change, Snapshot, Store, Transactions
+from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 
 DIGEST = "sha256:" + "a" * 64

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from swarm.clock import ManualClock
 from swarm.packing import unpacked
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher.assignments.wire import Key
 from orchestrator.store import Change, Create, Snapshot, Store, Transactions, features
+from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 
 INGRESS, BACK, FRONT = "net-ingress", "net-back", "net-front"

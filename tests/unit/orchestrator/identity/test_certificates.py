@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from swarm.clock import ManualClock
 from swarm.errors import InvalidArgument, NotFound, ResourceExhausted, Unauthenticated
 from swarm.identity.peers import LOCAL_PEER, Role, TlsMaterial, check_not_revoked
 from swarm.v1 import types_pb2
@@ -17,6 +16,7 @@ from orchestrator.identity.certificates import (
     revoke_certificates,
 )
 from orchestrator.store import Create, Store, Transactions
+from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 from tests.unit.orchestrator.identity.certificates import TestAuthority
 

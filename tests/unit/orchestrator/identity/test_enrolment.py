@@ -16,7 +16,7 @@ import grpc
 import pytest
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from swarm.addresses import split_address, with_default_port
-from swarm.clock import ManualClock, SystemClock
+from swarm.clock import SystemClock
 from swarm.enrolment import renewal as renewal_module
 from swarm.enrolment.joining import join
 from swarm.enrolment.renewal import Renewal, renewal_time
@@ -55,6 +55,7 @@ from orchestrator.identity.membership import bootstrap_objects, require_cluster,
 from orchestrator.identity.revocation import is_revoked
 from orchestrator.manager.bootstrap import BOOTSTRAP_REQUEST
 from orchestrator.store import Create, Remove, Store, Transactions, Update, copy_of, kinds
+from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 
 TIMEOUT = 30.0

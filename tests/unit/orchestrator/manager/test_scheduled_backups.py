@@ -9,11 +9,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from swarm.clock import ManualClock
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.manager.scheduled_backups import ScheduledBackups
 from orchestrator.store import Create, Update, copy_of
+from tests.support.clock import ManualClock
 from tests.unit.orchestrator.dispatcher.worlds import World
 
 

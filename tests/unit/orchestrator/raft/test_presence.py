@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from swarm.clock import ManualClock
 from swarm.v1 import raft_pb2 as pb
 
 from orchestrator.raft.presence import LONGEST, Presence
+from tests.support.clock import ManualClock
 
 
 def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:

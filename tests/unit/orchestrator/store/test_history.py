@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from swarm.clock import ManualClock
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.store import Create, Remove, SetTaskStatus, Store, Transactions, Update, copy_of, history, kinds
+from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 from tests.unit.orchestrator.store.build import network, node, service, task
 

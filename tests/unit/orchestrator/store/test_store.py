@@ -6,7 +6,7 @@ import asyncio
 import threading
 
 import pytest
-from swarm.clock import ManualClock, timestamp
+from swarm.clock import timestamp
 from swarm.errors import AlreadyExists, Conflict, InternalError, ResourceExhausted, Unavailable
 from swarm.v1.store_pb2 import Command
 from swarm.v1.types_pb2 import (
@@ -36,6 +36,7 @@ from orchestrator.store import (
     merge_changes,
     split_changes,
 )
+from tests.support.clock import ManualClock
 from tests.support.consensus import LocalConsensus
 from tests.unit.orchestrator.store.build import network, node, service, task
 

@@ -7,10 +7,10 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.clock import ManualClock
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.networks import StandaloneNetworks
+from tests.support.clock import ManualClock
 
 
 @pytest.fixture

@@ -7,11 +7,11 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from swarm.clock import ManualClock
 from swarm.errors import AlreadyExists, NotFound
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.networks import StandaloneNetworks
+from tests.support.clock import ManualClock
 
 OVERLAY_ID = "o" * 25
 SHOP = containers.LocalNetworkSpec(name="shop")

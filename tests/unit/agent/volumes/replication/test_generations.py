@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from swarm import volume_versions
-from swarm.clock import ManualClock, duration, timestamp
+from swarm.clock import duration, timestamp
 from swarm.errors import Conflict, FailedPrecondition, InUse
 from swarm.v1 import types_pb2 as types
 
@@ -16,6 +16,7 @@ from agent.volumes.copies import About, write_about
 from agent.volumes.replication.generations import activate, note_successor, protect_copy
 from agent.volumes.replication.primary import NEVER, ReplicationState, differs, is_last_copy
 from agent.volumes.store import SwarmHooks, VolumeStore
+from tests.support.clock import ManualClock
 
 CLOCK = ManualClock()
 COPIED_AT = timestamp(500_000.0)

@@ -8,8 +8,7 @@ import pytest
 from swarm.identity.peers import Peer, Role
 from swarm.v1 import dispatcher_pb2 as dispatcher
 
-from agent.node.callers import is_unknown_manager
-from agent.node.record import NodeFile, NodeRecord
+from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
 
 
 @pytest.mark.parametrize(
