@@ -24,7 +24,7 @@ _FILE = "partner"
 
 @dataclass(frozen=True)
 class Partner:
-    """A running container."""
+    """A container that a sidecar can join. `pid` is 0 until it runs."""
 
     id: str
     pid: int
@@ -58,9 +58,12 @@ async def join(
 
 
 def least_used(partners: Sequence[Partner], siblings: Sequence[str], directories: Directories) -> Partner | None:
-    """The partner that the fewest of the tasks `siblings` have. So each replica of a service gets a sidecar."""
+    """The partner that the fewest of the tasks `siblings` have. So each replica of a service gets a sidecar.
+
+    None if that partner does not run yet. The sidecar must wait for it, or two would share one replica after an update."""
     taken = [_recorded(task_id, directories) for task_id in siblings]
-    return min(partners, key=taken.count, default=None)
+    best = min(partners, key=lambda partner: (taken.count(partner), not partner.pid), default=None)
+    return best if best and best.pid else None
 
 
 def network_of(partner: Partner, directories: Directories) -> ContainerNetwork:

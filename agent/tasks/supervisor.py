@@ -218,11 +218,12 @@ class TaskSupervisor:
         for container in self._engine.all(Owner.STANDALONE):
             if container.view.pid and name in (container.view.name, container.id, container.id[:12]):
                 return Partner(container.id, container.view.pid)
+        running = {worker.task_id: worker.status.container.pid for worker in self.running()}
         partners = [
-            Partner(worker.task_id, worker.status.container.pid)
-            for worker in self.running()
+            Partner(worker.task_id, running.get(worker.task_id, 0))
+            for worker in self._workers.values()
             if name in (worker.task.service_name, worker.name, worker.task_id)
-            and worker.status.container.pid
+            and not worker.machine.finished
             and not is_stop(worker.task.desired_state)
         ]
         siblings = [  # without the task that this one replaces
