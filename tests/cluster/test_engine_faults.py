@@ -1,4 +1,4 @@
-"""Containers that people run by hand, when processes are killed, the disk is full, or the power fails."""
+"""Standalone containers, when processes are killed, the disk is full, or the power fails."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def test_a_reboot_keeps_files_and_follows_restart_policies(lone: TestLab) -> Non
     remove_all(lone)
 
 
-def test_containers_end_and_go_on_a_full_disk(lone: TestLab) -> None:
+def test_containers_exit_and_are_removed_on_a_full_disk(lone: TestLab) -> None:
     records = lone.host("m1").state_directory / "engine" / "containers"
     records.mkdir(parents=True, exist_ok=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", records], check=True)

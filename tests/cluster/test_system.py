@@ -1,4 +1,4 @@
-"""Looking after the hosts of a swarm: their disk space, the ports that their own programs use, and their defects."""
+"""Host maintenance: disk space, the ports that other processes use, and defects."""
 
 from __future__ import annotations
 
