@@ -1,8 +1,8 @@
 """Lets managers join and leave the log.
 
 A new manager proves its identity with its certificate (role manager) and sends its address. It may ask any member:
-followers answer with the leader's address. The leader adds the manager as a learner, brings it up to date, gives it its
-vote, and then answers. A manager may repeat the request safely: the leader then only updates its address. If it has begun
+followers respond with the leader's address. The leader adds the manager as a learner, brings it up to date, promotes it to a
+voter, and then responds. A manager may repeat the request safely: the leader then only updates its address. If it has started
 a new log, the leader first removes the member with the old one.
 """
 
@@ -39,7 +39,7 @@ _Call = Callable[["rpc.RaftMembershipAsyncStub", float], Awaitable[pb.RaftMember
 async def join_cluster(
     addresses: Iterable[str], tls: TlsMaterial, member: Member, timeout: float, *, feature_level: int = 1
 ) -> tuple[Member, ...]:
-    """Asks the managers at `addresses` to add this manager to their log. Returns all members once it has its vote.
+    """Asks the managers at `addresses` to add this manager to their log. Returns all members once it is a voter.
 
     `member` is `RaftNode.member`, whose id must match the certificate. The RaftNode must be started, and the manager must
     already serve its cluster port with `RaftNode.register`. Raises Unavailable after `timeout` seconds; the call may be
@@ -62,7 +62,7 @@ async def leave_cluster(addresses: Iterable[str], tls: TlsMaterial, timeout: flo
 
 
 async def supported_level(member: Member, tls: TlsMaterial, timeout: float) -> int:
-    """The feature level that a manager's program supports. Raises Unavailable."""
+    """The feature level that a manager's binary supports. Raises Unavailable."""
     response = await _ask(
         member.address, tls, lambda stub, left: stub.List(pb.RaftListRequest(), timeout=left), timeout
     )
@@ -137,7 +137,7 @@ class Admitting(Protocol):
 
 
 class MembershipService(rpc.RaftMembershipServicer):
-    """Lets managers join and leave. Runs on the manager's server; followers answer with the leader's address."""
+    """Lets managers join and leave. Runs on the manager's server; followers respond with the leader's address."""
 
     def __init__(self, node: Admitting) -> None:
         self._node = node
@@ -172,15 +172,15 @@ class MembershipService(rpc.RaftMembershipServicer):
         self, request: pb.RaftListRequest, context: grpc.aio.ServicerContext[Any, Any]
     ) -> pb.RaftMembershipResponse:
         """The members as this manager knows them."""
-        return self._answer(done=True)
+        return self._response(done=True)
 
     async def _on_leader(self, action: Callable[[], Awaitable[None]]) -> pb.RaftMembershipResponse:
         if not self._node.leadership().ready:
-            return self._answer(done=False)
+            return self._response(done=False)
         await action()
-        return self._answer(done=True)
+        return self._response(done=True)
 
-    def _answer(self, *, done: bool) -> pb.RaftMembershipResponse:
+    def _response(self, *, done: bool) -> pb.RaftMembershipResponse:
         leadership, members = self._node.leadership(), self._node.members()
         response = pb.RaftMembershipResponse(
             done=done,

@@ -1,6 +1,6 @@
-"""Takes proposals into the leader's log, applies committed entries and answers the callers (fixes defects I and M).
+"""Appends proposals to the leader's log, applies committed entries and answers the callers (fixes defects I and M).
 
-Every proposal gets exactly one answer: the result of its entry, an error if it was not written, or OutcomeUnknown if
+Every proposal gets exactly one response: the result of its entry, an error if it was not written, or OutcomeUnknown if
 this member can no longer find out.
 """
 
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 _REGULAR, _NO_OP = 0, 1  # the library's command types
 _APPLY_PER_TICK = 512
-_APPLY_BYTES_PER_TICK = 16 << 10  # about 10 ms; reads and commits wait for this member's answers meanwhile
+_APPLY_BYTES_PER_TICK = 16 << 10  # about 10 ms; reads and commits wait for this member's responses meanwhile
 _TAKE_PER_TICK = 512
 _TAKE_BYTES_PER_TICK = 4 << 20
 
@@ -37,7 +37,7 @@ class Commands(Handover):
     def _sync(self) -> None:
         raise NotImplementedError
 
-    # ---- taking
+    # ---- appending
 
     def propose(self, proposal: Proposal) -> None:
         """Queues a proposal. May be called from any thread."""
@@ -92,9 +92,9 @@ class Commands(Handover):
         (defect I).
         """
         if self.role is not Role.LEADER:
-            # Answer before applying: the leader and its client wait for this answer, but nobody waits for the apply.
+            # Respond before applying: the leader and its client wait for this response, but nothing waits for the apply.
             self._sync()
-            self._release_answers()
+            self._release_responses()
         end, room = min(self.commit_index, self.applied_index() + _APPLY_PER_TICK), _APPLY_BYTES_PER_TICK
         while not self.is_installing() and self.applied_index() < end and room > 0:
             index = self.applied_index() + 1
@@ -134,7 +134,7 @@ class Commands(Handover):
             log.exception("entry %d could not be applied", index)
             return InternalError(f"the write at entry {index} was committed but could not be applied: {error}")
 
-    # ---- ending
+    # ---- failing proposals
 
     def _expire_proposals(self) -> None:
         """Answers proposals of a lost leadership once their deadline has passed."""
@@ -147,8 +147,8 @@ class Commands(Handover):
                     proposal.end(leadership_lost())
 
     def _bound_waiting(self) -> None:
-        """After losing leadership, waits at most `Timings.afterlife` to learn what became of the appended proposals."""
-        until = self.clock() + self.timings.afterlife
+        """After losing leadership, waits at most `Timings.outcome_timeout` to learn what became of the appended proposals."""
+        until = self.clock() + self.timings.outcome_timeout
         for waiting in self.waiting().values():
             for _, proposal in waiting:
                 proposal.deadline = min(proposal.deadline, until)

@@ -25,8 +25,8 @@ from orchestrator.raft.surroundings import Background
 log = logging.getLogger(__name__)
 
 _RETRY = 30.0  # seconds until the next attempt after a snapshot could not be stored
-_CALM = 1.0, 32 << 10  # the log is calm if it has grown, in so many seconds, by fewer bytes
-_CALM_REST = 30  # after a snapshot, calm causes no other one for so many times as long as it took
+_QUIET = 1.0, 32 << 10  # the log is quiet if it has grown by fewer than this many bytes in this many seconds
+_QUIET_COOLDOWN = 30  # after a snapshot, a quiet log triggers no other one for this many times its duration
 
 
 class Compaction(Configurations):
@@ -41,13 +41,13 @@ class Compaction(Configurations):
         self._snapshot_busy = False
         self._snapshot_not_before = float("-inf")
         self._kept_bytes = 0  # size of the log after the last compaction
-        self._looked = float("-inf"), 0  # when `_is_calm` last looked, and the size of the log then
+        self._checked = float("-inf"), 0  # when `_is_quiet` last checked, and the size of the log then
         self._installing: pb.RaftSnapshotOffer | None = None
         super().__init__(*arguments)
 
     # ---- implemented by subclasses
 
-    def _may_go_on_in(self, term: int) -> bool:
+    def _accept_term(self, term: int) -> bool:
         raise NotImplementedError
 
     def _node(self, node_id: str) -> MemberNode:
@@ -69,15 +69,15 @@ class Compaction(Configurations):
         grown = self.applied_index() - covered
         added = self.journal.bytes_in_memory - self._kept_bytes
         if grown > 0 and (
-            self.compaction.is_due(grown, added) or (added >= self.compaction.calm_bytes and self._is_calm())
+            self.compaction.is_due(grown, added) or (added >= self.compaction.quiet_bytes and self._is_quiet())
         ):
             self.take_snapshot()
 
-    def _is_calm(self) -> bool:
-        (then, before), (seconds, growth) = self._looked, _CALM
+    def _is_quiet(self) -> bool:
+        (then, before), (seconds, growth) = self._checked, _QUIET
         if self.clock() < then + seconds:
             return False
-        self._looked = self.clock(), self.journal.bytes_in_memory
+        self._checked = self.clock(), self.journal.bytes_in_memory
         return self.journal.bytes_in_memory - before < growth and self.applied_index() == self.last_index
 
     def take_snapshot(self, done: Callable[[SwarmError | None], None] | None = None) -> None:
@@ -92,9 +92,9 @@ class Compaction(Configurations):
 
         def stored(snapshot: Any, error: Exception | None) -> None:
             self._snapshot_busy = False
-            self._looked = self.clock() + _CALM_REST * (self.clock() - began), 0
+            self._checked = self.clock() + _QUIET_COOLDOWN * (self.clock() - began), 0
             if error is not None:
-                log.warning("the snapshot at entry %d could not be stored, it is tried again later: %s", index, error)
+                log.warning("the snapshot at entry %d could not be stored; will retry: %s", index, error)
                 self._snapshot_not_before = self.clock() + _RETRY
             elif self.snapshot is None or snapshot.index > self.snapshot.index:
                 self._compact(snapshot)
@@ -139,11 +139,11 @@ class Compaction(Configurations):
 
         It commits none of our own entries after the snapshot (defect A).
         """
-        if not self._may_go_on_in(offer.term) or offer.term < self.term or self.is_installing():
+        if not self._accept_term(offer.term) or offer.term < self.term or self.is_installing():
             return
         self._heard_leader(self._node(node_id))
         if offer.index <= self.applied_index():
-            self._answer_installed(self.applied_index())
+            self._acknowledge_snapshot(self.applied_index())
             return
         self._installing = offer
 
@@ -174,11 +174,11 @@ class Compaction(Configurations):
                 proposal.end(leadership_lost())
         self._kept_bytes = self.journal.bytes_in_memory
         self._adopt_configuration()
-        self._answer_installed(snapshot.index)
+        self._acknowledge_snapshot(snapshot.index)
 
-    def _answer_installed(self, index: int) -> None:
+    def _acknowledge_snapshot(self, index: int) -> None:
         """Acknowledges entries up to `index`. They are applied, hence committed, hence equal to the leader's log."""
         if self.leader_node is not None and self.role is Role.FOLLOWER:
             full = self._is_disk_full()
-            answer = pb.AppendResponse(term=self.term, success=True, match_index=index, disk_full=full)
-            self._answer(self.leader_node, answer)
+            response = pb.AppendResponse(term=self.term, success=True, match_index=index, disk_full=full)
+            self._respond(self.leader_node, response)

@@ -1,7 +1,7 @@
 """The settings of a member of the log.
 
 `Timings` holds all timeouts of the protocol in seconds. The defaults were measured for a Python process on a host with
-two busy cores (docs/raft.md). `patience` multiplies them if the managers are slower than that.
+two busy cores (docs/raft.md). `adaptive_timeouts` multiplies them if the managers are slower than that.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ class Timings:
     # delay.
     lost_leader_min: float = 0.02
     lost_leader_max: float = 0.12
-    # A leader that no majority answers for this long stops leading. An election takes less, but the others' event loops
+    # A leader without responses from a majority for this long steps down. An election takes less, but the others' event loops
     # may be busy. Meanwhile the leader can neither commit nor answer reads.
     quorum: float = 0.8
     # How long a former leader waits to learn what became of the proposals in its log.
-    afterlife: float = 1.0
+    outcome_timeout: float = 1.0
 
     def __post_init__(self) -> None:
         if not self.heartbeat * 3 < self.election_min < self.election_max:
@@ -57,7 +57,7 @@ class CompactionPolicy:
 
     entries: int = 40_000
     bytes: int = 16 << 20
-    calm_bytes: int = 1 << 20  # enough once the log hardly grows; a restart would have to apply them again
+    quiet_bytes: int = 1 << 20  # enough once the log hardly grows; a restart would have to apply them again
     keep_entries: int = 4_000
     keep_bytes: int = 4 << 20
     catch_up_entries: int = 160_000  # limits for the whole log
@@ -82,7 +82,7 @@ class CompactionPolicy:
 class RaftConfig:
     """The settings of one member.
 
-    `initial_members` counts only if the state directory is empty: (self,) founds a cluster, and () waits until a
+    `initial_members` counts only if the state directory is empty: (self,) bootstraps a cluster, and () waits until a
     cluster adds this member (see `admission.join_cluster`). Otherwise the stored configuration applies.
     """
 
@@ -96,6 +96,6 @@ class RaftConfig:
     clock: Clock = field(default_factory=SystemClock)
     rng: random.Random = field(default_factory=random.Random)
     ids: IdSource = field(default_factory=id_source)  # for a new log
-    feature_level: int = 1  # the highest level that this member's program supports
+    feature_level: int = 1  # the highest level that this member's binary supports
     required_level: Callable[[], int] = lambda: 1  # the level that a new member must support
     queue_size: int = 20_000  # proposals waiting for the tick thread

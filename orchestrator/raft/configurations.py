@@ -23,7 +23,7 @@ from orchestrator.raft.surroundings import Observer
 
 log = logging.getLogger(__name__)
 
-_PROMOTION_LAG = 64  # a learner gets its vote if it is at most this many entries behind
+_PROMOTION_LAG = 64  # a learner is promoted to a voter if it is at most this many entries behind
 
 Change = Callable[[pb.RaftConfiguration], pb.RaftConfiguration]
 
@@ -75,7 +75,7 @@ class Configurations(Replication):
             self.configuration_appended(self.last_index, changed)
 
     def _promote_learners(self) -> None:
-        """Gives a vote to a learner that has caught up.
+        """Promotes a learner that has caught up to a voter.
 
         It must hold the entry that names it: members vote only if their own configuration does.
         """
@@ -87,7 +87,7 @@ class Configurations(Replication):
                 proposal = Proposal(b"", float("inf"), lambda _: None)
                 self.change_configuration(lambda now, node=node: membership.with_vote(now, node.id), proposal)  # type: ignore[misc]
                 if proposal.stage is Stage.APPENDED:
-                    log.info("manager %s has caught up and gets its vote", node.id)
+                    log.info("manager %s has caught up and becomes a voter", node.id)
                 return
 
     def configuration_appended(self, index: int, configuration: pb.RaftConfiguration) -> None:
@@ -143,6 +143,6 @@ class Configurations(Replication):
         group.add(node)
 
     def reachable(self) -> frozenset[str]:
-        """This leader and the members that answered it recently. Copies, because the event loop calls this too."""
+        """This leader and the members that responded recently. Copies, because the event loop calls this too."""
         since, answers = self.clock() - self.timings.quorum, list(self.last_response.items())
         return frozenset({self.own_id, *(node.id for node, when in answers if when >= since)})

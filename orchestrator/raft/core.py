@@ -25,7 +25,7 @@ from orchestrator.raft import membership
 from orchestrator.raft.commands import Commands
 from orchestrator.raft.config import CompactionPolicy, Timings
 from orchestrator.raft.engine import MemberNode, Role, ticking
-from orchestrator.raft.framing import ANSWERS
+from orchestrator.raft.framing import RESPONSE_KINDS
 from orchestrator.raft.journal import Journal
 from orchestrator.raft.links import Links
 from orchestrator.raft.reads import Done, Reads
@@ -35,7 +35,7 @@ from orchestrator.raft.surroundings import Background, Observer
 log = logging.getLogger(__name__)
 
 _LONGEST_WAIT = 0.1
-_ANSWERED_WITHIN = 2000  # milliseconds; older requests were probably left without an answer
+_RESPONSE_WINDOW = 2000  # milliseconds; older requests were probably left without a response
 
 
 class _Wait:
@@ -81,7 +81,7 @@ class Core(Commands):
         self._reads = Reads()
         self._last_sent = 0  # the last log index when entries were last sent
         self._published: Leadership | None = None
-        self._asked: dict[str, int] = {}  # by member: when it sent the request that we answer next, on its clock
+        self._asked: dict[str, int] = {}  # by member: when it sent the request that we respond to next, on its clock
         self.snapshot = snapshots.newest()
         if self.snapshot is not None:
             found = self.snapshot
@@ -122,7 +122,7 @@ class Core(Commands):
     def wait(self, longest: float) -> None:
         """Waits until an event arrives or something is due, at most `longest` seconds."""
         now = self.clock()
-        due = min(self.next_heartbeat(), self.commit_news_at) if self.role is Role.LEADER else self.election_deadline
+        due = min(self.next_heartbeat(), self.commit_due_at) if self.role is Role.LEADER else self.election_deadline
         alone_behind = self.role is Role.LEADER and not self.voter_nodes and self.commit_index < self.last_index
         may_apply = self.applied_index() < self.commit_index and not self.is_installing()
         may_ask = self._reads.waiting and self._is_ready()
@@ -136,7 +136,7 @@ class Core(Commands):
         else:
             self._reads.fail()
         self._sync()
-        self._release_answers()
+        self._release_responses()
         if self.role is Role.LEADER:
             self._reads.settle(self._proven_sequence(), self.applied_index())
         self._watch_disks()
@@ -144,7 +144,7 @@ class Core(Commands):
         self._publish()
 
     def _sync(self) -> None:
-        """Syncs the journal. The observer can tell the other members meanwhile that this one is alive."""
+        """Syncs the journal. The observer can notify the other members meanwhile that this one is alive."""
         if not self.journal.dirty:
             return
         leader = self.leader_node
@@ -166,12 +166,12 @@ class Core(Commands):
             self._reads.ask(self.sequence + 1, self.commit_index)
             self._SyncObj__sendAppendEntries()
         self._promote_learners()
-        if self.last_index != self._last_sent or self._commit_news_due():
+        if self.last_index != self._last_sent or self._is_commit_due():
             self._last_sent = self.last_index
             self._SyncObj__sendAppendEntries()
 
     def _proven_sequence(self) -> int:
-        """The highest sequence number that a majority has answered in this term."""
+        """The highest sequence number that a majority has acknowledged in this term."""
         others = sorted((self._acknowledged(node) for node in self.voter_nodes), reverse=True)
         needed = (len(others) + 1) // 2  # besides this leader
         return others[needed - 1] if needed else self.sequence + 1
@@ -212,25 +212,25 @@ class Core(Commands):
         match message.WhichOneof("kind"):
             case "request_vote":
                 request = message.request_vote
-                if request.prevote or self._may_go_on_in(request.term):
+                if request.prevote or self._accept_term(request.term):
                     self._on_request_vote(node, request)
             case "vote":
                 vote = message.vote
-                # A granted pre-vote names a future term that nobody has adopted yet.
-                if (vote.prevote and vote.granted) or self._may_go_on_in(vote.term):
+                # A granted pre-vote names a future term that no member has adopted yet.
+                if (vote.prevote and vote.granted) or self._accept_term(vote.term):
                     self._on_vote(node, vote)
             case "append_entries":
-                if self._may_go_on_in(message.append_entries.term):
+                if self._accept_term(message.append_entries.term):
                     self._on_append_entries(node, message.append_entries)
             case "append_response":
-                if self._may_go_on_in(message.append_response.term):
+                if self._accept_term(message.append_response.term):
                     self._on_append_response(node, message.append_response)
             case "timeout_now":
                 self._on_timeout_now(node, message.timeout_now)
             case unknown:
                 log.warning("a message of kind %s from manager %s was ignored", unknown, node_id)
 
-    def _may_go_on_in(self, term: int) -> bool:
+    def _accept_term(self, term: int) -> bool:
         """Adopts a later term. False if the disk has no room to store it: the caller then drops the message."""
         if term > self.term:
             if not self.journal.has_margin():
@@ -243,22 +243,22 @@ class Core(Commands):
         if self.journal.hard_state_dirty:
             self.journal.sync()
         now = self.clock()
-        message.sent, message.delay = int(now * 1000), int(self.patience.delay * 1000)
-        if message.WhichOneof("kind") in ANSWERS:
+        message.sent, message.delay = int(now * 1000), int(self.adaptive.delay * 1000)
+        if message.WhichOneof("kind") in RESPONSE_KINDS:
             message.answered = self._asked.pop(node_id, 0)
         return self.links.transmit(node_id, message)
 
     def _measure(self, node_id: str, message: pb.RaftMessage) -> None:
         """Updates the measured delays from a message."""
         now = self.clock()
-        # One answer may serve several requests: measure the oldest, but forget it if no answer came for a while.
-        waits = message.sent - _ANSWERED_WITHIN < self._asked.get(node_id, 0) <= message.sent
+        # One response may serve several requests: measure the oldest, but forget it if no response came for a while.
+        waits = message.sent - _RESPONSE_WINDOW < self._asked.get(node_id, 0) <= message.sent
         if message.answered:
-            self.patience.answered(node_id, now - message.answered / 1000, now)
-        elif message.WhichOneof("kind") not in ANSWERS and not waits:
+            self.adaptive.answered(node_id, now - message.answered / 1000, now)
+        elif message.WhichOneof("kind") not in RESPONSE_KINDS and not waits:
             self._asked[node_id] = message.sent
         if message.WhichOneof("kind") == "append_entries" and message.sent and message.append_entries.term >= self.term:
-            self.patience.leader_said(message.delay / 1000)
+            self.adaptive.adopt_leader_delay(message.delay / 1000)
             self.adjust_timings()
 
     def _node(self, node_id: str) -> MemberNode:
@@ -271,13 +271,13 @@ class Core(Commands):
         node = self._node(node_id)
         if node in self.voter_nodes or node in self.learner_nodes:
             self.connected.add(node)
-            self._forget_flight(node_id)
+            self._resend_in_flight(node_id)
             if self.role is Role.LEADER:
                 self.set_next_heartbeat(0.0)
 
     def link_down(self, node_id: str) -> None:
         self.connected.discard(MemberNode(node_id))
-        self._forget_flight(node_id)
+        self._resend_in_flight(node_id)
         self.peer_gone(node_id)
 
     def peer_alive(self, node_id: str) -> None:
@@ -299,10 +299,10 @@ class Core(Commands):
         if self.leader_node is not None and self.leader_node.id == node_id and self.role is Role.FOLLOWER:
             self._leader_connection_broke()
 
-    def _forget_flight(self, node_id: str) -> None:
+    def _resend_in_flight(self, node_id: str) -> None:
         """Sends the batches again that were lost with a broken link."""
         progress, node = self.progress.get(node_id), self._node(node_id)
-        if progress is not None and progress.flights and node in self.next_index:
+        if progress is not None and progress.in_flight and node in self.next_index:
             self._send_again(node, progress)
 
     def lives(self, node: MemberNode) -> bool:
@@ -326,7 +326,7 @@ class Core(Commands):
         log.info("this manager leads term %d", self.term)
 
     def _lost_leadership(self) -> None:
-        log.info("this manager leads no more (term %d)", self.term)
+        log.info("this manager is no longer the leader (term %d)", self.term)
         self._postpone_election(self.clock())
         self.progress.clear()
         self._reads.fail()

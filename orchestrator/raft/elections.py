@@ -1,18 +1,18 @@
 """Elections (fixes defect D, the missing PreVote of N and, together with the journal, the double votes of J).
 
 The library starts an election whenever its deadline has passed. This module asks for *pre-votes* first, which change
-nobody's term. The library may raise the term only if a majority would vote for us and has not heard from a leader
+no member's term. The library may raise the term only if a majority would vote for us and has not heard from a leader
 recently. So a member that returns from a partition never deposes a healthy leader.
 
-* Votes are counted by voter, not by message, and each answer names the term that it answers.
+* Votes are counted by voter, not by message, and each response names the term of its request.
 * If the leader's connection breaks, followers ask for pre-votes soon instead of after the election timeout: a killed
   process closes its connections. Pre-votes make a false alarm harmless.
 * A member that was itself stopped or starved of CPU waits for another election timeout before it blames the leader.
-* If the leader is silent but its kernel still accepts connections for it, its process only gets too little processor
-  time (see `swarm.rpc.probe`). Its followers then wait for `patience.longest`. A leader treats its followers in the same way.
+* If the leader is silent but its kernel still accepts connections for it, its process only gets too little CPU
+  time (see `swarm.rpc.probe`). Its followers then wait for `adaptive.longest`. A leader treats its followers in the same way.
 * Some members never become candidates: learners, members that install a snapshot, and members whose disk has no room
   for a vote.
-* A member neither stands nor votes unless its own configuration names it with its log. A manager that begins a new log
+* A member neither campaigns nor votes unless its own configuration lists it with its log. A manager that starts a new log
   has forgotten its vote and the entries that it acknowledged. It must not help an outdated candidate.
 """
 
@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 _SILENT_HEARTBEATS = 1.5  # after this many, followers begin to probe their leader
 _STALL_HEARTBEATS = 2  # a tick that is late by this many heartbeats means that our own process stalled
 
-_TOUCH_ELECTIONS = 3  # a member that was silent for this many election timeouts is out of touch
+_UNREACHABLE_ELECTIONS = 3  # a member that was silent for this many election timeouts counts as unreachable
 
 
 class Elections(Engine):
@@ -45,7 +45,7 @@ class Elections(Engine):
         self._votes: set[str] = set()
         self._votes_term = 0
         self._may_raise_term = False
-        self._told_to_stand_until = 0.0  # until then we may take over, as the leader asked us to
+        self._campaign_until = 0.0  # until then we may take over, as the leader asked us to
         self._leader_heard = float("-inf")  # set below: a member that just started must not help to depose a leader
         self._leader_lost = False
         self._heard: dict[str, float] = {}  # when each member was last heard
@@ -68,17 +68,17 @@ class Elections(Engine):
         return self.installing() is not None
 
     def lives(self, node: MemberNode) -> bool:
-        """Whether a silent member's process lives, as far as we know."""
+        """Whether a silent member's process is alive, as far as we know."""
         raise NotImplementedError
 
     def is_receiving(self) -> bool:
         """Whether this process could receive messages now."""
         raise NotImplementedError
 
-    # ---- standing for election
+    # ---- campaigning
 
     def is_named(self) -> bool:
-        """Whether this member's own configuration names it, with its log."""
+        """Whether this member's own configuration lists it, with its log."""
         return membership.names(self.history.current, self.own_id, self.selfNode.log_id)
 
     def is_electable(self) -> bool:
@@ -94,18 +94,18 @@ class Elections(Engine):
         return (len(self.voter_nodes & self.connected) + 1) * 2 > len(self.voter_nodes) + 1
 
     def _decide_election(self, now: float) -> None:
-        """Decides before each library tick whether this leader leads on, or whether an election begins."""
-        self._forgive_own_stall(now)
+        """Decides before each library tick whether this leader stays leader, or whether an election begins."""
+        self._discount_own_stall(now)
         self.adjust_timings()
         if self.role is Role.LEADER:
-            if not self._is_answered(now):
+            if not self._has_quorum(now):
                 self.set_role(Role.FOLLOWER)
                 self.leader_node = None
             return
         slow = self._leader_is_slow(now)
-        if now < self._told_to_stand_until:
+        if now < self._campaign_until:
             if self.is_electable() and self._reaches_majority():
-                self._told_to_stand_until = 0.0
+                self._campaign_until = 0.0
                 self._allow_election()
             return
         if self._may_raise_term or now <= self.election_deadline:
@@ -119,14 +119,17 @@ class Elections(Engine):
         if self.leader_node is not None:
             silent = now - self._leader_heard
             log.info(
-                "no word of leader %s for %.2f s%s", self.leader_node.id, silent, "; asking for votes" if asks else ""
+                "no message from leader %s for %.2f s%s",
+                self.leader_node.id,
+                silent,
+                "; asking for votes" if asks else "",
             )
         self._leader_lost = True
         self.leader_node = None
         if asks:
             self._ask_prevotes()
 
-    def _forgive_own_stall(self, now: float) -> None:
+    def _discount_own_stall(self, now: float) -> None:
         last, self._last_tick = self._last_tick, now
         if last is None:
             return
@@ -140,23 +143,23 @@ class Elections(Engine):
             self._postpone_election(now)
 
     def _leader_is_slow(self, now: float) -> bool:
-        """Whether a leader that has been silent for some heartbeats lives, as far as we know."""
+        """Whether a leader that has been silent for some heartbeats is alive, as far as we know."""
         silent = now - self._leader_heard
         return (
             self.leader_node is not None
             and not self._leader_lost
-            and self.timings.heartbeat * _SILENT_HEARTBEATS < silent < self.patience.longest.election_max
+            and self.timings.heartbeat * _SILENT_HEARTBEATS < silent < self.adaptive.longest.election_max
             and self.lives(self.leader_node)
         )
 
-    def _is_answered(self, now: float) -> bool:
-        """Whether a majority answers this leader. A cut-off leader stops leading (defect L)."""
-        patience = self.patience.longest if self._followers_are_slow(now) else self.timings
-        answers = sum(self.last_response[node] > now - patience.quorum for node in self.voter_nodes)
+    def _has_quorum(self, now: float) -> bool:
+        """Whether a majority responds to this leader. A partitioned leader steps down (defect L)."""
+        timings = self.adaptive.longest if self._followers_are_slow(now) else self.timings
+        answers = sum(self.last_response[node] > now - timings.quorum for node in self.voter_nodes)
         return answers >= (len(self.voter_nodes) + 1) // 2
 
     def _followers_are_slow(self, now: float) -> bool:
-        """Whether too few followers answer this leader, but enough of them live, as far as we know."""
+        """Whether too few followers respond to this leader, but enough of them are alive, as far as we know."""
         since = now - self.timings.quorum / 2
         silent = [node for node in self.voter_nodes if self.last_response[node] < since]
         needed = (len(self.voter_nodes) + 1) // 2 - (len(self.voter_nodes) - len(silent))
@@ -199,7 +202,7 @@ class Elections(Engine):
     def _on_request_vote(self, node: MemberNode, request: pb.RequestVote) -> None:
         self._heard[node.id] = self.clock()
         if node == self.leader_node and request.term > self.term:
-            self._leader_lost = True  # it leads no more
+            self._leader_lost = True  # it is no longer the leader
         up_to_date = (request.last_log_term, request.last_log_index) >= (self.last_term, self.last_index)
         # A pre-vote promises the vote that follows, so it needs room on the disk too.
         may_vote = self.is_named() and up_to_date and self.journal.has_margin()
@@ -247,9 +250,9 @@ class Elections(Engine):
                 self._SyncObj__onBecomeLeader()
 
     def _on_timeout_now(self, node: MemberNode, message: pb.TimeoutNow) -> None:
-        """Notes that the leader asked this member to take over."""
+        """Records that the leader asked this member to take over."""
         if message.term == self.term and node == self.leader_node:
-            self._told_to_stand_until = self.clock() + self.timings.election_min
+            self._campaign_until = self.clock() + self.timings.election_min
 
     def _heard_leader(self, node: MemberNode) -> None:
         """Follows `node`: it has sent a message as the leader of our term."""
@@ -263,7 +266,7 @@ class Elections(Engine):
     def _adopt_term(self, term: int) -> None:
         """Becomes a follower in a later term."""
         self.set_term(term, None)
-        self._prevotes, self._may_raise_term, self._told_to_stand_until = None, False, 0.0
+        self._prevotes, self._may_raise_term, self._campaign_until = None, False, 0.0
         if self.role is Role.LEADER:
             self._postpone_election(self.clock())
         self.set_role(Role.FOLLOWER)
@@ -279,7 +282,7 @@ class Elections(Engine):
         connected = frozenset(node.id for node in set(self.connected))
         if self._prevotes is None and self.role is not Role.CANDIDATE:
             return connected
-        since = self.clock() - self.timings.election_max * _TOUCH_ELECTIONS
+        since = self.clock() - self.timings.election_max * _UNREACHABLE_ELECTIONS
         return frozenset(node_id for node_id in connected if self._heard.get(node_id, since - 1) >= since)
 
     def _leader_connection_broke(self) -> None:

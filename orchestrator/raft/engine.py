@@ -28,7 +28,7 @@ from pysyncobj import syncobj as library
 from pysyncobj.node import Node
 from swarm.errors import InternalError
 
-from orchestrator.raft.adaptive_timeouts import Patience
+from orchestrator.raft.adaptive_timeouts import AdaptiveTimings
 from orchestrator.raft.config import Timings
 from orchestrator.raft.journal import Journal, install_in_library
 from orchestrator.raft.replay import Entry
@@ -127,7 +127,7 @@ class Engine(SyncObj):  # type: ignore[misc]
     ) -> None:
         prepare_library()
         self.journal = journal
-        self.patience = Patience(timings)
+        self.adaptive = AdaptiveTimings(timings)
         self.clock = clock
         self.rng = rng
         conf = SyncObjConf(
@@ -140,7 +140,7 @@ class Engine(SyncObj):  # type: ignore[misc]
             appendEntriesPeriod=timings.heartbeat,
             raftMinTimeout=timings.election_min,
             raftMaxTimeout=timings.election_max,
-            leaderFallbackTimeout=math.inf,  # `Elections` decides when a leader stops leading
+            leaderFallbackTimeout=math.inf,  # `Elections` decides when a leader steps down
             connectionTimeout=timings.election_max * 10,
             onStateChanged=self._role_changed,
         )
@@ -153,15 +153,15 @@ class Engine(SyncObj):  # type: ignore[misc]
     @property
     def timings(self) -> Timings:
         """The timings in use now."""
-        return self.patience.timings
+        return self.adaptive.timings
 
     def adjust_timings(self) -> None:
         """Adapts the timings to the delays that were measured recently."""
         others = [node.id for node in self.voter_nodes & self.connected]
-        if self.patience.adjust(others, (len(self.voter_nodes) + 1) // 2):
+        if self.adaptive.adjust(others, (len(self.voter_nodes) + 1) // 2):
             log.info(
                 "managers react within %.2f s: elections begin after %.1f s",
-                self.patience.delay,
+                self.adaptive.delay,
                 self.timings.election_max,
             )
 

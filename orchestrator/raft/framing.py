@@ -10,7 +10,7 @@ from swarm.v1 import raft_pb2 as pb
 
 FRAME_BYTES = 1 << 20
 BUNDLE_MESSAGES = 64
-ANSWERS = ("vote", "append_response")  # these kinds of messages go back on the requester's stream
+RESPONSE_KINDS = ("vote", "append_response")  # these kinds of messages go back on the requester's stream
 _MAX_BATCH_BYTES = 64 << 20  # of one message or bundle; a larger one is refused
 
 

@@ -1,6 +1,6 @@
 """Hands leadership to another voter: on request, before a planned stop, or if the leader's disk is full.
 
-During a handover the leader takes no commands: they stay queued until it has ended. If the leader's disk has no room
+During a handover the leader accepts no commands: they stay queued until it has ended. If the leader's disk has no room
 for a write, the write waits until another member leads, and its caller is told to ask there. `room` decides what full
 disks mean.
 """
@@ -34,7 +34,7 @@ class _Transfer:
     target: MemberNode
     until: float
     done: Callable[[SwarmError | None], None]
-    told_until: float | None = None  # set when the target was told to take over: its deadline
+    takeover_deadline: float | None = None  # set when the target was told to take over: its deadline
 
 
 class Handover(Compaction):
@@ -86,12 +86,12 @@ class Handover(Compaction):
         if transfer is None:
             return
         now = self.clock()
-        if now > (transfer.until if transfer.told_until is None else transfer.told_until):
+        if now > (transfer.until if transfer.takeover_deadline is None else transfer.takeover_deadline):
             self._transfer = None
             self._answer_held(handed_over=False)
             transfer.done(Unavailable(f"manager {transfer.target.id} did not take over leadership in time"))
-        elif transfer.told_until is None and self.match_index.get(transfer.target, 0) == self.last_index:
-            transfer.told_until = min(transfer.until, now + self.timings.election_max * _TAKE_OVER_ELECTIONS)
+        elif transfer.takeover_deadline is None and self.match_index.get(transfer.target, 0) == self.last_index:
+            transfer.takeover_deadline = min(transfer.until, now + self.timings.election_max * _TAKE_OVER_ELECTIONS)
             self.send_message(transfer.target.id, pb.RaftMessage(timeout_now=pb.TimeoutNow(term=self.term)))
 
     def _handed_over(self) -> None:

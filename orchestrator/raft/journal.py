@@ -46,7 +46,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
     def __init__(
         self, directory: Directory, configuration: pb.RaftConfiguration, *, sealer: Sealer | None = None
     ) -> None:
-        """Reads the journal, or founds one with `configuration` if there is none. Raises JournalDamaged."""
+        """Reads the journal, or creates one with `configuration` if there is none. Raises JournalDamaged."""
         self._directory = directory
         self._sealer = sealer
         stored = Replay(directory, sealer)
@@ -65,7 +65,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         self._allocated = 0
         self.entries_synced = 0
         self.bytes_in_memory = 0
-        self.founded = scan is None
+        self.created = scan is None
         if scan is not None:
             self._reopen(scan)
         else:
@@ -207,7 +207,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         continue long after the snapshot. But a snapshot without any journal is damage: the term, the vote and
         acknowledged entries are lost.
         """
-        if self.founded:
+        if self.created:
             raise JournalDamaged(
                 f"there is a snapshot of entry {index}, but no journal beside it; repeat the restore where one was "
                 "interrupted, otherwise remove this manager from the swarm and let it join again"
@@ -311,7 +311,7 @@ class Journal(LibraryJournal):  # type: ignore[misc]
         try:
             self._open_segment(self._checkpoint())
         except DiskFull:
-            log.warning("no room for a new journal segment; the current one goes on")
+            log.warning("no room for a new journal segment; the current one stays in use")
 
     def _remove_segments(self) -> None:
         """Removes the oldest segments if all their entries are older than the log's base (defects F and G)."""

@@ -18,7 +18,7 @@ from orchestrator.raft import membership
 from orchestrator.raft.engine import MemberNode
 from orchestrator.raft.snapshots import Snapshot
 
-_MAX_EVENTS_PER_WAIT = 256  # after these the tick goes on: a flood of messages must not delay heartbeats
+_MAX_EVENTS_PER_WAIT = 256  # after these the tick continues: a flood of messages must not delay heartbeats
 
 
 class Receiver(Protocol):
@@ -96,10 +96,10 @@ class Links(Transport):  # type: ignore[misc]
         """Starts to send a snapshot beside the messages. `snapshot_transfer_ended` reports the result."""
         raise NotImplementedError
 
-    def lives(self, node_id: str, patience: float) -> bool | None:
-        """Whether the process of a silent member lives, as its kernel says; None if that is not known yet.
+    def lives(self, node_id: str, timeout: float) -> bool | None:
+        """Whether the process of a silent member is alive, according to its kernel; None if that is not known yet.
 
-        No answer within `patience` seconds means no. See `swarm.rpc.probe`.
+        No response within `timeout` seconds means no. See `swarm.rpc.probe`.
         """
         raise NotImplementedError
 

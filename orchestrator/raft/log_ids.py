@@ -13,18 +13,18 @@ from orchestrator.raft.disk import Directory, DiskFull
 FILE = "log.id"
 
 
-def log_id(directory: Directory, ids: IdSource, *, founded: bool) -> str:
-    """The id of the log in `directory`. `founded`: its journal was created just now.
+def log_id(directory: Directory, ids: IdSource, *, created: bool) -> str:
+    """The id of the log in `directory`. `created`: its journal was created just now.
 
     Returns "" if the disk has no room for a new id. The next start tries again.
     """
-    if not founded and FILE in directory.names():
+    if not created and FILE in directory.names():
         file = directory.open(FILE)
         try:
             found = file.read(0, file.size()).decode(errors="replace")
         finally:
             file.close()
-        if is_id(found):  # a crash may have left half of it, which nobody was told
+        if is_id(found):  # a crash may have left half of it, which no other member has seen
             return found
     new = ids()
     try:

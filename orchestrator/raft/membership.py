@@ -6,11 +6,11 @@ appended. If its entry is truncated, the previous one is in force again. Each ch
 * One change at a time. The next may begin only when the last one is committed, and the leader has committed an entry of
   its own term.
 * A change adds, promotes, removes or re-addresses one member. So the old and the new majority overlap.
-* A new member starts as a learner and gets its vote when it has caught up. So a member that never starts cannot cost
+* A new member starts as a learner and becomes a voter when it has caught up. So a member that never starts cannot cost
   the quorum.
 * A leader never removes itself: it hands leadership over first (`RaftNode.remove_member`).
 * A member is a node *and its log*. A manager that lost its files has also lost its vote and what it acknowledged. If it
-  begins a new log, it is a new member: the old one must be removed first.
+  starts a new log, it is a new member: the old one must be removed first.
 
 The functions are pure. `History` remembers which entry holds which configuration.
 """
@@ -27,7 +27,7 @@ from orchestrator.consensus import Member
 TYPE = b"\x02"  # the library's command type for membership entries
 
 
-def founding(members: Iterable[Member]) -> pb.RaftConfiguration:
+def initial(members: Iterable[Member]) -> pb.RaftConfiguration:
     """The first configuration of a cluster: all members are voters."""
     return pb.RaftConfiguration(members=[pb.RaftMember(node_id=m.node_id, address=m.address) for m in members])
 
@@ -87,7 +87,7 @@ def _copied(configuration: pb.RaftConfiguration) -> pb.RaftConfiguration:
 
 
 def with_vote(configuration: pb.RaftConfiguration, node_id: str) -> pb.RaftConfiguration:
-    """Gives a learner its vote. Raises NotFound."""
+    """Promotes a learner to a voter. Raises NotFound."""
     changed = _copied(configuration)
     present = member(changed, node_id)
     if present is None:

@@ -1,11 +1,11 @@
 """`RaftNode`: a member of the log, for the manager's asyncio code.
 
-The protocol (`Core`) runs on its own thread. `RaftNode` passes calls to it as events or queued proposals, and answers
-come back by `Mail`. Every call has a deadline and ends with a result or with an error
+The protocol (`Core`) runs on its own thread. `RaftNode` passes calls to it as events or queued proposals, and responses
+come back through a `Mailbox`. Every call has a deadline and ends with a result or with an error
 that says what is known.
 
 If the tick thread fails, for example because of a damaged disk or an entry of a newer version, the failure is final.
-The member stops taking part, and every call fails with the reason. `on_failure` tells the manager, which should end its
+The member stops taking part, and every call fails with the reason. `on_failure` notifies the manager, which should exit its
 process.
 """
 
@@ -47,7 +47,7 @@ from orchestrator.raft.disk import LocalDirectory
 from orchestrator.raft.engine import MemberNode
 from orchestrator.raft.journal import Journal
 from orchestrator.raft.log_ids import log_id
-from orchestrator.raft.mail import Mail, resolve
+from orchestrator.raft.mailbox import Mailbox, resolve
 from orchestrator.raft.presence import Presence
 from orchestrator.raft.proposals import Outcome, Proposal
 from orchestrator.raft.recovery import SnapshotSummary, export
@@ -66,9 +66,9 @@ _TICK_THREAD_NICE = -5
 # Seconds that one Python thread may keep another waiting. If the event loop is busy, a committed write waits this long
 # several times. 1 ms instead of the default 5 ms costs a few percent of throughput.
 _SWITCH_INTERVAL = 0.001
-# Seconds that the snapshot thread rests after each block, about as long as the block took. Without a pause it would
-# delay the other threads by up to a switch interval each time they need the interpreter.
-_BREATH = 0.0005
+# Seconds that the snapshot thread pauses after each block, about as long as the block took. Without a pause it would
+# delay the other threads by up to a switch interval each time they need the GIL.
+_SNAPSHOT_PAUSE = 0.0005
 
 
 class RaftNode(Consensus):
@@ -82,7 +82,7 @@ class RaftNode(Consensus):
         self._presence = Presence(self._links.transmit, config.timings.heartbeat, config.clock.monotonic)
         self._core: Core | None = None
         self._thread: threading.Thread | None = None
-        self._mail = Mail()
+        self._mailbox = Mailbox()
         self._stopping = threading.Event()
         self._executor = concurrent.futures.ThreadPoolExecutor(1, thread_name_prefix="raft-background")
         self._lock: IO[bytes] | None = None
@@ -91,7 +91,7 @@ class RaftNode(Consensus):
         self._on_leadership: list[Callable[[Leadership], None]] = []
         self._on_failure: list[Callable[[SwarmError], None]] = []
         self._on_members: list[Callable[[tuple[Member, ...]], None]] = []
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self.failure: SwarmError | None = None
 
     def register(self, server: RpcServer) -> None:
@@ -99,10 +99,10 @@ class RaftNode(Consensus):
         rpc.add_RaftServicer_to_server(RaftService(self._links), server.server)
         rpc.add_RaftMembershipServicer_to_server(MembershipService(self), server.server)
 
-    # ---- life
+    # ---- lifecycle
 
     async def start(self) -> None:
-        self._mail.open()
+        self._mailbox.open()
         sys.setswitchinterval(_SWITCH_INTERVAL)
         self._core = await asyncio.to_thread(self._load)
         self._links.started(asyncio.get_running_loop())
@@ -115,10 +115,10 @@ class RaftNode(Consensus):
         directory = LocalDirectory(config.state_directory)
         self._lock_directory()
         sealer = sealer_from(config.data_key)
-        journal = Journal(directory, membership.founding(config.initial_members), sealer=sealer)
-        self.member = replace(config.member, log_id=log_id(directory, config.ids, founded=journal.founded))
+        journal = Journal(directory, membership.initial(config.initial_members), sealer=sealer)
+        self.member = replace(config.member, log_id=log_id(directory, config.ids, created=journal.created))
         self._links.log_id = self.member.log_id
-        snapshots = self._links.snapshots = SnapshotStore(directory, sealer, breathe=_breathe)
+        snapshots = self._links.snapshots = SnapshotStore(directory, sealer, yield_cpu=_yield_cpu)
         return Core(
             MemberNode(self.member.node_id, self.member.address, self.member.log_id),
             journal=journal,
@@ -156,7 +156,7 @@ class RaftNode(Consensus):
         self._presence.stop()
         self._links.stopped()
         self._executor.shutdown(wait=False, cancel_futures=True)
-        self._mail.deliver()
+        self._mailbox.deliver()
         if self._lock is not None:
             self._lock.close()
 
@@ -173,7 +173,7 @@ class RaftNode(Consensus):
             log.exception("this manager's Raft member stopped")
             failure = error if isinstance(error, SwarmError) else InternalError(f"the replicated log stopped: {error}")
             self.failure = failure
-            self._mail.post(self._failed, failure)
+            self._mailbox.post(self._failed, failure)
         finally:
             core.stop()
             core.journal._destroy()
@@ -187,7 +187,7 @@ class RaftNode(Consensus):
         def run() -> None:
             try:
                 result = work()
-            except Exception as error:  # noqa: BLE001 – handed to whoever asked for the work
+            except Exception as error:  # noqa: BLE001 – passed to `done`
                 self._links.post(done, None, error)
             else:
                 self._links.post(done, result, None)
@@ -206,12 +206,12 @@ class RaftNode(Consensus):
 
     def leadership_changed(self, leadership: Leadership) -> None:
         """Called by the core on the tick thread."""
-        self._mail.post(self._set_leadership, leadership)
+        self._mailbox.post(self._set_leadership, leadership)
 
     def configuration_changed(self, configuration: pb.RaftConfiguration) -> None:
         """Called by the core on the tick thread."""
         self._links.lost = frozenset(configuration.lost)
-        self._mail.post(self._set_configuration, configuration)
+        self._mailbox.post(self._set_configuration, configuration)
 
     def _set_leadership(self, leadership: Leadership) -> None:
         if leadership == self._leadership:
@@ -228,15 +228,15 @@ class RaftNode(Consensus):
             callback(self.members())
 
     def _announce(self) -> None:
-        news, self._news = self._news, asyncio.Event()
-        news.set()
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
 
     async def _until(self, condition: Callable[[], bool], timeout: float, otherwise: str) -> None:
         """Waits until `condition` is true; checks it when leadership or members change. Raises Unavailable."""
         try:
             async with asyncio.timeout(timeout):
                 while not condition():
-                    await self._news.wait()
+                    await self._changed.wait()
         except TimeoutError:
             raise Unavailable(otherwise) from None
 
@@ -256,7 +256,7 @@ class RaftNode(Consensus):
         proposal = Proposal(
             command,
             self.config.clock.monotonic() + timeout,
-            lambda outcome: self._mail.post(resolve, future, outcome),
+            lambda outcome: self._mailbox.post(resolve, future, outcome),
         )
         begin(core, proposal)
         # Not `asyncio.timeout`: it costs as much as everything else here.
@@ -274,7 +274,7 @@ class RaftNode(Consensus):
 
     async def read_barrier(self, *, timeout: float) -> int:
         core = self._running()
-        index = await self._mail.answer_to(
+        index = await self._mailbox.call(
             lambda done: self._links.post(core.read, done),
             timeout,
             "no majority of managers confirmed in time that this one still leads; repeat later",
@@ -305,12 +305,12 @@ class RaftNode(Consensus):
         return (self.config.timings if self._core is None else self._core.timings).election_max
 
     def on_failure(self, callback: Callable[[SwarmError], None]) -> None:
-        """Calls `callback` if this member fails for good. The process should then end."""
+        """Calls `callback` if this member fails permanently. The process should then exit."""
         self._on_failure.append(callback)
 
     async def transfer_leadership(self, node_id: str | None, *, timeout: float) -> None:
         core = self._running()
-        refused = await self._mail.answer_to(
+        refused = await self._mailbox.call(
             lambda done: self._links.post(core.transfer_leadership, node_id, timeout, done),
             timeout + 1.0,
             "leadership was not handed over in time",
@@ -370,9 +370,9 @@ class RaftNode(Consensus):
     # ---- backups
 
     async def save_snapshot(self, path: Path, *, timeout: float) -> SnapshotSummary:
-        """Writes the applied state to a file on this host, while the log goes on. Raises AlreadyExists, DiskFull."""
+        """Writes the applied state to a file on this host, without pausing the log. Raises AlreadyExists, DiskFull."""
         core = self._running()
-        view = await self._mail.answer_to(
+        view = await self._mailbox.call(
             lambda done: self._links.post(lambda: done(core.view())), timeout, "the snapshot could not be taken in time"
         )
         return await asyncio.to_thread(export, path, *view)
@@ -385,8 +385,8 @@ class RaftNode(Consensus):
         return status_of(self._core, self._configuration, self._leadership)
 
 
-def _breathe() -> None:
-    time.sleep(_BREATH)
+def _yield_cpu() -> None:
+    time.sleep(_SNAPSHOT_PAUSE)
 
 
 def _nothing() -> None:

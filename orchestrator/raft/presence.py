@@ -1,9 +1,9 @@
 """Keeps a member from looking dead while its disk is slow.
 
 The tick thread syncs the journal itself, and a busy disk may block it for longer than an election timeout. Meanwhile
-this thread tells the others that the member is alive: a leader tells its followers, a follower its leader. These
-messages carry the term, but they acknowledge and commit nothing, and do not count for reads. It falls silent after
-LONGEST seconds, because the others must replace a member whose disk hangs for good.
+this thread sends keepalives: a leader to its followers, a follower to its leader. These
+messages carry the term, but they acknowledge and commit nothing, and do not count for reads. It stops after
+LONGEST seconds, because the others must replace a member whose disk hangs permanently.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class _Held:
 
 
 class Presence:
-    """Sends signs of life for a blocked tick thread, which calls `begin` and `end`."""
+    """Sends keepalives for a blocked tick thread, which calls `begin` and `end`."""
 
     def __init__(
         self, transmit: Callable[[str, pb.RaftMessage], bool], period: float, clock: Callable[[], float]
@@ -52,9 +52,9 @@ class Presence:
 
     def _run(self) -> None:
         while not self._stopping.wait(self._period):
-            self.speak()
+            self.send_keepalives()
 
-    def speak(self) -> None:
+    def send_keepalives(self) -> None:
         """Sends one message to each peer if the tick thread has been blocked for longer than the period."""
         held = self._held
         if held is None or not self._period <= self._clock() - held.since <= LONGEST:

@@ -1,6 +1,6 @@
-"""Proposals, each of which always gets an answer (fixes defect M).
+"""Proposals, each of which always gets a response (fixes defect M).
 
-The answer is `Committed` or an error. `Unavailable` means that the command is not in the log and never will be.
+The response is `Committed` or an error. `Unavailable` means that the command is not in the log and never will be.
 `OutcomeUnknown` means that it may be. The library's own callbacks stay silent in several cases, and report some applied
 commands as lost. Callers repeat commands themselves: the state machine recognises a repeated command by its request id.
 """

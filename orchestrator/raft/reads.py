@@ -40,7 +40,7 @@ class Reads:
         self._new.clear()
 
     def settle(self, proven_sequence: int, applied_index: int) -> None:
-        """Answers the reads that are proven by a majority's answers up to `proven_sequence` and are applied."""
+        """Answers the reads that are proven by a majority's responses up to `proven_sequence` and are applied."""
         if not self._asked:
             return
         waiting = []

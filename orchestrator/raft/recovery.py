@@ -1,9 +1,9 @@
 """Recovers a stopped manager's log, and saves and restores snapshots as files.
 
-* `force_new_cluster` makes one member the only manager, after the others are lost for good. All entries in its log
+* `force_new_cluster` makes one member the only manager, after the others are permanently lost. All entries in its log
   count as committed then. These include everything that it acknowledged, and perhaps writes that were never
   acknowledged.
-* `export`, `inspect` and `restore` handle snapshot files: for backups, and to found a new cluster of one manager.
+* `export`, `inspect` and `restore` handle snapshot files: for backups, and to create a new cluster of one manager.
 
 A saved snapshot is not encrypted, since other hosts must be able to read it: keep it safe. Afterwards the caller must
 raise the cluster's epoch, so that agents and lost managers learn that history was cut.
@@ -75,7 +75,7 @@ def force_new_cluster(
             lost=tuple(Member(m.node_id, m.address) for m in lost),
         )
         if not dry_run:
-            alone = membership.founding([member])
+            alone = membership.initial([member])
             alone.lost.extend([*current.lost, *(m.node_id for m in lost)])
             # Use a new term: lost members may still write entries in the old one, and these must not be mistaken for
             # ours.
@@ -139,13 +139,13 @@ def state_of(path: Path) -> Iterator[bytes]:
 def restore(
     path: Path, state_directory: Path, member: Member, *, data_key: Path | bytes | None = None
 ) -> SnapshotSummary:
-    """Founds a cluster of one manager from a snapshot file. Raises FailedPrecondition if the directory is not empty."""
+    """Creates a cluster of one manager from a snapshot file. Raises FailedPrecondition if the directory is not empty."""
     summary = inspect(path)
     directory = LocalDirectory(state_directory)
     if directory.names():
         raise FailedPrecondition(f"{state_directory} is not empty; a snapshot is restored into a new manager only")
     source = SnapshotStore(LocalDirectory(path.parent))
-    alone = membership.founding([member])
+    alone = membership.initial([member])
     sealer = sealer_from(data_key)
     target = SnapshotStore(directory, sealer)
     target.write(summary.index, summary.term, alone, source.chunks(source.describe(path.name)))

@@ -31,7 +31,7 @@ class Segment:
 
 @dataclass
 class Replay:
-    """What the records say, after `read`. That raises JournalDamaged."""
+    """The state that the records describe, after `read`, which raises JournalDamaged."""
 
     directory: Directory
     sealer: Sealer | None
@@ -96,7 +96,7 @@ class Replay:
                 self.segments[-1].highest_index = max(self.segments[-1].highest_index, record.index)
             case Kind.TRUNCATE:
                 first = self.entries[0][1] if self.entries else record.index
-                # This may reach further back than the remaining segments. The next entries then start the log anew.
+                # This may reach further back than the remaining segments. The next entries then restart the log.
                 del self.entries[max(0, record.index - first) :]
             case Kind.VOTE:
                 self.term, self.voted_for = record.term, record.payload.decode() or None

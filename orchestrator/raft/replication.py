@@ -1,12 +1,12 @@
 """Sends entries and snapshots from the leader to the others (fixes defects A, B and C, and the livelock of O).
 
-The leader keeps a `PeerProgress` for each peer. Every message carries a sequence number, and its answer repeats this number
-and the term. So the leader can ignore late answers to earlier terms or attempts. While it does not know where the logs
+The leader keeps a `PeerProgress` for each peer. Every message carries a sequence number, and its response repeats this number
+and the term. So the leader can ignore late responses to earlier terms or attempts. While it does not know where the logs
 differ, it sends one batch at a time; afterwards a few. If there is no batch to send, it sends heartbeats. They carry
 the last index that is known to match, and prove the leadership for reads.
 
 A follower changes its log only from the first entry that differs from the leader's. It acknowledges only what it has
-compared *and* synced, so answers wait for the end of the tick. It commits no further than what this message verified.
+compared *and* synced, so responses wait for the end of the tick. It commits no further than what this message verified.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ log = logging.getLogger(__name__)
 
 BATCH_ENTRIES = 2000
 BATCH_BYTES = 1 << 20
-_FLIGHTS = 4  # batches on their way to one peer
-# Batches are sent again if no answer came for this many election timeouts. The wait doubles each time, because a link
+_MAX_IN_FLIGHT = 4  # batches in flight to one peer
+# Batches are sent again if no response came for this many election timeouts. The wait doubles each time, because a link
 # that is merely slow would otherwise carry the same entries again and again.
-_FLIGHT_TIMEOUT_ELECTIONS = 3
+_RESEND_ELECTIONS = 3
 _MAX_DOUBLINGS = 5  # the wait doubles at most this many times
-# Followers must also learn that their entries are committed, but nobody waits for that. The news travels with the next
+# Followers must also learn that their entries are committed, but nothing waits for that. The commit index travels with the next
 # entries, or alone after this many seconds. This saves half of all messages.
-_COMMIT_NEWS_WAIT = 0.002
+_COMMIT_DELAY = 0.002
 _SNAPSHOT_RETRY = 2.0  # seconds until the next attempt if the member shows no sign of installing the snapshot
 
 
 @dataclass(frozen=True)
-class _Flight:
-    """A batch that was sent and not answered yet."""
+class _Batch:
+    """A batch that was sent and not acknowledged yet."""
 
     sequence: int
     end: int  # its last entry
@@ -53,13 +53,13 @@ class _Flight:
 class PeerProgress:
     """What the leader knows about one peer."""
 
-    flights: deque[_Flight] = field(default_factory=deque)
+    in_flight: deque[_Batch] = field(default_factory=deque)
     progressed: float = 0.0  # when its log last grew, or batches were last sent again
-    asked_anew: int = 0  # how often batches were sent again without progress
+    resends: int = 0  # how often batches were sent again without progress
     probing: bool = True  # it is not known yet where the logs differ: send one batch at a time
-    ignore_until: int = 0  # mismatches in answers up to this sequence are outdated
-    acknowledged: int = 0  # highest sequence that it answered in this term
-    commit_told: int = 0
+    ignore_until: int = 0  # mismatches in responses up to this sequence are outdated
+    acknowledged: int = 0  # highest sequence that it acknowledged in this term
+    commit_sent: int = 0
     disk_full: bool = False  # it reported that its disk has no room
     transferring: int = 0  # last entry of the snapshot in transfer; 0: none
     snapshot_sent: int = 0  # last entry of the snapshot in transfer or being installed; 0: none
@@ -78,9 +78,9 @@ class Replication(Elections):
     def __init__(self, *arguments: Any) -> None:
         self.progress: dict[str, PeerProgress] = {}
         self.sequence = 0
-        self.commit_news_at = float("inf")  # when to tell the followers about a new commit index
-        self._commit_told = 0  # the commit index when entries were sent last
-        self._answers: list[tuple[str, pb.AppendResponse]] = []  # these wait until the journal is synced
+        self.commit_due_at = float("inf")  # when to send the followers a new commit index
+        self._commit_sent = 0  # the commit index when entries were sent last
+        self._responses: list[tuple[str, pb.AppendResponse]] = []  # these wait until the journal is synced
         self._no_room_for: tuple[int, int] | None = None  # bytes and number of the entries that the disk last refused
         self.current_from: int | None = None  # the commit index when this member first heard the current leader
         super().__init__(*arguments)
@@ -102,27 +102,27 @@ class Replication(Elections):
         """Sends each connected peer its next batch, or a heartbeat."""
         now = self.clock()
         self.set_next_heartbeat(now + self.timings.heartbeat)
-        self.commit_news_at, self._commit_told = float("inf"), self.commit_index
+        self.commit_due_at, self._commit_sent = float("inf"), self.commit_index
         for node in self.peers():
             if node in self.connected:
                 self._send_to(node, now)
 
     def _send_to(self, node: MemberNode, now: float) -> None:
         progress = self.progress.setdefault(node.id, PeerProgress())
-        patience = self.timings.election_max * _FLIGHT_TIMEOUT_ELECTIONS * 2 ** min(progress.asked_anew, _MAX_DOUBLINGS)
-        if progress.flights and now - max(progress.flights[0].sent, progress.progressed) > patience:
-            progress.progressed, progress.asked_anew = now, progress.asked_anew + 1
+        timeout = self.timings.election_max * _RESEND_ELECTIONS * 2 ** min(progress.resends, _MAX_DOUBLINGS)
+        if progress.in_flight and now - max(progress.in_flight[0].sent, progress.progressed) > timeout:
+            progress.progressed, progress.resends = now, progress.resends + 1
             self._send_again(node, progress)
         following, match = self.next_index[node], self.match_index.get(node, 0)
         if following <= self.base_index:
             self._offer_snapshot(node, progress, now)
-        full = len(progress.flights) >= (1 if progress.probing else _FLIGHTS)
-        nothing_new = following > self.last_index and (bool(progress.flights) or match == following - 1)
+        full = len(progress.in_flight) >= (1 if progress.probing else _MAX_IN_FLIGHT)
+        nothing_new = following > self.last_index and (bool(progress.in_flight) or match == following - 1)
         self.sequence += 1
         message = pb.AppendEntries(term=self.term, sequence=self.sequence, commit_index=self.commit_index)
         if full or nothing_new or following <= self.base_index:
             self._fill_heartbeat(message, match)
-            progress.commit_told = max(progress.commit_told, min(self.commit_index, match))
+            progress.commit_sent = max(progress.commit_sent, min(self.commit_index, match))
         else:
             self._fill_batch(message, node, progress, now)
         self.send_message(node.id, pb.RaftMessage(append_entries=message))
@@ -136,23 +136,23 @@ class Replication(Elections):
             message.commands.append(command)
             message.terms.append(term)
         end = following - 1 + len(message.terms)
-        progress.flights.append(_Flight(self.sequence, end, now))
-        progress.commit_told = min(self.commit_index, end)
+        progress.in_flight.append(_Batch(self.sequence, end, now))
+        progress.commit_sent = min(self.commit_index, end)
         if not progress.probing:
             self.next_index[node] = end + 1
 
     def _send_again(self, node: MemberNode, progress: PeerProgress) -> None:
         """Sends batches again that were lost on their way.
 
-        A peer that has not answered in this term yet is asked at the same entry again. It usually holds most of the
+        A peer that has not responded in this term yet is asked at the same entry again. It usually holds most of the
         log, and starting at the first entry would cost it a snapshot.
         """
         match = self.match_index.get(node, 0)
         self._start_over(node, progress, match + 1 if match else self.next_index[node])
 
     def _start_over(self, node: MemberNode, progress: PeerProgress, following: int) -> None:
-        """Gives up the batches on their way, ignores their answers, and continues at entry `following`."""
-        progress.flights.clear()
+        """Abandons the batches in flight, ignores their responses, and continues at entry `following`."""
+        progress.in_flight.clear()
         progress.probing = True
         progress.ignore_until = self.sequence
         self.next_index[node] = following
@@ -173,7 +173,7 @@ class Replication(Elections):
         progress.transferring = progress.snapshot_sent = self.snapshot.index if begun else 0
 
     def snapshot_transfer_ended(self, node_id: str, term: int, index: int, delivered: bool) -> None:
-        """Notes the end of a snapshot transfer. Ignores transfers of other terms or snapshots."""
+        """Records the end of a snapshot transfer. Ignores transfers of other terms or snapshots."""
         progress = self.progress.get(node_id)
         if progress is not None and term == self.term and index == progress.transferring:
             progress.transferring = 0
@@ -196,27 +196,27 @@ class Replication(Elections):
                 held.append(max(progress.snapshot_sent, self.match_index.get(node, 0)) or self.last_index)
         return min(held)
 
-    def _on_append_response(self, node: MemberNode, answer: pb.AppendResponse) -> None:
-        if self.role is not Role.LEADER or answer.term != self.term or node not in self.next_index:
+    def _on_append_response(self, node: MemberNode, response: pb.AppendResponse) -> None:
+        if self.role is not Role.LEADER or response.term != self.term or node not in self.next_index:
             return
         progress = self.progress.setdefault(node.id, PeerProgress())
         self.last_response[node] = self.clock()
-        progress.acknowledged = max(progress.acknowledged, answer.sequence)
-        if answer.disk_full != progress.disk_full:
-            progress.disk_full = answer.disk_full
-            log.warning("manager %s %s", node.id, "has no room on its disk" if answer.disk_full else "has room again")
-        if answer.installing:
+        progress.acknowledged = max(progress.acknowledged, response.sequence)
+        if response.disk_full != progress.disk_full:
+            progress.disk_full = response.disk_full
+            log.warning("manager %s %s", node.id, "has no room on its disk" if response.disk_full else "has room again")
+        if response.installing:
             progress.snapshot_not_before = self.clock() + _SNAPSHOT_RETRY
-            progress.snapshot_sent = answer.match_index  # perhaps the previous leader sent it
+            progress.snapshot_sent = response.match_index  # perhaps the previous leader sent it
         before = self.match_index.get(node, 0)
-        sent_up_to = self._landed(progress, answer.sequence)
-        if answer.success:
-            match = self.match_index[node] = max(before, min(answer.match_index, self.last_index))
+        sent_up_to = self._settle_batches(progress, response.sequence)
+        if response.success:
+            match = self.match_index[node] = max(before, min(response.match_index, self.last_index))
             if progress.snapshot_sent and match >= progress.snapshot_sent:
                 # Installed. If the log has moved past it meanwhile, the next snapshot may follow at once.
                 progress.snapshot_sent, progress.snapshot_not_before = 0, 0.0
             if match > before:
-                progress.progressed, progress.asked_anew = self.clock(), max(0, progress.asked_anew - 1)
+                progress.progressed, progress.resends = self.clock(), max(0, progress.resends - 1)
             if sent_up_to > match:
                 # The peer's disk is full, so it took only a part. Ask it again with the next heartbeat.
                 self._start_over(node, progress, match + 1)
@@ -224,68 +224,68 @@ class Replication(Elections):
             if sent_up_to or match > before:
                 progress.probing = False
             self.next_index[node] = max(self.next_index[node], match + 1)
-        elif answer.mismatch and answer.sequence > progress.ignore_until:
-            self._start_over(node, progress, max(before + 1, min(answer.try_next, self.next_index[node])))
-        if not (sent_up_to or answer.mismatch):
+        elif response.mismatch and response.sequence > progress.ignore_until:
+            self._start_over(node, progress, max(before + 1, min(response.try_next, self.next_index[node])))
+        if not (sent_up_to or response.mismatch):
             return
         if self.base_index < self.next_index[node] <= self.last_index:
             self.set_next_heartbeat(0.0)
-        elif progress.commit_told < min(self.commit_index, self.match_index.get(node, 0)):
-            self._tell_commit_soon()
+        elif progress.commit_sent < min(self.commit_index, self.match_index.get(node, 0)):
+            self._send_commit_soon()
 
     @staticmethod
-    def _landed(progress: PeerProgress, sequence: int) -> int:
-        """Removes the batches that an answer settles. Returns their last entry, or 0 if there were none."""
+    def _settle_batches(progress: PeerProgress, sequence: int) -> int:
+        """Removes the batches that a response settles. Returns their last entry, or 0 if there were none."""
         end = 0
-        while progress.flights and progress.flights[0].sequence <= sequence:
-            end = progress.flights.popleft().end
+        while progress.in_flight and progress.in_flight[0].sequence <= sequence:
+            end = progress.in_flight.popleft().end
         return end
 
-    def _commit_news_due(self) -> bool:
-        """Whether to tell the followers about the commit index now."""
-        if self.commit_index != self._commit_told:
-            self._tell_commit_soon()
-        return self.commit_news_at <= self.clock()
+    def _is_commit_due(self) -> bool:
+        """Whether to send the followers the commit index now."""
+        if self.commit_index != self._commit_sent:
+            self._send_commit_soon()
+        return self.commit_due_at <= self.clock()
 
-    def _tell_commit_soon(self) -> None:
-        self.commit_news_at = min(self.commit_news_at, self.clock() + _COMMIT_NEWS_WAIT)
+    def _send_commit_soon(self) -> None:
+        self.commit_due_at = min(self.commit_due_at, self.clock() + _COMMIT_DELAY)
 
     # ---- the follower
 
     def _on_append_entries(self, node: MemberNode, message: pb.AppendEntries) -> None:
         if message.term < self.term:
-            self._answer(node, pb.AppendResponse(term=self.term, sequence=message.sequence))
+            self._respond(node, pb.AppendResponse(term=self.term, sequence=message.sequence))
             return
         if self.role is Role.LEADER:
             raise Conflict(f"manager {node.id} leads term {message.term} as well as this one")
         self._heard_leader(node)
         if self.current_from is None and not message.presence_only:
             self.current_from = message.commit_index
-        answer = pb.AppendResponse(term=self.term, sequence=message.sequence)
+        response = pb.AppendResponse(term=self.term, sequence=message.sequence)
         if (installing := self.installing()) is not None:
-            answer.installing, answer.match_index = True, installing
+            response.installing, response.match_index = True, installing
         elif not message.presence_only:
-            verified = self._take(message, answer)
+            verified = self._take(message, response)
             self._commit_up_to(min(message.commit_index, verified))
-        answer.disk_full = self._is_disk_full()
-        self._answer(node, answer)
+        response.disk_full = self._is_disk_full()
+        self._respond(node, response)
 
-    def _answer(self, node: MemberNode, answer: pb.AppendResponse) -> None:
-        if self._answers and answer.success:
-            asker, waiting = self._answers[-1]
-            if asker == node.id and waiting.success and waiting.term == answer.term:
-                # One answer can replace both, because they refer to the log of the same leader.
-                answer.match_index = max(answer.match_index, waiting.match_index)
-                self._answers.pop()
-        self._answers.append((node.id, answer))
+    def _respond(self, node: MemberNode, response: pb.AppendResponse) -> None:
+        if self._responses and response.success:
+            asker, waiting = self._responses[-1]
+            if asker == node.id and waiting.success and waiting.term == response.term:
+                # One response can replace both, because they refer to the log of the same leader.
+                response.match_index = max(response.match_index, waiting.match_index)
+                self._responses.pop()
+        self._responses.append((node.id, response))
 
-    def _take(self, message: pb.AppendEntries, answer: pb.AppendResponse) -> int:
-        """Compares the entries with our log, appends the missing ones and fills in the answer.
+    def _take(self, message: pb.AppendEntries, response: pb.AppendResponse) -> int:
+        """Compares the entries with our log, appends the missing ones and fills in the response.
 
         Returns the last index up to which our log is known to equal the leader's.
         """
         previous = message.previous_index
-        if previous >= self.base_index and not self._matches(previous, message.previous_term, answer):
+        if previous >= self.base_index and not self._matches(previous, message.previous_term, response):
             return 0
         end = previous + len(message.terms)
         missing = self._first_difference(message)
@@ -301,7 +301,7 @@ class Replication(Elections):
                 self._append_from(message, missing)
         # Entries up to the base of the log are committed, hence equal.
         verified = max(end, self.base_index)
-        answer.success, answer.match_index = True, verified
+        response.success, response.match_index = True, verified
         return verified
 
     def _is_disk_full(self) -> bool:
@@ -314,13 +314,13 @@ class Replication(Elections):
                 return True
         return False
 
-    def _matches(self, index: int, term: int, answer: pb.AppendResponse) -> bool:
+    def _matches(self, index: int, term: int, response: pb.AppendResponse) -> bool:
         ours = self.entry(index)
         if ours is not None and ours[2] == term:
             return True
-        answer.mismatch = True
+        response.mismatch = True
         if ours is None:
-            answer.try_next = self.last_index + 1
+            response.try_next = self.last_index + 1
             return False
         # Skip all entries of the differing term, but no committed ones: those are equal.
         while index > max(self.base_index, self.commit_index):
@@ -328,7 +328,7 @@ class Replication(Elections):
             if before is None or before[2] != ours[2]:
                 break
             index -= 1
-        answer.try_next = index
+        response.try_next = index
         return False
 
     def _first_difference(self, message: pb.AppendEntries) -> int:
@@ -359,11 +359,11 @@ class Replication(Elections):
         if index > self.commit_index:
             self.set_commit_index(index)
 
-    def _release_answers(self) -> None:
-        """Sends the waiting answers, because the journal is synced now."""
-        if not self._answers:
+    def _release_responses(self) -> None:
+        """Sends the waiting responses, because the journal is synced now."""
+        if not self._responses:
             return
-        answers, self._answers = self._answers, []
-        for node_id, answer in answers:
-            if answer.term == self.term:
-                self.send_message(node_id, pb.RaftMessage(append_response=answer))
+        responses, self._responses = self._responses, []
+        for node_id, response in responses:
+            if response.term == self.term:
+                self.send_message(node_id, pb.RaftMessage(append_response=response))

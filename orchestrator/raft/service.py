@@ -1,7 +1,7 @@
 """The server side of the transport, on the manager's event loop. Other members call it.
 
 The certificate of the connection identifies the caller, which must be a manager; see `Links.check_caller`. Requests go to
-the tick thread, and answers go back on the same stream. Only the newest stream of each member is used.
+the tick thread, and responses go back on the same stream. Only the newest stream of each member is used.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from swarm.rpc.cancellation import cancelled, raise_if_cancelled
 from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
 
-from orchestrator.raft.framing import ANSWERS, Reassembly, frames
+from orchestrator.raft.framing import RESPONSE_KINDS, Reassembly, frames
 from orchestrator.raft.sessions import Session
 from orchestrator.raft.snapshots import file_name
 from orchestrator.raft.transport import GrpcLinks, wanted_log
@@ -36,7 +36,7 @@ class RaftService(rpc.RaftServicer):
     async def Exchange(
         self, request_iterator: AsyncIterator[pb.RaftFrame], context: grpc.aio.ServicerContext[Any, Any]
     ) -> AsyncIterator[pb.RaftFrame]:
-        """Takes requests from one member, and sends our answers back."""
+        """Takes requests from one member, and sends our responses back."""
         node_id = self._caller(context)
         session = Session(asyncio.get_running_loop())
         self._links.open_session(node_id, session)
@@ -44,9 +44,9 @@ class RaftService(rpc.RaftServicer):
         try:
             yield pb.RaftFrame()
             while not session.replaced and not reading.done():
-                await session.news.wait()
+                await session.changed.wait()
                 for frame in frames(taken) if (taken := session.take()) else ():
-                    # Not `yield`: gRPC's wrapper for it takes as long as the answer itself.
+                    # Not `yield`: gRPC's wrapper for it takes as long as the response itself.
                     await context.write(frame)
             if reading.done():
                 reading.result()
@@ -61,11 +61,11 @@ class RaftService(rpc.RaftServicer):
                 if frame.more:
                     self._links.post_alive(node_id)
                 for message in reassembly.add(frame):
-                    if message.WhichOneof("kind") in ANSWERS:
+                    if message.WhichOneof("kind") in RESPONSE_KINDS:
                         raise InvalidArgument("an answer came as a request")
                     self._links.post_message(node_id, message)
         finally:
-            session.news.set()
+            session.changed.set()
 
     async def InstallSnapshot(
         self, request_iterator: AsyncIterator[pb.RaftSnapshotPart], context: grpc.aio.ServicerContext[Any, Any]

@@ -1,4 +1,4 @@
-"""Answers to one member, on the stream that it opened. The tick thread adds them, and the event loop sends them."""
+"""Responses to one member, on the stream that it opened. The tick thread adds them, and the event loop sends them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Session:
         self._loop = loop
         self._outgoing: collections.deque[pb.RaftMessage] = collections.deque()
         self._scheduled = False
-        self.news = asyncio.Event()
+        self.changed = asyncio.Event()
         self.replaced = False
 
     def send(self, message: pb.RaftMessage) -> bool:
@@ -27,16 +27,16 @@ class Session:
         if not self._scheduled:
             self._scheduled = True
             with contextlib.suppress(RuntimeError):  # the event loop is closed, and so is the stream
-                self._loop.call_soon_threadsafe(self.news.set)
+                self._loop.call_soon_threadsafe(self.changed.set)
         return True
 
     def take(self) -> list[pb.RaftMessage]:
         """Returns the next messages to send. Called on the event loop."""
-        self.news.clear()
+        self.changed.clear()
         self._scheduled = False
         taken: list[pb.RaftMessage] = []
         while self._outgoing and len(taken) < BUNDLE_MESSAGES:
             taken.append(self._outgoing.popleft())
         if self._outgoing:
-            self.news.set()
+            self.changed.set()
         return taken

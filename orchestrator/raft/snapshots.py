@@ -68,12 +68,12 @@ class SnapshotStore:
     """The snapshots in a directory. Only the newest is used."""
 
     def __init__(
-        self, directory: Directory, sealer: Sealer | None = None, *, breathe: Callable[[], None] = lambda: None
+        self, directory: Directory, sealer: Sealer | None = None, *, yield_cpu: Callable[[], None] = lambda: None
     ) -> None:
-        """`write` calls `breathe` after each block, so that the other threads can run."""
+        """`write` calls `yield_cpu` after each block, so that the other threads can run."""
         self._directory = directory
         self._sealer = sealer
-        self._breathe = breathe
+        self._yield_cpu = yield_cpu
         self._attempts = itertools.count()
 
     def newest(self) -> Snapshot | None:
@@ -99,7 +99,7 @@ class SnapshotStore:
             incoming.add_block(_HEADER, header.SerializeToString())
             for chunk in chunks:
                 incoming.add_block(_STATE, zlib.compress(chunk, 1))
-                self._breathe()
+                self._yield_cpu()
             incoming.add_block(_END, b"")
             incoming.finish()
         return Snapshot(name, index, term, configuration)

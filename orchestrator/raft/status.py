@@ -12,7 +12,7 @@ from orchestrator.raft.engine import MemberNode
 def status_of(core: Core, configuration: pb.RaftConfiguration, leadership: Leadership) -> ConsensusStatus:
     leader_id = leadership.leader_id
     reachable = core.in_touch()
-    if leadership.is_leader:  # a stopped process keeps its connections, but does not answer
+    if leadership.is_leader:  # a stopped process keeps its connections, but does not respond
         reachable &= core.reachable()
     own_id = core.own_id
     members = tuple(
@@ -35,8 +35,8 @@ def member_of(entry: pb.RaftMember) -> Member:
 
 
 def answering(core: Core) -> frozenset[str]:
-    """The members that are connected and answer this leader.
+    """The members that are connected and respond to this leader.
 
-    A new leader counts all members as answering at first, so the connection matters too.
+    A new leader counts all members as responding at first, so the connection matters too.
     """
     return core.reachable() & (core.in_touch() | {core.own_id})

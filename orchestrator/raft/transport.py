@@ -1,6 +1,6 @@
 """Carries Raft's messages over gRPC (fixes defect P: nothing is unpickled, and certificates identify the peers).
 
-Each member opens one stream to every other member for its requests, and the answers come back on it. This module has
+Each member opens one stream to every other member for its requests, and the responses come back on it. This module has
 the client side, which runs on its own threads. So a leader's heartbeats go out even if its event loop is busy. The
 server side (`service`) runs on the manager's event loop. While that loop is blocked, `is_receiving` is False, because
 silence then proves nothing. Snapshots use separate channels.
@@ -28,7 +28,7 @@ from swarm.v1 import raft_pb2 as pb
 from swarm.v1 import raft_pb2_grpc as rpc
 
 from orchestrator.raft.engine import MemberNode
-from orchestrator.raft.framing import ANSWERS, BUNDLE_MESSAGES, Reassembly, frames
+from orchestrator.raft.framing import BUNDLE_MESSAGES, RESPONSE_KINDS, Reassembly, frames
 from orchestrator.raft.links import Links
 from orchestrator.raft.sessions import Session
 from orchestrator.raft.snapshots import Snapshot, SnapshotStore
@@ -42,7 +42,7 @@ _SNAPSHOT_TIMEOUT = 600.0
 _LOG_KEY = "swarm-raft-log"  # metadata of each call: the id of the log that it is for
 _STAMP_PERIOD = 0.1  # seconds between checks that the event loop runs
 _STAMP_LATE = 0.1
-_STAMP_FORGIVEN = 10.0  # seconds; an event loop that is blocked for longer is no excuse any more
+_MAX_LOOP_STALL = 10.0  # seconds; after the event loop was blocked for this long, silence counts again
 
 
 class _Link:
@@ -82,25 +82,25 @@ class _Link:
             call.cancel()
 
     def _run(self) -> None:
-        complained = ""
+        last_error = ""
         waits = _REDIAL.delays(self._transport.rng)
         while not self._stopping.is_set():
             try:
                 was_up = self._exchange()
-                complaint = ""
+                error_text = ""
             except SwarmError as error:
-                was_up, complaint = False, str(error)
+                was_up, error_text = False, str(error)
             except grpc.RpcError as error:
-                was_up, complaint = self.up, _describe(error)
+                was_up, error_text = self.up, _describe(error)
                 self._transport.post_refusal(from_rpc(error))
-            except Exception as error:  # noqa: BLE001 – no thread or file left: the host has one again later, not so this link
-                was_up, complaint = False, repr(error)
+            except Exception as error:  # noqa: BLE001 – out of threads or file descriptors, which is temporary, so the link must retry
+                was_up, error_text = False, repr(error)
             if self.up:
                 self.up = False
                 self._transport.post_down(self)
-            if complaint != complained:
-                log.info("the link to manager %s at %s: %s", self.node.id, self.node.address, complaint or "closed")
-                complained = complaint
+            if error_text != last_error:
+                log.info("the link to manager %s at %s: %s", self.node.id, self.node.address, error_text or "closed")
+                last_error = error_text
             if was_up:
                 waits = _REDIAL.delays(self._transport.rng)
             self._stopping.wait(next(waits))
@@ -120,7 +120,7 @@ class _Link:
                     self.up = True  # the peer's first frame shows that it takes part
                     self._transport.post_up(self)
                 for message in reassembly.add(frame):
-                    self._transport.post_answer(self, message)
+                    self._transport.post_response(self, message)
             return self.up
         finally:
             outgoing.put(None)
@@ -188,7 +188,7 @@ class GrpcLinks(Links):
         self._late_until = 0.0
         self._stamping: asyncio.TimerHandle | None = None
 
-    # ---- life
+    # ---- lifecycle
 
     def started(self, loop: asyncio.AbstractEventLoop) -> None:
         self._last_stamp = self.clock.monotonic()
@@ -203,7 +203,7 @@ class GrpcLinks(Links):
             link.stop()
         for session in self._sessions.values():
             session.replaced = True
-            session.news.set()
+            session.changed.set()
 
     def _stamp(self, loop: asyncio.AbstractEventLoop) -> None:
         now = self.clock.monotonic()
@@ -215,7 +215,7 @@ class GrpcLinks(Links):
     def is_receiving(self) -> bool:
         now = self.clock.monotonic()
         silence = now - self._last_stamp
-        return (silence < _STAMP_PERIOD + _STAMP_LATE and now >= self._late_until) or silence > _STAMP_FORGIVEN
+        return (silence < _STAMP_PERIOD + _STAMP_LATE and now >= self._late_until) or silence > _MAX_LOOP_STALL
 
     # ---- the core's side, on the tick thread
 
@@ -228,15 +228,15 @@ class GrpcLinks(Links):
             link.stop()
 
     def transmit(self, node_id: str, message: pb.RaftMessage) -> bool:
-        if message.WhichOneof("kind") in ANSWERS:
+        if message.WhichOneof("kind") in RESPONSE_KINDS:
             session = self._sessions.get(node_id)
             return session is not None and session.send(message)
         link = self._links.get(node_id)
         return link is not None and link.send(message)
 
-    def lives(self, node_id: str, patience: float) -> bool | None:
+    def lives(self, node_id: str, timeout: float) -> bool | None:
         link = self._links.get(node_id)
-        return link is not None and link.probe.lives(patience)
+        return link is not None and link.probe.lives(timeout)
 
     def transmit_snapshot(self, node_id: str, snapshot: Snapshot, term: int) -> bool:
         link = self._links.get(node_id)
@@ -297,8 +297,8 @@ class GrpcLinks(Links):
         if self.receiver is not None and self._links.get(link.node.id) is link:
             getattr(self.receiver, event)(link.node.id, *arguments)
 
-    def post_answer(self, link: _Link, message: pb.RaftMessage) -> None:
-        """Passes on an answer, unless a newer link has replaced this one: the member may have another log since."""
+    def post_response(self, link: _Link, message: pb.RaftMessage) -> None:
+        """Passes on a response, unless a newer link has replaced this one: the member may have another log since."""
         self.post(self._if_linked, "message_received", link, message)
 
     def post_message(self, node_id: str, message: pb.RaftMessage) -> None:
@@ -331,7 +331,7 @@ class GrpcLinks(Links):
         self._sessions[node_id] = session
         if before is not None:
             before.replaced = True
-            before.news.set()
+            before.changed.set()
 
     def close_session(self, node_id: str, session: Session) -> None:
         if self._sessions.get(node_id) is session:

@@ -194,7 +194,7 @@ def test_a_restore_that_is_killed_keeps_the_former_log(tmp_path: Path, monkeypat
         rng=random.Random(1),
     )
     saved = SnapshotStore(LocalDirectory(tmp_path)).write(
-        0, 1, membership.founding([Member("m1", "192.0.2.1:2378")]), dump(Snapshot().with_changes(changes), ())
+        0, 1, membership.initial([Member("m1", "192.0.2.1:2378")]), dump(Snapshot().with_changes(changes), ())
     )
     paths = ManagerPaths(tmp_path / "state", tmp_path / "run")
     options = OfflineOptions("restore", paths, "192.0.2.1", "m1", 2378, False, tmp_path / saved.name)

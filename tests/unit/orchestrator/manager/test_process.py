@@ -72,7 +72,7 @@ async def test_three_managers_outlive_their_leader_and_let_one_go(hosts: Callabl
     await third.until(lambda info: len(info.raft.members) == 3)
     # A member without a vote is no majority: both have theirs, and a write after that commits it.
     async with asyncio.timeout(DEADLINE):
-        while first.stderr.read_text().count("gets its vote") < 2:  # noqa: ASYNC110 – another process's log
+        while first.stderr.read_text().count("becomes a voter") < 2:  # noqa: ASYNC110 – another process's log
             await asyncio.sleep(0.05)
     await create_network(first, "before")
     await first.stop(signal.SIGKILL)

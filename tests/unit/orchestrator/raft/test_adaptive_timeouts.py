@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orchestrator.raft.adaptive_timeouts import MAXIMUM_FACTOR, WINDOW, Patience
+from orchestrator.raft.adaptive_timeouts import MAXIMUM_FACTOR, WINDOW, AdaptiveTimings
 from orchestrator.raft.config import Timings
 
 USUAL = Timings()
@@ -12,17 +12,17 @@ class Leader:
     """Asks its followers at each heartbeat."""
 
     def __init__(self) -> None:
-        self.patience = Patience(USUAL)
+        self.adaptive = AdaptiveTimings(USUAL)
         self.now = 0.0
 
     def election_after(self, heartbeats: int, needed: int = 1, **answers: float) -> float:
         """The shortest election timeout after so many heartbeats, which the members answer after the given seconds."""
         for _ in range(heartbeats):
-            self.now += self.patience.timings.heartbeat
+            self.now += self.adaptive.timings.heartbeat
             for node_id, seconds in answers.items():
-                self.patience.answered(node_id, seconds, self.now)
-            self.patience.adjust(answers, needed)
-        return self.patience.timings.election_min
+                self.adaptive.answered(node_id, seconds, self.now)
+            self.adaptive.adjust(answers, needed)
+        return self.adaptive.timings.election_min
 
 
 def test_members_that_answer_in_time_have_the_usual_timings() -> None:
@@ -47,8 +47,8 @@ def test_single_late_answers_do_not_count() -> None:
 def test_the_timings_have_an_upper_bound_and_keep_their_proportions() -> None:
     leader = Leader()
     assert leader.election_after(100, b=100.0) == USUAL.election_min * MAXIMUM_FACTOR
-    assert leader.patience.timings.heartbeat == USUAL.heartbeat * MAXIMUM_FACTOR
-    assert leader.patience.timings.quorum == USUAL.quorum * MAXIMUM_FACTOR
+    assert leader.adaptive.timings.heartbeat == USUAL.heartbeat * MAXIMUM_FACTOR
+    assert leader.adaptive.timings.quorum == USUAL.quorum * MAXIMUM_FACTOR
 
 
 def test_the_slowest_member_of_the_fastest_majority_counts() -> None:
@@ -59,7 +59,7 @@ def test_the_slowest_member_of_the_fastest_majority_counts() -> None:
 def test_followers_wait_as_long_as_the_leader_counts_on_also_if_they_lead_next() -> None:
     leader, follower = Leader(), Leader()
     leader.election_after(WINDOW, b=0.5)
-    follower.patience.leader_said(leader.patience.delay)
-    follower.patience.adjust((), 1)
-    assert follower.patience.timings == leader.patience.timings
-    assert follower.election_after(1, c=0.02) == leader.patience.timings.election_min
+    follower.adaptive.adopt_leader_delay(leader.adaptive.delay)
+    follower.adaptive.adjust((), 1)
+    assert follower.adaptive.timings == leader.adaptive.timings
+    assert follower.election_after(1, c=0.02) == leader.adaptive.timings.election_min

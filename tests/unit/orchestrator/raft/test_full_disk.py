@@ -17,7 +17,7 @@ from orchestrator.raft.disk import DiskFull, LocalDirectory
 from orchestrator.raft.journal import Journal
 from orchestrator.raft.snapshots import SnapshotStore
 
-FOUNDERS = membership.founding([Member("a", "a:1")])
+INITIAL = membership.initial([Member("a", "a:1")])
 
 FullOnce = Callable[[str, Callable[..., bool], int], None]
 
@@ -66,7 +66,7 @@ def test_the_journal_goes_on_where_there_is_no_room_for_another_segment(
 ) -> None:
     """A file system without a free inode ended the manager at its next segment, "the replicated log stopped: No space left on
     device", although there was room for all that it wrote."""
-    journal = Journal(LocalDirectory(tmp_path), FOUNDERS)
+    journal = Journal(LocalDirectory(tmp_path), INITIAL)
 
     def add() -> None:
         journal.reserve(3000)
@@ -78,12 +78,12 @@ def test_the_journal_goes_on_where_there_is_no_room_for_another_segment(
     assert [path.name for path in tmp_path.iterdir()] == [f"{1:020d}.journal"]
     add()  # there is room again
     assert len(list(tmp_path.iterdir())) == 2
-    assert Journal(LocalDirectory(tmp_path), FOUNDERS)[:] == journal[:]
+    assert Journal(LocalDirectory(tmp_path), INITIAL)[:] == journal[:]
 
 
 def test_other_failures_of_the_disk_are_final(tmp_path: Path, full_once: FullOnce) -> None:
     """What the kernel did with the pages is unknown then."""
-    journal = Journal(LocalDirectory(tmp_path), FOUNDERS)
+    journal = Journal(LocalDirectory(tmp_path), INITIAL)
     journal.add(b"\0" + bytes(3000), 2, 1)
     full_once("fdatasync", is_a_new_segment, errno.EIO)
     with pytest.raises(OSError, match="Input/output error"):
@@ -96,4 +96,4 @@ def test_a_snapshot_says_that_the_disk_is_full_where_its_file_cannot_be_created(
     """`swarm snapshot save` ended with an internal error and exit code 1 instead of "the disk … is full" and 8."""
     full_once("open", creates_a_file, errno.ENOSPC)
     with pytest.raises(DiskFull, match=f"the disk that holds {tmp_path} is full"):
-        SnapshotStore(LocalDirectory(tmp_path)).write(2, 1, FOUNDERS, [b"state"])
+        SnapshotStore(LocalDirectory(tmp_path)).write(2, 1, INITIAL, [b"state"])

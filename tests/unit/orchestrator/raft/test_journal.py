@@ -18,7 +18,7 @@ from orchestrator.raft.journal import Journal
 from orchestrator.raft.replay import JournalDamaged
 from tests.simulation.raft.virtual_disk import Crashed, VirtualDirectory
 
-FOUNDERS = membership.founding([Member("a", "a:1")])
+INITIAL = membership.initial([Member("a", "a:1")])
 
 
 @pytest.fixture(autouse=True)
@@ -34,27 +34,27 @@ def entries(journal: Journal) -> list[tuple[int, int, bytes]]:
 
 
 def filled(directory: object, count: int = 10) -> Journal:
-    journal = Journal(directory, FOUNDERS)  # type: ignore[arg-type]
+    journal = Journal(directory, INITIAL)  # type: ignore[arg-type]
     for index in range(2, count + 2):
         journal.add(b"\0%d" % index, index, 1)
     journal.sync()
     return journal
 
 
-def test_founding_is_durable_at_once() -> None:
+def test_a_new_journal_is_durable_at_once() -> None:
     disk = VirtualDirectory(random.Random(1))
-    Journal(disk, FOUNDERS)
+    Journal(disk, INITIAL)
     disk.crash(power=True)
     again = Journal(disk, pb.RaftConfiguration())
-    assert not again.founded
-    assert again.base_configuration == FOUNDERS
+    assert not again.created
+    assert again.base_configuration == INITIAL
 
 
 def test_entries_term_and_vote_come_back(tmp_path: Path) -> None:
     journal = filled(LocalDirectory(tmp_path))
     journal.setCurrentTerm(7, "b")
     journal.sync()
-    again = Journal(LocalDirectory(tmp_path), FOUNDERS)
+    again = Journal(LocalDirectory(tmp_path), INITIAL)
     assert entries(again) == entries(journal)
     assert (again.getCurrentTerm(), again.getVotedForNodeId()) == (7, "b")
 
@@ -65,7 +65,7 @@ def test_a_truncated_tail_stays_away() -> None:
     journal.deleteEntriesFrom(5)
     journal.add(b"\0new", 6, 2)
     journal.sync()
-    assert entries(Journal(disk, FOUNDERS)) == entries(journal)
+    assert entries(Journal(disk, INITIAL)) == entries(journal)
 
 
 def test_files_shrink_with_compaction() -> None:
@@ -78,7 +78,7 @@ def test_files_shrink_with_compaction() -> None:
     journal.start_new_segment()
     journal.deleteEntriesTo(390)
     assert disk.used() < before / 5
-    assert entries(Journal(disk, FOUNDERS))[-5:] == entries(journal)[-5:]
+    assert entries(Journal(disk, INITIAL))[-5:] == entries(journal)[-5:]
 
 
 def test_an_entry_larger_than_a_segment() -> None:
@@ -87,7 +87,7 @@ def test_an_entry_larger_than_a_segment() -> None:
     journal.reserve(100_000)
     journal.add(bytes(100_000), 12, 1)
     journal.sync()
-    assert entries(Journal(disk, FOUNDERS)) == entries(journal)
+    assert entries(Journal(disk, INITIAL)) == entries(journal)
 
 
 class Model:
@@ -135,13 +135,13 @@ def test_a_stop_between_any_two_disk_operations_loses_nothing_synced(seed: int, 
     for stop in range(total):
         disk = VirtualDirectory(random.Random(seed * 1000 + stop))
         model, rng = Model(), random.Random(seed)
-        journal = Journal(disk, FOUNDERS)
+        journal = Journal(disk, INITIAL)
         model.durable = journal[:]
         disk.fail_after(stop)
         with pytest.raises(Crashed):
             workload(journal, rng, model)
         disk.crash(power=power)
-        found = Journal(disk, FOUNDERS)
+        found = Journal(disk, INITIAL)
         state = (found.getCurrentTerm(), found.getVotedForNodeId())
         if held(found, model.durable) and state == model.hard_state:
             continue
@@ -153,7 +153,7 @@ def test_a_stop_between_any_two_disk_operations_loses_nothing_synced(seed: int, 
 
 def operations_of(seed: int) -> int:
     disk = VirtualDirectory(random.Random(0))
-    journal = Journal(disk, FOUNDERS)
+    journal = Journal(disk, INITIAL)
     before = disk.operations
     workload(journal, random.Random(seed), Model())
     return disk.operations - before
@@ -181,7 +181,7 @@ def test_an_unsynced_tail_is_cut_off() -> None:
         journal.add(b"\0" + bytes(600), index, 1)
     journal._write_pending()
     disk.crash(power=True)
-    assert entries(Journal(disk, FOUNDERS))[: len(synced)] == synced
+    assert entries(Journal(disk, INITIAL))[: len(synced)] == synced
 
 
 def journal_file(disk: VirtualDirectory) -> str:
@@ -204,7 +204,7 @@ def test_damage_in_the_middle_is_refused() -> None:
     starts = list(positions(disk.contents(name)))
     disk.flip_bit(name, starts[1] + records.HEADER_BYTES + 1)
     with pytest.raises(JournalDamaged, match=r"stored safely.*remove it from the swarm and let it join again"):
-        Journal(disk, FOUNDERS)
+        Journal(disk, INITIAL)
 
 
 def test_a_missing_segment_is_refused() -> None:
@@ -217,7 +217,7 @@ def test_a_missing_segment_is_refused() -> None:
     assert len(names) > 3
     disk.remove(names[1])
     with pytest.raises(JournalDamaged, match="is missing"):
-        Journal(disk, FOUNDERS)
+        Journal(disk, INITIAL)
 
 
 def test_a_record_of_a_newer_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -226,7 +226,7 @@ def test_a_record_of_a_newer_version_is_refused(monkeypatch: pytest.MonkeyPatch)
     filled(disk)
     monkeypatch.setattr(records, "SCHEMA", 1)
     with pytest.raises(JournalDamaged, match="start this manager with the newer version"):
-        Journal(disk, FOUNDERS)
+        Journal(disk, INITIAL)
 
 
 def test_a_full_disk_is_told_before_anything_changes() -> None:
@@ -242,7 +242,7 @@ def test_a_full_disk_is_told_before_anything_changes() -> None:
     journal.reserve(10_000)
     journal.add(bytes(10_000), 12, 2)
     journal.sync()
-    assert entries(Journal(disk, FOUNDERS)) == entries(journal)
+    assert entries(Journal(disk, INITIAL)) == entries(journal)
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -256,7 +256,7 @@ def test_a_segment_that_found_no_room_does_not_come_back(seed: int) -> None:
     journal.sync()
     journal.start_new_segment()
     disk.crash(power=True)
-    again = Journal(disk, FOUNDERS)
+    again = Journal(disk, INITIAL)
     assert entries(again) == entries(journal)
     assert again.getVotedForNodeId() == "a"
 
@@ -272,23 +272,23 @@ def test_a_segment_that_found_no_room_does_not_come_back(seed: int) -> None:
 def test_the_log_is_fitted_to_the_newest_snapshot(index: int, term: int, outcome: str) -> None:
     disk = VirtualDirectory(random.Random(1))
     filled(disk)
-    journal = Journal(disk, FOUNDERS)
-    journal.align(index, term, FOUNDERS, keep=2)
+    journal = Journal(disk, INITIAL)
+    journal.align(index, term, INITIAL, keep=2)
     if outcome == "keeps":
         assert journal[-1][1] == 11
         assert journal[0][1] == 3
     else:
         assert journal[:] == [(module.NO_OP, index, term)]
-        assert Journal(disk, FOUNDERS)[:] == journal[:]
+        assert Journal(disk, INITIAL)[:] == journal[:]
 
 
 def test_a_missing_snapshot_is_refused() -> None:
     disk = VirtualDirectory(random.Random(1))
     filled(disk)
-    journal = Journal(disk, FOUNDERS)
+    journal = Journal(disk, INITIAL)
     journal.deleteEntriesTo(6)
     with pytest.raises(JournalDamaged, match="a snapshot file is missing"):
-        journal.align(3, 1, FOUNDERS, keep=2)
+        journal.align(3, 1, INITIAL, keep=2)
 
 
 def test_gaps_are_a_defect_of_ours() -> None:
@@ -309,10 +309,10 @@ def test_a_sequence_number_never_comes_back() -> None:
             journal.add(b"\0old" + bytes(300), index, 1)
         journal._write_pending()
         disk.crash(power=True)
-        found = Journal(disk, FOUNDERS)
+        found = Journal(disk, INITIAL)
         found.setCurrentTerm(2, None)
         found.deleteEntriesFrom(len(found) - 1) if len(found) > 3 else None
         found.add(b"\0new" + bytes(300), found[-1][1] + 1, 2)
         found.sync()
         disk.crash(power=True)
-        assert entries(Journal(disk, FOUNDERS)) == entries(found)
+        assert entries(Journal(disk, INITIAL)) == entries(found)

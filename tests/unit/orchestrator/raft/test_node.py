@@ -89,7 +89,7 @@ async def test_everything_is_there_after_all_stopped(lab: Lab) -> None:
     await until(lambda: all(manager.machine.commands == [*expected, b"last"] for manager in lab.managers))
 
 
-async def test_a_log_that_has_become_calm_gets_a_snapshot(lab: Lab) -> None:
+async def test_a_log_that_has_become_quiet_gets_a_snapshot(lab: Lab) -> None:
     """After a large deployment, a manager that restarted had to apply all of it again."""
     (manager,) = await lab.grow(1)
     expected = [b"%02d" % number * 50_000 for number in range(11)]

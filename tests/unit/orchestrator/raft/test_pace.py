@@ -14,7 +14,7 @@ from orchestrator.raft.snapshots import SnapshotStore
 from tests.simulation.raft.virtual_disk import VirtualDirectory
 from tests.unit.orchestrator.raft.conftest import Lab, until
 
-FOUNDERS = membership.founding([Member("a", "a:1")])
+INITIAL = membership.initial([Member("a", "a:1")])
 
 
 def test_a_snapshot_is_synced_as_it_grows() -> None:
@@ -22,8 +22,8 @@ def test_a_snapshot_is_synced_as_it_grows() -> None:
     disk, done = VirtualDirectory(random.Random(1)), []
     disk.spend = done.append
     breaths: list[int] = []
-    store = SnapshotStore(disk, breathe=lambda: breaths.append(done.count("write")))
-    store.write(7, 1, FOUNDERS, (os.urandom(64 << 10) for _ in range(32)))
+    store = SnapshotStore(disk, yield_cpu=lambda: breaths.append(done.count("write")))
+    store.write(7, 1, INITIAL, (os.urandom(64 << 10) for _ in range(32)))
     longest = max(part.count("write") for part in _parts(done))
     assert 2 <= longest <= 5  # blocks of 64 KiB
     assert breaths == list(range(2, 34))  # after each block of the state, of which the first is the second of the file
@@ -40,10 +40,10 @@ def _parts(operations: list[str]) -> Iterator[list[str]]:
 
 
 @pytest.mark.slow
-async def test_the_news_of_a_commit_travels_with_the_next_entries(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_commit_index_travels_with_the_next_entries(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """Writers that follow one another cost each follower one message a write, and a heartbeat now and then; the last commit is
     told all the same. However slow the machine: the news waits for as long as it takes."""
-    monkeypatch.setattr(replication, "_COMMIT_NEWS_WAIT", 60.0)
+    monkeypatch.setattr(replication, "_COMMIT_DELAY", 60.0)
     managers = await lab.grow(3)
     leader = lab.leader()
     assert leader is not None and leader.node._core is not None

@@ -17,19 +17,19 @@ def test_it_speaks_only_while_the_disk_holds_the_member_for_long() -> None:
 
     message = pb.RaftMessage(append_entries=pb.AppendEntries(term=7, presence_only=True))
     presence = Presence(transmit, 0.05, clock.monotonic)
-    presence.speak()
+    presence.send_keepalives()
     presence.begin(["b", "c"], message)
-    presence.speak()
+    presence.send_keepalives()
     assert sent == []
     clock.advance(0.06)
-    presence.speak()
+    presence.send_keepalives()
     assert sent == [("b", 7, True), ("c", 7, True)]
     clock.advance(LONGEST)
-    presence.speak()
+    presence.send_keepalives()
     assert len(sent) == 2  # a disk that hangs for good costs the leadership
     presence.end()
     presence.begin(["b"], message)
     presence.end()
     clock.advance(0.06)
-    presence.speak()
+    presence.send_keepalives()
     assert len(sent) == 2

@@ -25,7 +25,7 @@ from tests.simulation.raft.virtual_disk import VirtualDirectory
 from tests.unit.orchestrator.raft.conftest import Log
 
 ME = Member("a", "a:1")
-THREE = membership.founding([Member(name, f"{name}:1") for name in "abc"])
+THREE = membership.initial([Member(name, f"{name}:1") for name in "abc"])
 
 
 class NoLinks(Links):
@@ -65,7 +65,7 @@ def started(directory: Directory, machine: Log) -> Core:
     """A member, as a manager's start opens it."""
     return Core(
         MemberNode(ME.node_id, ME.address),
-        journal=Journal(directory, membership.founding(())),
+        journal=Journal(directory, membership.initial(())),
         snapshots=SnapshotStore(directory),
         machine=machine,
         links=NoLinks(),

@@ -16,7 +16,7 @@ from orchestrator.raft.sealing import KEY_BYTES, Sealed, Sealer, sealer_from
 from orchestrator.raft.snapshots import SnapshotDamaged, SnapshotStore
 from tests.simulation.raft.virtual_disk import VirtualDirectory
 
-FOUNDERS = membership.founding([Member("a", "a:1")])
+INITIAL = membership.initial([Member("a", "a:1")])
 SECRET = b"\0a secret that nobody may read"
 
 
@@ -48,32 +48,32 @@ def test_a_record_that_libsodium_encrypted_in_a_released_version_opens() -> None
 
 def test_a_sealed_journal_needs_its_key() -> None:
     disk = VirtualDirectory(random.Random(1))
-    journal = Journal(disk, FOUNDERS, sealer=key(1))
+    journal = Journal(disk, INITIAL, sealer=key(1))
     journal.add(SECRET, 2, 1)
     journal.sync()
     assert SECRET[1:] not in stored(disk)
-    assert Journal(disk, FOUNDERS, sealer=key(1))[1][0] == SECRET
+    assert Journal(disk, INITIAL, sealer=key(1))[1][0] == SECRET
     for other in (key(2), None):
         with pytest.raises(FailedPrecondition, match=r"put the (right )?key file back"):
-            Journal(disk, FOUNDERS, sealer=other)
+            Journal(disk, INITIAL, sealer=other)
 
 
 def test_what_was_written_before_there_was_a_key_stays_readable() -> None:
     disk = VirtualDirectory(random.Random(1))
-    journal = Journal(disk, FOUNDERS)
+    journal = Journal(disk, INITIAL)
     journal.add(b"\0plain", 2, 1)
     journal.sync()
-    again = Journal(disk, FOUNDERS, sealer=key(1))
+    again = Journal(disk, INITIAL, sealer=key(1))
     again.add(SECRET, 3, 1)
     again.sync()
-    assert [entry[0] for entry in Journal(disk, FOUNDERS, sealer=key(1))[1:]] == [b"\0plain", SECRET]
+    assert [entry[0] for entry in Journal(disk, INITIAL, sealer=key(1))[1:]] == [b"\0plain", SECRET]
 
 
 def test_a_snapshot_travels_between_members_with_different_keys() -> None:
     chunks = [SECRET * 100, bytes(700_000), b"end"]
     disks = [VirtualDirectory(random.Random(1)) for _ in range(3)]
     source, sealed, plain = SnapshotStore(disks[0], key(1)), SnapshotStore(disks[1], key(2)), SnapshotStore(disks[2])
-    snapshot = source.write(7, 2, FOUNDERS, chunks)
+    snapshot = source.write(7, 2, INITIAL, chunks)
     for target in (sealed, plain):
         size, parts = source.parts(snapshot)
         data = list(parts)
@@ -91,7 +91,7 @@ def test_a_snapshot_travels_between_members_with_different_keys() -> None:
 
 def test_a_snapshot_that_arrives_damaged_or_cut_is_refused() -> None:
     source = SnapshotStore(VirtualDirectory(random.Random(1)))
-    snapshot = source.write(7, 2, FOUNDERS, [b"x" * 1000])
+    snapshot = source.write(7, 2, INITIAL, [b"x" * 1000])
     data = b"".join(source.parts(snapshot)[1])
     flipped = bytearray(data)
     flipped[60] ^= 1

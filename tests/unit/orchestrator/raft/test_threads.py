@@ -7,20 +7,20 @@ from typing import Any
 
 from orchestrator.raft.configurations import Configurations
 from orchestrator.raft.engine import MemberNode
-from orchestrator.raft.mail import Mail
+from orchestrator.raft.mailbox import Mailbox
 
 
-async def test_an_answer_arrives_behind_news_that_somebody_failed_to_take() -> None:
+async def test_a_response_arrives_after_a_callback_that_failed() -> None:
     """A part of the manager raised when it heard of a new leader. A write that was committed at the same moment was answered
     only with the next one, or "may or may not have happened" when its time was up."""
-    mail = Mail()
+    mail = Mailbox()
     mail.open()
 
     def fails() -> None:
         raise ValueError("a defect")
 
     mail.post(fails)
-    assert await mail.answer_to(lambda done: done("committed"), 20, "no answer") == "committed"
+    assert await mail.call(lambda done: done("committed"), 20, "no answer") == "committed"
 
 
 def test_members_may_come_and_go_while_somebody_asks_who_answers() -> None:

@@ -1,4 +1,4 @@
-"""Carries news and answers from the tick thread to the event loop."""
+"""Carries events and responses from the tick thread to the event loop."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 
-class Mail:
+class Mailbox:
     """Call `open` on the event loop before the first `post`."""
 
     def __init__(self) -> None:
@@ -41,10 +41,10 @@ class Mail:
             try:
                 action(*arguments)
             except Exception:
-                log.exception("news of the replicated log were not taken")  # the other actions still run
+                log.exception("a callback of the replicated log failed")  # the other actions still run
 
-    async def answer_to(self, ask: Callable[[Callable[[Any], None]], None], timeout: float, otherwise: str) -> Any:
-        """Calls `ask` with a function that takes the answer on any thread. Raises Unavailable if none comes in time."""
+    async def call(self, ask: Callable[[Callable[[Any], None]], None], timeout: float, otherwise: str) -> Any:
+        """Calls `ask` with a function that takes the response on any thread. Raises Unavailable if none comes in time."""
         future: asyncio.Future[Any] = self._loop.create_future()
         ask(lambda answer: self.post(resolve, future, answer))
         timer = self._loop.call_later(timeout, _refuse, future, otherwise)
