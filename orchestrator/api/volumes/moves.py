@@ -93,7 +93,7 @@ def _to_promote(snapshot: Snapshot, request: control_pb2.PromoteVolumeRequest) -
                 raise FailedPrecondition(f'volume "{name}" has no copies; to continue elsewhere: {remedy}')
     volume = find(snapshot, kinds.VOLUME, name)
     if not volume.home.node_id and not candidates(snapshot, volume.spec.name):
-        raise FailedPrecondition(f'volume "{volume.spec.name}" has no home yet, because no task has used it')
+        raise FailedPrecondition(f'volume "{volume.spec.name}" has no primary node yet, because no task has used it')
     return volume
 
 

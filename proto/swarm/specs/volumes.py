@@ -109,14 +109,14 @@ def has_contents(node: types.Node, volume: types.Volume) -> bool:
 
 
 def has_lost(primary: types.Node | None, volume: types.Volume) -> bool:
-    """Whether the volume's home is removed or down, or no longer has the contents, as after a change of its disk."""
+    """Whether the volume's primary node is removed or down, or no longer has the contents, as after a change of its disk."""
     if primary is None or primary.status.state == types.NODE_STATE_DOWN:
         return True
     return volume.home.filled and not has_contents(primary, volume)
 
 
 def copy_holders(volume: types.Volume) -> set[str]:
-    """The ids of the nodes whose copy the volume needs. The copy of a new home is about to become the volume."""
+    """The ids of the nodes whose copy the volume needs. The copy of a new primary node is about to become the volume."""
     primary = volume.home
     return {
         primary.node_id,

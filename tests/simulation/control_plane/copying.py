@@ -1,7 +1,7 @@
 """A world whose agents copy volumes and need leases, with late messages, pauses, and clocks that run too fast or too slowly.
 
 Each container that uses the volume writes one record a second. Two rules hold at any time: containers of two nodes never use
-the volume at once, and a home begins with exactly what the managers say. One exception: a host that slept as a whole
+the volume at once, and a primary node begins with exactly what the managers say. One exception: a host that slept as a whole
 needs `STOPPING` seconds after it wakes.
 """
 
@@ -75,7 +75,7 @@ class CopyingWorld(World):
         self.clock_error = clock_error
         self.counts_from_answer = counts_from_answer
         self.clock_sleeps = clock_sleeps
-        self.truth: list[str] = []  # the records of the present home
+        self.truth: list[str] = []  # the records of the present primary node
         self.slow_answers = 0.0  # the longest time that answers of managers may take
         super().__init__(seed, nodes=nodes)
         spec = VolumeSpec(name=NAME)
@@ -156,7 +156,7 @@ class CopyingWorld(World):
         super()._advance(agent, task, following)
 
     def _adopt(self, node_id: str) -> None:
-        """The agent learns that its node is the home. What does it have there?"""
+        """The agent learns that its node is the primary node. What does it have there?"""
         primary, host = self.volume.home, self.hosts[node_id]
         if primary.node_id != node_id or not self.agents[node_id].reachable:
             return

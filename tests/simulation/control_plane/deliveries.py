@@ -67,7 +67,7 @@ def objects_of_task(snapshot: Snapshot, task: Task) -> set[str]:
 
 
 def volumes_on(snapshot: Snapshot, node_id: str) -> set[str]:
-    """The ids of the volumes whose home or copy the host has, or which it has old contents of."""
+    """The ids of the volumes whose primary node or copy the host has, or which it has old contents of."""
     node = snapshot.nodes.get(node_id)
     reported = {held.name for held in node.description.volumes} if node is not None else set()
     return {

@@ -1,4 +1,4 @@
-"""Volumes with copies: lost homes, leases, moves and drains, under partitions, new leaders and wrong clocks."""
+"""Volumes with copies: lost primary nodes, leases, moves and drains, under partitions, new leaders and wrong clocks."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def decide(world: CopyingWorld, **primary: str) -> None:
     world.commit("api", [Update(changed)])
 
 
-def test_a_volume_has_one_home_and_copies_elsewhere() -> None:
+def test_a_volume_has_one_primary_and_copies_elsewhere() -> None:
     world = CopyingWorld(1, copies=2)
     world.run(200)
     primary = primary_of(world)
@@ -58,10 +58,10 @@ def test_without_a_failover_time_the_tasks_wait_until_somebody_decides() -> None
     assert primary_of(world) == copy and world.volume.home.generation == 2
     world.heal(primary)
     world.run(30)
-    assert primary_of(world) == copy and world.users() == [copy], "the old home has stopped its tasks"
+    assert primary_of(world) == copy and world.users() == [copy], "the old primary node has stopped its tasks"
 
 
-def test_a_home_that_returns_goes_on() -> None:
+def test_a_primary_that_returns_continues() -> None:
     world = CopyingWorld(1, failover=600)
     world.run(200)
     primary = primary_of(world)

@@ -72,7 +72,7 @@ class Host:
         self.history.forget(name)
         self.expected.discard(name)
 
-    # ------------------------------------------------------------------------------------------------------ as a home
+    # ------------------------------------------------------------------------------------------------------ as a primary node
 
     def is_primary(self, volume: Volume) -> bool:
         note = self.disk.notes.get(volume.spec.name, About())

@@ -156,7 +156,7 @@ class VolumeWorld(World):
         return result
 
     def _primary_changed(self, old: Volume, new: Volume, *, by_operator: bool) -> None:
-        """The operator may give up anything. A failover gives up only what nobody but the lost home has."""
+        """The operator may give up anything. A failover gives up only what nobody but the lost primary node has."""
         name, primary = new.spec.name, new.home
         is_chosen = bool(old.home.promoted_node_id) or by_operator
         if (

@@ -57,11 +57,11 @@ def test_system_prune_removes_an_unused_copy_with_the_volumes(swarm: Swarm) -> N
     assert not rows.exists()
 
 
-@pytest.mark.parametrize("why", ["chosen", "moving", "home lost", "earlier generation", "volume gone"])
+@pytest.mark.parametrize("why", ["chosen", "moving", "primary lost", "earlier generation", "volume gone"])
 def test_prune_keeps_a_copy_that_may_be_needed(swarm: Swarm, why: str) -> None:
     if why != "volume gone":
         primary = declare(swarm, *(["w1"] if why == "chosen" else []), next_node_id="w1" if why == "moving" else "")
-        if why == "home lost":
+        if why == "primary lost":
             shutil.rmtree(primary)
     rows = leave_copy(swarm, 1 if why == "earlier generation" else 2)
     assert (b"w1 (old copy)" in swarm.run("volume", "ls").output) == (why not in ("chosen", "moving"))

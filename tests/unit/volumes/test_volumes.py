@@ -336,7 +336,7 @@ def test_an_undeclared_volume_gets_copies_by_its_declaration(swarm: Swarm) -> No
     assert "at least 28s" in swarm.run("volume", "create", "--copies", "1", "--failover", "1s", "data").errors
 
 
-def test_the_list_shows_a_lost_home_a_leftover_and_the_true_age_of_a_copy(swarm: Swarm) -> None:
+def test_the_list_shows_a_lost_primary_a_leftover_and_the_true_age_of_a_copy(swarm: Swarm) -> None:
     swarm.make("m1", "data")
     content = swarm.nodes["w1"].copies.content("data")
     content.mkdir(parents=True)

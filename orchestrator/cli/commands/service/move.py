@@ -147,7 +147,7 @@ def _wait_for(
     *,
     quiet: bool,
 ) -> None:
-    """Waits until the volumes have their new homes. Raises FailedPrecondition if the managers aborted a move."""
+    """Waits until the volumes have their new primary nodes. Raises FailedPrecondition if the managers aborted a move."""
     try:
         _follow(managers, volumes, deadline, quiet=quiet)
     except KeyboardInterrupt:

@@ -237,7 +237,7 @@ def restore(
 
 
 def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
-    """The other nodes that may bind the services of a volume without a home. Empty if tasks use it on this node."""
+    """The other nodes that may bind the services of a volume without a primary node. Empty if tasks use it on this node."""
     is_used_here = any(each.tasks for each in summary.nodes if each.node_id == node_id)
     if summary.home.node_id or not node_id or not summary.services or is_used_here or not binds(summary.spec):
         return []
@@ -268,7 +268,8 @@ def _stop(managers: Caller[ControlStub], services: Sequence[str], cleanup: ExitS
 
 
 def _make_primary(managers: Caller[ControlStub], summary: control.VolumeSummary, node_id: str) -> types.Volume:
-    """Makes the node the home of a volume whose home is lost. Returns the volume, or an empty one if it has no home."""
+    """Promotes the node if the volume's primary node is lost. Returns the volume, or an empty one if it has no
+    primary node."""
     if not summary.home.node_id:
         return types.Volume()
     volume: types.Volume = _VOLUMES.get(managers, summary.id)
@@ -285,7 +286,7 @@ def _node(managers: Caller[ControlStub], reference: str) -> types.Node:
 
 
 def _is_lost(managers: Caller[ControlStub], volume: types.Volume) -> bool:
-    """Also true if the home's contents conflict with others."""
+    """Also true if the primary node's contents conflict with others."""
     try:
         return volume.home.conflict or has_lost(_node(managers, volume.home.node_id), volume)
     except NotFound:

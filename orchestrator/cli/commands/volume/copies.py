@@ -174,7 +174,8 @@ def promote(
 
 
 def confirm_off(managers: Caller[ControlStub], reference: str) -> None:
-    """Asks the user if the volume's home is down, and no lease stops its tasks. Raises FailedPrecondition, typer.Abort."""
+    """Asks the user if the volume's primary node is down, and no lease stops its tasks. Raises FailedPrecondition,
+    typer.Abort."""
     try:
         volume: types.Volume = _VOLUMES.get(managers, reference)
         if not volume.home.node_id:
@@ -193,9 +194,9 @@ def confirm_off(managers: Caller[ControlStub], reference: str) -> None:
 
 
 def promoted(managers: Caller[ControlStub], request: control.PromoteVolumeRequest) -> types.Volume:
-    """Gives a volume another home, and waits until it has it. Raises SwarmError."""
+    """Gives a volume another primary node, and waits until it has it. Raises SwarmError."""
     before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
-    if not before.home.promoted_node_id:  # the volume had no home, so there is nothing to wait for
+    if not before.home.promoted_node_id:  # the volume had no primary node, so there is nothing to wait for
         return cast("types.Volume", before)
     if before.home.HasField("leaving_since") or before.spec.copies.HasField("failover"):
         output.note(f"Waiting up to {TAKEOVER_DELAY:.0f}s, until the old node has certainly stopped its tasks")

@@ -42,7 +42,7 @@ def test_a_volume_with_a_recent_copy_is_well() -> None:
     assert not found(node("w1"), node("w2", copied=90), volume())
 
 
-def test_a_lost_home_is_critical_and_the_way_out_is_named() -> None:
+def test_a_lost_primary_is_critical_and_the_remedy_is_named() -> None:
     (lost,) = found(node("w1", down=True), node("w2", copied=90), volume())
     assert (lost.severity, lost.kind, lost.problem) == ("critical", "home-lost", "is on w1, which is down")
     assert lost.advice == (

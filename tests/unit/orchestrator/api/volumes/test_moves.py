@@ -82,7 +82,7 @@ def test_a_move_takes_the_declared_volume_along() -> None:
     assert [each.spec.name for each in answer.volumes] == ["data"] and not answer.tasks
 
 
-def test_a_move_gives_a_volume_without_a_declaration_a_home_first() -> None:
+def test_a_move_gives_a_volume_without_a_declaration_a_primary_first() -> None:
     (change,), _ = move(world(node(1), node(2), service(), task(1, "n1")), "db.1")
     assert isinstance(change, Create) and isinstance(change.object, types.Volume)
     primary = change.object.home
@@ -231,7 +231,7 @@ def test_what_a_service_left_outranks_empty_and_handmade_volumes(by_hand: bool) 
     assert primary and primary.node_id == "n1"
 
 
-def test_the_way_out_depends_on_whether_the_volume_has_a_home() -> None:
+def test_the_remedy_depends_on_whether_the_volume_has_a_primary() -> None:
     snapshot = world(node(1, down=True), node(2), service(), task(1, "n1"))
     for attempt in (move, promote):
         with pytest.raises(FailedPrecondition, match=r"--constraint-add .* restore --node NODE data"):
@@ -282,7 +282,7 @@ def test_the_volumes_of_a_service_are_promoted_together_or_not_at_all() -> None:
     assert note.advice == "swarmctl volume create --copies 1 log"
 
 
-def test_a_home_that_no_longer_has_the_contents_is_lost() -> None:
+def test_a_primary_that_no_longer_has_the_contents_is_lost() -> None:
     primary, data, copy = node(1), volume(), node(2, copy_at=1900)
     decide_primary(world(primary, copy, data), data, 2000.0, 0.0)
     assert not data.home.filled  # no task has made the volume yet

@@ -1,4 +1,4 @@
-"""Nodes hear of the volumes whose home or copy they have, and of those that they only have old contents of."""
+"""Nodes hear of the volumes whose primary node or copy they have, and of those that they only have old contents of."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ def volume(id_: str, primary: str, *, failover: bool = True, leaving: bool = Fal
     return made
 
 
-def test_only_the_home_gets_a_lease_and_not_while_the_volume_leaves() -> None:
+def test_only_the_primary_gets_a_lease_and_not_while_the_volume_leaves() -> None:
     volumes = volume("a", "n1"), volume("b", "n2"), volume("c", "n1", leaving=True), volume("d", "n1", failover=False)
     snapshot = Snapshot().with_changes([Create(each) for each in volumes])
     assert [leased_volumes(snapshot, node_id) for node_id in ("n1", "n2", "n3")] == [["a"], ["b"], []]
