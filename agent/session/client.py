@@ -109,6 +109,8 @@ class SessionClient:
         rng: random.Random,
         swarm_size: Callable[[], int] = lambda: 0,  # how many other agents the swarm has
         connect: Callable[[str, TlsMaterial, str, float], grpc.aio.Channel] = open_session_channel,
+        lease_period: float = LEASE_PERIOD,
+        conflict_delay: float = CONFLICT_DELAY,
     ) -> None:
         self._handler = handler
         self._managers = managers
@@ -117,6 +119,8 @@ class SessionClient:
         self._rng = rng
         self._swarm_size = swarm_size
         self._connect = connect
+        self._lease_period = lease_period
+        self._conflict_delay = conflict_delay
         self._outbox = Outbox()
         self._wake = asyncio.Event()
         self._applied_index = 0
@@ -233,7 +237,7 @@ class SessionClient:
             self.problem = str(ended)
             if ended.reason in _CONFLICTS:
                 log.error("manager %s ended the session: %s", address, ended)
-                return CONFLICT_DELAY
+                return self._conflict_delay
             log.info("manager %s ended the session: %s", address, ended)
         except _TooBusy as error:
             self.problem = str(error)
@@ -387,14 +391,16 @@ class SessionClient:
                     self._clock.monotonic() if self._outbox.large_swarm else heartbeat_at
                 )  # it counts as a heartbeat
             now = self._clock.monotonic()
-            if now >= min(heartbeat_at + self._heartbeat, lease_check_at + LEASE_PERIOD):
+            if now >= min(heartbeat_at + self._heartbeat, lease_check_at + self._lease_period):
                 lease_check_at, request = now, self._handler.lease_request()
                 if request or now >= heartbeat_at + self._heartbeat:
                     await call.write(dispatcher.AgentMessage(heartbeat=dispatcher.Heartbeat(lease_request=request)))
                     self.heartbeats += 1
                     heartbeat_at = now
             due = self._outbox.due_at()
-            until = min(heartbeat_at + self._heartbeat, lease_check_at + LEASE_PERIOD, math.inf if due is None else due)
+            until = min(
+                heartbeat_at + self._heartbeat, lease_check_at + self._lease_period, math.inf if due is None else due
+            )
             if min(self._applied_index, self._awaited_index) > acknowledged:
                 until = min(until, ack_at)
             try:

@@ -47,8 +47,9 @@ class Entry:
 class MirrorFile:
     """`load` and `write` block: call them in a thread."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, compact_above: int = COMPACT_ABOVE) -> None:
         self._path = path
+        self._compact_above = compact_above
         self._complete_bytes = 0
         self._changed_bytes = 0
         self._exists = False  # whether there is a file to append to
@@ -79,7 +80,7 @@ class MirrorFile:
 
     def entry(self, parts: Sequence[dispatcher.Assignments], mirror: Mirror) -> Entry:
         """What to `write` for a set that `mirror` already contains. The mirror may change before the write."""
-        limit = max(COMPACT_ABOVE, 2 * self._complete_bytes)
+        limit = max(self._compact_above, 2 * self._complete_bytes)
         grown = self._changed_bytes + sum(part.ByteSize() for part in parts) > limit
         return Entry(parts, mirror.copy() if not self._exists or parts[0].complete or grown else None)
 

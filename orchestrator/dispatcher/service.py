@@ -22,7 +22,7 @@ from orchestrator.dispatcher.leader.hub import LeaderSide
 from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.dispatcher.relay.client import RelayClient
 from orchestrator.dispatcher.relay.server import RelayServicer
-from orchestrator.dispatcher.session_service import SessionServicer
+from orchestrator.dispatcher.session_service import NodeRates, SessionServicer
 from orchestrator.dispatcher.sessions.uplink import Uplink
 from orchestrator.store import Store, Transactions
 
@@ -42,6 +42,7 @@ class DispatcherService:
         ids: IdSource,
         rng: random.Random,
         probe: Callable[[types.Node], Probe],
+        rates: NodeRates | None = None,
     ) -> None:
         """`probe` returns the probe of a node's agent."""
         self._consensus = consensus
@@ -62,7 +63,7 @@ class DispatcherService:
             clock=clock,
             ids=ids,
         )
-        self._sessions = SessionServicer(self.hub)
+        self._sessions = SessionServicer(self.hub, rates or NodeRates())
         self.shut_down = self._sessions.shut_down
         consensus.on_leadership(self.hub.leadership_changed)
 

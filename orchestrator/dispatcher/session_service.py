@@ -42,10 +42,16 @@ HELLO_TIMEOUT = 10.0  # seconds in which an agent must send its hello
 LEADER_TIMEOUT = 2.0  # seconds that an agent waits here for a leader to be known
 CATCH_UP_TIMEOUT = 1.5  # seconds that an agent waits until this replica has caught up
 MAXIMUM_SESSIONS = 4_000
-SESSION_RATE = (1 / 2, 20)  # sessions that one node may start: average per second, and burst
-MESSAGE_RATE = (100, 1_000)  # messages that one node may send: the same; a large message counts as several
 MESSAGE_BYTES = 16 << 10  # bytes that count as one message
 STATUS_BATCH_LIMIT = 10_000  # status updates in one message
+
+
+@dataclass(frozen=True)
+class NodeRates:
+    """What one node may do: the average per second, and the burst."""
+
+    sessions: tuple[float, float] = (1 / 2, 20)
+    messages: tuple[float, float] = (100, 1_000)  # a large message counts as several
 
 
 @dataclass(frozen=True)
@@ -69,10 +75,10 @@ async def _write_all(context: grpc.aio.ServicerContext[Any, Any], messages: list
 class SessionServicer:
     """The gRPC service `Dispatcher`. Its responses are already serialized, so `add_to` registers the handlers itself."""
 
-    def __init__(self, hub: Dispatcher) -> None:
+    def __init__(self, hub: Dispatcher, rates: NodeRates) -> None:
         self._hub = hub
-        self._session_rate = RateLimit(*SESSION_RATE)
-        self._message_rate = RateLimit(*MESSAGE_RATE)
+        self._session_rate = RateLimit(*rates.sessions)
+        self._message_rate = RateLimit(*rates.messages)
         self._closed: Refusal | None = None
 
     def shut_down(self) -> None:

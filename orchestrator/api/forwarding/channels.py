@@ -36,8 +36,12 @@ class _Open:
 class PeerChannels:
     """The connections to all peers. `tls` returns this manager's current certificate."""
 
-    def __init__(self, tls: Callable[[], TlsMaterial]) -> None:
+    def __init__(
+        self, tls: Callable[[], TlsMaterial], *, max_channels: int = MAX_CHANNELS, closing_grace: float = CLOSING_GRACE
+    ) -> None:
         self._tls = tls
+        self._max_channels = max_channels
+        self._closing_grace = closing_grace
         self._open: dict[str, _Open] = {}  # by expected name, the least recently used first
         self._closing: set[asyncio.Task[None]] = set()
 
@@ -46,13 +50,13 @@ class PeerChannels:
         tls = self._tls()
         known = self._open.pop(expected_name, None)
         if known is not None and (known.address != address or known.tls != tls):
-            self._retire(known, CLOSING_GRACE)
+            self._retire(known, self._closing_grace)
             known = None
         if known is None:
             options = {"grpc.client_idle_timeout_ms": 1000 * IDLE}
             known = _Open(address, tls, open_channel(address, tls, expected_name, options))
         self._open[expected_name] = known
-        if len(self._open) > MAX_CHANNELS:
+        if len(self._open) > self._max_channels:
             self._retire(self._open.pop(next(iter(self._open))), math.inf)
         return known.channel
 

@@ -99,9 +99,13 @@ class Forwarder:
         *,
         rng: random.Random,
         level: Callable[[], int] = lambda: features.SUPPORTED,
+        election_timeout: float = ELECTION_TIMEOUT,
+        connect_timeout: float = CONNECT_TIMEOUT,
     ) -> None:
         self._consensus = consensus
         self._level = level
+        self._election_timeout = election_timeout
+        self._connect_timeout = connect_timeout
         self._channel_to = channel_to
         self._rng = rng
         self._changed = Pulse()
@@ -342,7 +346,7 @@ class Forwarder:
     # ------------------------------------------------------------------------------------------------ finding the leader
 
     def _search(self) -> LeaderSearch:
-        return LeaderSearch(self._consensus, self._changed, self._rng, ELECTION_TIMEOUT)
+        return LeaderSearch(self._consensus, self._changed, self._rng, self._election_timeout)
 
     def _leads(self, term: int) -> bool:
         leadership = self._consensus.leadership()
@@ -354,7 +358,7 @@ class Forwarder:
         ready = asyncio.ensure_future(channel.channel_ready())
         deposed = asyncio.ensure_future(self._until_deposed(leader))
         try:
-            await asyncio.wait((ready, deposed), timeout=CONNECT_TIMEOUT, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((ready, deposed), timeout=self._connect_timeout, return_when=asyncio.FIRST_COMPLETED)
             if not ready.done():
                 raise LeaderLost(
                     Unavailable(f"the leader {leader.node_id} at {leader.address} is not reachable"), written=False

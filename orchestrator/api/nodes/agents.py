@@ -29,7 +29,8 @@ SLOT_TIMEOUT = 0.5  # seconds; a slower call continues, but frees its slot
 class ConcurrencyLimit:
     """Limits the concurrent calls of one command."""
 
-    def __init__(self) -> None:
+    def __init__(self, slot_timeout: float = SLOT_TIMEOUT) -> None:
+        self._slot_timeout = slot_timeout
         self._free = asyncio.Semaphore(MAX_CONCURRENT)
 
     @contextlib.asynccontextmanager
@@ -37,13 +38,15 @@ class ConcurrencyLimit:
         await self._free.acquire()
         with contextlib.ExitStack() as held:
             held.callback(self._free.release)
-            held.callback(asyncio.get_running_loop().call_later(SLOT_TIMEOUT, held.close).cancel)
+            held.callback(asyncio.get_running_loop().call_later(self._slot_timeout, held.close).cancel)
             yield
 
 
-async def map_limited(items: Iterable[T], call: Callable[[T], Awaitable[ResponseT]]) -> list[ResponseT]:
+async def map_limited(
+    items: Iterable[T], call: Callable[[T], Awaitable[ResponseT]], slot_timeout: float = SLOT_TIMEOUT
+) -> list[ResponseT]:
     """Starts the calls in the order of `items` under a concurrency limit, and returns their results in this order."""
-    limit = ConcurrencyLimit()
+    limit = ConcurrencyLimit(slot_timeout)
 
     async def limited(item: T) -> ResponseT:
         async with limit.slot():

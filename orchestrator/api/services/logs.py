@@ -13,6 +13,7 @@ import asyncio
 import math
 import random
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 
 import grpc
 from swarm.errors import NotFound, SwarmError, from_rpc
@@ -34,12 +35,20 @@ from orchestrator.store.tables import node_name
 from orchestrator.store.threads import in_thread
 
 QUEUE_BATCHES = 4
-AGENT_TIMEOUT = 5.0  # seconds that an agent may be silent before its logs count as missing
 RECORD_TIMEOUT = 10.0  # seconds to wait for the next record, unless the caller follows the logs
 SCAN_DELAY_PER_TASK = 0.0001  # seconds between two scans for new tasks, for each task of the services
-_BACKOFF = Backoff(first=0.1, maximum=10.0)
 
 Batches = asyncio.Queue[list[Line] | None]  # None marks the end
+
+
+@dataclass(frozen=True)
+class Limits:
+    tasks_per_call: int = MAX_LOG_TASKS
+    agent_timeout: float = 5.0  # seconds that an agent may be silent before its logs count as missing
+
+
+_BACKOFF = Backoff(first=0.1, maximum=10.0)
+_LIMITS = Limits()
 
 
 class _Replaced(Exception):
@@ -55,14 +64,21 @@ class LogStream:
     """One `ServiceLogs` call."""
 
     def __init__(
-        self, store: Store, agent_channel: AgentChannel, request: control_pb2.ServiceLogsRequest, *, rng: random.Random
+        self,
+        store: Store,
+        agent_channel: AgentChannel,
+        request: control_pb2.ServiceLogsRequest,
+        *,
+        rng: random.Random,
+        limits: Limits = _LIMITS,
     ) -> None:
+        self._limits = limits
         self._store = store
         self._agent_channel = agent_channel
         self._request = request
         self._rng = rng
         self._service_id = self._task_id = ""  # at most one is set; neither with filters
-        self._limit = ConcurrencyLimit()
+        self._concurrency = ConcurrencyLimit()
         self._begun: set[str] = set()  # ids of the tasks for which reading has begun
 
     async def records(self) -> AsyncIterator[control_pb2.LogRecord]:
@@ -108,7 +124,8 @@ class LogStream:
     def _new_readers(self, snapshot: Snapshot) -> list[NodeLogs]:
         """Readers for the tasks that have none yet."""
         found = []
-        for node_id, tasks in _batches(task for task in self._tasks(snapshot) if task.id not in self._begun):
+        unread = (task for task in self._tasks(snapshot) if task.id not in self._begun)
+        for node_id, tasks in _batches(unread, self._limits.tasks_per_call):
             self._begun.update(task.id for task in tasks)
             found.append(
                 NodeLogs(
@@ -117,7 +134,8 @@ class LogStream:
                     self._request,
                     node_id,
                     tasks,
-                    limit=self._limit,
+                    concurrency=self._concurrency,
+                    agent_timeout=self._limits.agent_timeout,
                     rng=self._rng,
                 )
             )
@@ -200,10 +218,11 @@ class NodeLogs:
         node_id: str,
         tasks: Sequence[types_pb2.Task],
         *,
-        limit: ConcurrencyLimit,
+        concurrency: ConcurrencyLimit,
+        agent_timeout: float,
         rng: random.Random,
     ) -> None:
-        self._limit = limit
+        self._concurrency, self._agent_timeout = concurrency, agent_timeout
         self._silent_since = math.inf  # the first wait for the concurrency limit does not count
         self._store, self._agent_channel, self._node_id, self._rng = store, agent_channel, node_id, rng
         self._names = {task.id: name_of_task(task) for task in tasks}
@@ -238,7 +257,7 @@ class NodeLogs:
             if self._request.since.ToNanoseconds() != before:
                 delays, self._silent_since, notified = _BACKOFF.delays(self._rng), loop.time(), False
             is_down = node.status.state == types_pb2.NODE_STATE_DOWN
-            if is_down or loop.time() - self._silent_since >= AGENT_TIMEOUT:
+            if is_down or loop.time() - self._silent_since >= self._agent_timeout:
                 label = node_name(node)
                 if not notified:
                     sentence = f'node "{label}" is not reachable, its logs are missing here: {error}'
@@ -259,7 +278,7 @@ class NodeLogs:
         Moves the start of the request behind the last line, so that the next call continues there."""
         request, label, call = self._request, node_name(node), None
         try:
-            async with self._limit.slot(), asyncio.timeout(RECORD_TIMEOUT):
+            async with self._concurrency.slot(), asyncio.timeout(RECORD_TIMEOUT):
                 self._silent_since = min(self._silent_since, asyncio.get_running_loop().time())
                 call = NodeAgentStub(self._agent_channel(node)).TaskLogs(request)
                 await call.wait_for_connection()
@@ -309,11 +328,11 @@ def _slot_of(task: types_pb2.Task) -> tuple[int, str]:
     return task.slot, "" if task.slot else task.node_id
 
 
-def _batches(tasks: Iterable[types_pb2.Task]) -> Iterator[tuple[str, list[types_pb2.Task]]]:
-    """Yields each node id with its tasks, in batches of at most MAX_LOG_TASKS."""
+def _batches(tasks: Iterable[types_pb2.Task], size: int) -> Iterator[tuple[str, list[types_pb2.Task]]]:
+    """Yields each node id with its tasks, in batches of at most `size`."""
     nodes: dict[str, list[types_pb2.Task]] = {}
     for task in tasks:
         nodes.setdefault(task.node_id, []).append(task)
     for node_id, found in nodes.items():
-        for first in range(0, len(found), MAX_LOG_TASKS):
-            yield node_id, found[first : first + MAX_LOG_TASKS]
+        for first in range(0, len(found), size):
+            yield node_id, found[first : first + size]

@@ -16,7 +16,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from orchestrator.store import Snapshot, kinds
 
 BARRIER_TIMEOUT = 5.0  # seconds
-PAUSE = 0.2  # seconds after a failed check
+RETRY_DELAY = 0.2  # seconds after a failed check
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ class LeaseGranter:
                 await self._barrier(BARRIER_TIMEOUT)
             except SwarmError as error:
                 log.warning("no leases were granted: %s", error)
-                await asyncio.sleep(PAUSE)  # the nodes ask again with their next heartbeats
+                await asyncio.sleep(RETRY_DELAY)  # the nodes ask again with their next heartbeats
                 continue
             snapshot = self._snapshot()
             for node_id, (request, reply) in requests.items():

@@ -45,6 +45,7 @@ class StatusBatch:
 
 @dataclass
 class StatusQueue:
+    capacity: int = MAXIMUM_PENDING
     _pending: dict[str, tuple[str, types.TaskStatus]] = field(default_factory=dict)
     _sequences: dict[str, int] = field(default_factory=dict)
     _numbers: int = 0
@@ -61,7 +62,7 @@ class StatusQueue:
         Raises ResourceExhausted if the queue is full; the reporter then repeats the report later. Raises
         InvalidArgument if a status is too large.
         """
-        if len(self._pending) >= MAXIMUM_PENDING:
+        if len(self._pending) >= self.capacity:
             raise ResourceExhausted(
                 f"{len(self._pending)} task statuses wait to be committed; this manager takes more when they are"
             )

@@ -85,6 +85,7 @@ class Renewal:
         rng: random.Random,
         on_renewed: Callable[[Peer], Awaitable[None]],
         call: Call = renew_at,
+        longest_sleep: float = LONGEST_SLEEP,
     ) -> None:
         self._files = files
         self._managers = managers
@@ -92,6 +93,7 @@ class Renewal:
         self._rng = rng
         self._on_renewed = on_renewed
         self._call = call
+        self._longest_sleep = longest_sleep
         self._now = asyncio.Event()
         self._not_before = 0.0  # wall-clock time before which requests are not served
         self.failed: SwarmError | None = None
@@ -157,5 +159,5 @@ class Renewal:
             if left <= 0:
                 return
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(left, LONGEST_SLEEP)):
+                async with asyncio.timeout(min(left, self._longest_sleep)):
                     await (asyncio.Event() if asked else self._now).wait()

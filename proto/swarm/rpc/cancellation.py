@@ -25,13 +25,13 @@ def raise_if_cancelled() -> None:
         raise asyncio.CancelledError
 
 
-async def cancelled(*tasks: asyncio.Future[Any]) -> list[Any]:
+async def cancelled(*tasks: asyncio.Future[Any], grace_period: float = _CLEANUP_GRACE_PERIOD) -> list[Any]:
     """Cancels the tasks until all have ended. Returns their results or exceptions."""
     pending = {task for task in tasks if not task.done()}
     while pending:
         for task in pending:
             task.cancel()
-        _, pending = await asyncio.wait(pending, timeout=_CLEANUP_GRACE_PERIOD)
+        _, pending = await asyncio.wait(pending, timeout=grace_period)
     return await asyncio.gather(*tasks, return_exceptions=True)
 
 

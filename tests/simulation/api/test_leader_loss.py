@@ -189,8 +189,7 @@ async def _write_many(api: Any, count: int) -> list[str]:
 
 
 @pytest.mark.slow
-async def test_without_a_quorum_the_numbers_are_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.api.forwarding.forwarder.ELECTION_TIMEOUT", 3.0)
+async def test_without_a_quorum_the_numbers_are_told(tmp_path: Path) -> None:
     async with (
         cluster(tmp_path) as (authority, managers),
         stub(managers["m3"], authority.person("Ann", Role.ADMIN)) as api,

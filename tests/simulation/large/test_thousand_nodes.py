@@ -10,6 +10,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.dispatcher import liveness
 from orchestrator.dispatcher.relay import server
+from orchestrator.store import Update, copy_of
 from tests.simulation.large.loop import VirtualLoop
 from tests.simulation.large.swarm import CALLER, Swarm
 
@@ -22,13 +23,13 @@ HOSTS, TASKS = 1000, 2000
 def simulate(monkeypatch):
     monkeypatch.setattr(server, "current_peer", CALLER.get)
 
-    async def run(story):
-        async with Swarm(int(os.environ.get("SWARM_SEED", "1")), HOSTS) as swarm:
-            await swarm.deploy(TASKS)
+    async def run(story, hosts):
+        async with Swarm(int(os.environ.get("SWARM_SEED", "1")), hosts) as swarm:
+            await swarm.deploy(hosts * TASKS // HOSTS)
             return await story(swarm)
 
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        yield lambda story: runner.run(run(story))
+        yield lambda story, hosts=HOSTS: runner.run(run(story, hosts))
 
 
 def test_one_host_is_lost_then_half_of_them_and_all_return(simulate):
@@ -76,6 +77,20 @@ def test_all_managers_restart_one_after_the_other_during_a_deployment(simulate):
     simulate(story)
 
 
+def test_a_lost_node_of_a_follower_is_down_also_after_the_heartbeat_period_rose(simulate):
+    async def story(swarm):
+        cluster, follower = copy_of(swarm.store.snapshot().cluster), swarm.managers["m2"].hub
+        cluster.spec.heartbeat_period.FromSeconds(4)
+        await swarm.transactions.commit([Update(cluster)])
+        await swarm.until(lambda: follower.period == 4)
+        lost = follower.sessions()[0].node_id
+        swarm.hosts[lost].cut()
+        await swarm.until(swarm.ever_down)
+        assert swarm.ever_down() == {lost}
+
+    simulate(story, hosts=30)
+
+
 def stalling(manager, seconds):
     async def story(swarm):
         await swarm.until(lambda: len(swarm.store.snapshot().tasks) >= TASKS // 2)
@@ -88,7 +103,7 @@ def stalling(manager, seconds):
 
 
 @pytest.mark.parametrize(("manager", "seconds"), [("m1", 5), ("m1", 100), ("m2", 100)])
-def test_a_manager_without_a_processor_blames_no_node(simulate, manager, seconds):
+def test_a_manager_without_cpu_time_blames_no_node(simulate, manager, seconds):
     assert simulate(stalling(manager, seconds)) == (set(), TASKS)
 
 

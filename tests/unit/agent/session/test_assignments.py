@@ -15,7 +15,6 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
 from agent.network.view import NetworkView, OverlayView
-from agent.session import mirror_file
 from agent.session.gates import Gate
 from agent.session.mirror import Mirror, Self, StaleAssignments
 from agent.session.mirror_file import MirrorFile
@@ -169,10 +168,9 @@ def test_no_file_is_no_mirror(tmp_path: Path) -> None:
     assert MirrorFile(tmp_path / "assignments").load() is None
 
 
-def test_the_file_is_rewritten_when_changes_have_outgrown_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mirror_file, "COMPACT_ABOVE", 2000)
+def test_the_file_is_rewritten_when_changes_have_outgrown_it(tmp_path: Path) -> None:
     path, mirror = tmp_path / "assignments", Mirror()
-    file = MirrorFile(path)
+    file = MirrorFile(path, compact_above=2000)
     for index in range(1, 200):
         parts = mirror.receive(assignments(index, make_task("t1"), complete=index == 1))
         assert parts is not None

@@ -21,7 +21,6 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2_grpc import DispatcherServicer, add_DispatcherServicer_to_server
 
-from agent.session import client
 from agent.session.client import SessionClient
 from agent.session.mirror import StaleAssignments
 from tests.unit.agent.fakes import assignments, make_task
@@ -105,7 +104,7 @@ class Handler:
 
 @contextlib.asynccontextmanager
 async def session(
-    tmp_path: Path, *managers: list[Script]
+    tmp_path: Path, *managers: list[Script], **timing: float
 ) -> AsyncIterator[tuple[SessionClient, Handler, list[Manager]]]:
     running = [Manager(tmp_path / f"m{number}", *scripts) for number, scripts in enumerate(managers)]
     for manager in running:
@@ -118,6 +117,7 @@ async def session(
         clock=SystemClock(),
         rng=random.Random(3),
         connect=lambda address, tls, name, ping: open_local(Path(address)),
+        **timing,
     )
     task = asyncio.create_task(connected.run())
     handler.task = task  # type: ignore[attr-defined]
@@ -172,7 +172,7 @@ async def test_a_session_is_opened_once_the_host_has_descriptors(
 async def test_heartbeats_come_at_the_assigned_period(tmp_path: Path) -> None:
     async def script(talk: Conversation) -> None:
         await talk.start(period=0.01)
-        for _ in range(3):
+        for _ in range(20):  # at the default period, these would outlast the test's deadline
             await talk.read("heartbeat")
 
     async with session(tmp_path, [script]) as (_, _, (manager,)):
@@ -265,17 +265,14 @@ async def test_a_removed_node_stops_asking(tmp_path: Path) -> None:
                 await handler.task  # type: ignore[attr-defined]
 
 
-async def test_a_node_id_that_somebody_else_uses_is_reported_and_not_fought_over(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(client, "CONFLICT_DELAY", 3600.0)
+async def test_a_node_id_that_another_host_uses_is_reported_and_not_fought_over(tmp_path: Path) -> None:
 
     async def cloned(talk: Conversation) -> None:
         await talk.start()
         end = dispatcher.SessionEnd(reason=dispatcher.SESSION_END_REASON_CLONED, message="two hosts have this identity")
         await talk.send(end=end)
 
-    async with session(tmp_path, [cloned]) as (connected, _, (manager,)):
+    async with session(tmp_path, [cloned], conflict_delay=3600) as (connected, _, (manager,)):
         await finished(manager)
         async with asyncio.timeout(10):
             while not connected.problem:  # noqa: ASYNC110 – bounded; nothing tells
@@ -375,8 +372,7 @@ async def test_a_session_is_opened_anew_with_a_new_certificate(tmp_path: Path) -
         await finished(manager)
 
 
-async def test_a_shorter_heartbeat_period_counts_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client, "LEASE_PERIOD", 3600)
+async def test_a_shorter_heartbeat_period_counts_at_once(tmp_path: Path) -> None:
 
     async def script(conversation: Conversation) -> None:
         await conversation.start(period=3600)
@@ -385,18 +381,17 @@ async def test_a_shorter_heartbeat_period_counts_at_once(tmp_path: Path, monkeyp
         await conversation.send(settings=dispatcher.SessionSettings(heartbeat_period=duration(0.01)))
         await conversation.read("heartbeat")
 
-    async with session(tmp_path, [script]) as (connected, _, managers):
+    async with session(tmp_path, [script], lease_period=3600) as (connected, _, managers):
         await finished(managers[0])
         assert connected.started == 1
 
 
 async def test_leases_are_renewed_however_rare_heartbeats_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client, "LEASE_PERIOD", 0.01)
     monkeypatch.setattr(Handler, "lease_request", lambda _: 7)
 
     async def script(conversation: Conversation) -> None:
         await conversation.start(period=3600)
         assert (await conversation.read("heartbeat")).lease_request == 7
 
-    async with session(tmp_path, [script]) as (_, _, managers):
+    async with session(tmp_path, [script], lease_period=0.01) as (_, _, managers):
         await finished(managers[0])

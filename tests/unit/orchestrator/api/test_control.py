@@ -465,7 +465,9 @@ async def test_lists_are_filtered_and_paged(api: Api) -> None:
 
 @pytest.mark.slow
 async def test_watching_shows_each_change_and_ends_with_the_service(api: Api) -> None:
-    service = (await create(api, web(replicas=1))).service
+    spec = web(replicas=1)
+    spec.update.monitor.FromMilliseconds(100)
+    service = (await create(api, spec)).service
     answers = api.service.WatchService(control_pb2.WatchServiceRequest(reference="web"), CONTEXT)
     shown = await first(answers)
     assert (shown.summary.desired, shown.summary.running, shown.converged) == (1, 0, False)

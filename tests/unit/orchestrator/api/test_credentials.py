@@ -81,11 +81,11 @@ async def test_what_is_no_login_is_refused(name: str, username: str, problem: st
         await create(api, name, username)
 
 
-async def test_logins_are_limited_because_one_message_carries_them_all(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(credentials, "MAX_LOGINS", 1)
+async def test_logins_are_limited_because_one_message_carries_them_all() -> None:
     api = await Api().start()
-    await create(api, "registry.example")
-    with pytest.raises(ResourceExhausted, match="there are 1 logins already"):
+    for number in range(credentials.MAX_LOGINS):
+        await create(api, f"registry{number}.example")
+    with pytest.raises(ResourceExhausted, match="there are 128 logins already"):
         await create(api, "docker.io")
 
 

@@ -24,6 +24,7 @@ from swarm.v1.dispatcher_pb2_grpc import DispatcherStub
 
 from orchestrator.consensus import ConsensusStatus, Leadership, Member, MemberStatus
 from orchestrator.dispatcher.service import DispatcherService
+from orchestrator.dispatcher.session_service import NodeRates
 from orchestrator.identity.authority import RootAuthority
 from orchestrator.store import Store, Transactions
 from tests.support.consensus import LocalConsensus
@@ -76,7 +77,7 @@ class View(LocalConsensus):
 
 
 class Manager:
-    def __init__(self, swarm: Swarm, node_id: str) -> None:
+    def __init__(self, swarm: Swarm, node_id: str, rates: NodeRates | None = None) -> None:
         self.node_id = node_id
         self.swarm = swarm
         self.view = View(swarm.log, node_id)
@@ -93,6 +94,7 @@ class Manager:
             ids=id_source(),
             rng=random.Random(1),
             probe=lambda _: Probe("127.0.0.1:1", self.clock.monotonic),  # nobody listens there
+            rates=rates,
         )
         self.server = RpcServer(is_demoted=lambda peer: peer.name in swarm.demoted)
         self.service.register(self.server)
@@ -236,10 +238,10 @@ class Swarm:
 
 
 @asynccontextmanager
-async def swarm_of(store: Store, *managers: str) -> AsyncIterator[Swarm]:
+async def swarm_of(store: Store, *managers: str, rates: NodeRates | None = None) -> AsyncIterator[Swarm]:
     """Managers that serve; the first one leads."""
     swarm = Swarm(store)
-    swarm.managers = {node_id: Manager(swarm, node_id) for node_id in managers}
+    swarm.managers = {node_id: Manager(swarm, node_id, rates) for node_id in managers}
     try:
         swarm.log.elect(managers[0])
         for manager in swarm.managers.values():

@@ -16,8 +16,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
-from orchestrator.dispatcher import liveness, session_service
-from orchestrator.dispatcher.sessions import statuses
+from orchestrator.dispatcher.session_service import NodeRates
 from orchestrator.store import Create, Remove, SetDesiredState, SetTaskStatus, Update, copy_of, kinds
 from orchestrator.store.tables import NodeTable
 from tests.unit.orchestrator.dispatcher.managers import DEADLINE, Agent, Swarm, swarm_of
@@ -182,22 +181,6 @@ async def test_a_silent_node_is_down_and_one_that_comes_back_is_ready() -> None:
         assert swarm.store.snapshot().nodes["n1"].status.message == ""
 
 
-@pytest.mark.slow
-async def test_a_lost_node_of_a_follower_is_down_also_after_the_heartbeat_period_rose(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(liveness, "MISSED_PERIODS", 0.5)
-    world = await founded()
-    async with swarm_of(world.store, "m1", "m2") as swarm, Agent(swarm, "n2").connected(swarm.managers["m2"]):
-        async with Agent(swarm, "n1").connected(swarm.managers["m2"]) as lost:
-            await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
-            cluster = copy_of(swarm.store.snapshot().cluster)
-            cluster.spec.heartbeat_period.FromSeconds(4)
-            await swarm.transactions.commit([Update(cluster)])
-            await lost.until(lambda: lost.settings is not None and lost.settings.heartbeat_period.ToSeconds() == 4)
-        await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_DOWN)
-
-
 async def test_a_change_of_one_node_does_not_read_all_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     world = await founded()
     async with (
@@ -276,9 +259,11 @@ async def test_a_manager_that_is_catching_up_tells_agents_nothing() -> None:
             await agent.until(lambda: agent.settings is not None)
 
 
-async def test_a_demoted_manager_sends_its_agents_away_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(liveness, "LEADERLESS_PERIODS", 1e6)  # not because it misses its leader
+async def test_a_demoted_manager_sends_its_agents_away_at_once() -> None:
     world = await founded()
+    cluster = copy_of(world.store.snapshot().cluster)
+    cluster.spec.heartbeat_period.FromSeconds(60)  # so that it does not miss its leader
+    await world.commit(Update(cluster))
     async with swarm_of(world.store, "m1", "m2") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m2"]) as agent:
             await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
@@ -371,11 +356,11 @@ async def test_settings_follow_the_store() -> None:
         )
 
 
-async def test_a_manager_that_cannot_take_more_in_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_manager_that_cannot_take_more_in_says_so() -> None:
     world = await founded()
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
         await agent.until(lambda: agent.settings is not None)
-        monkeypatch.setattr(statuses, "MAXIMUM_PENDING", 0)
+        swarm.managers["m1"].service.hub.statuses.capacity = 0
         agent.report(1, t1=types.TASK_STATE_RUNNING)
         await agent.until(lambda: agent.ended is not None)
         assert agent.ended is not None
@@ -505,11 +490,10 @@ async def test_a_node_cannot_claim_another_nodes_address() -> None:
         assert swarm.store.snapshot().nodes["n1"].description.address != thief.hello.description.address
 
 
-async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down() -> None:
     """Each session with another host name was written to the log, and every node's data plane made anew."""
-    monkeypatch.setattr(session_service, "SESSION_RATE", (0.001, 2))
     world = await founded()
-    async with swarm_of(world.store, "m1") as swarm:
+    async with swarm_of(world.store, "m1", rates=NodeRates(sessions=(0.001, 2))) as swarm:
         for number in range(3):
             flood = Agent(swarm, "n1", boot_id=f"boot-{number}", counter=number)
             async with flood.connected(swarm.managers["m1"]):
@@ -519,12 +503,14 @@ async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down(monkeypat
             await other.until(lambda: other.settings is not None)
 
 
-async def test_a_node_that_sends_all_the_time_is_read_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session_service, "MESSAGE_RATE", (0.001, 100))
+async def test_a_node_that_sends_all_the_time_is_read_slowly() -> None:
     world = await founded()
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED)))
     await world.commit(Create(task("t2", "n2", BACK, address=6, state=types.TASK_STATE_ASSIGNED)))
-    async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as flood:
+    async with (
+        swarm_of(world.store, "m1", rates=NodeRates(messages=(0.001, 100))) as swarm,
+        Agent(swarm, "n1").connected(swarm.managers["m1"]) as flood,
+    ):
         for sequence in range(1, 200):
             flood.report(sequence, t1=types.TASK_STATE_RUNNING)
         await flood.until(lambda: flood.acknowledged > 50)

@@ -63,11 +63,11 @@ def test_one_certificate_is_revoked_by_the_beginning_of_its_serial_number(
 
 
 def test_the_list_is_bounded_and_forgets_expired_certificates(
-    people: dict[str, TlsMaterial], cluster: types_pb2.Cluster, monkeypatch: pytest.MonkeyPatch
+    people: dict[str, TlsMaterial], cluster: types_pb2.Cluster
 ) -> None:
-    monkeypatch.setattr(certificates, "MAX_CERTIFICATES", 3)
     bob = people["bob"]
-    with pytest.raises(ResourceExhausted, match="the swarm has 3 certificates"):
+    cluster.certificates.extend([cluster.certificates[0]] * (certificates.MAX_CERTIFICATES - len(cluster.certificates)))
+    with pytest.raises(ResourceExhausted, match="the swarm has 1000 certificates"):
         record_certificate(cluster, bob.certificate, "admin", bob.peer.issued_at)
     record_certificate(cluster, bob.certificate, "admin", bob.peer.issued_at + YEAR + 10)
     assert [each.name for each in cluster.certificates] == ["bob"]

@@ -90,7 +90,7 @@ class Manager:
         enrolment = EnrolmentService(
             cluster.store, cluster.transactions, clock=SystemClock(), ids=cluster.ids, is_current=log.is_current
         )
-        certificates = CertificatesService(cluster.store, cluster.transactions, clock=SystemClock())
+        certificates = CertificatesService(cluster.store, cluster.transactions, clock=ManualClock(time.time()))
         self.enrolment = RpcServer(anonymous=True)
         self.cluster = RpcServer(is_revoked=lambda peer: is_revoked(cluster.store.snapshot(), peer, time.time()))
         for server in (self.enrolment, self.cluster):
@@ -392,14 +392,14 @@ async def test_a_manager_that_is_catching_up_leaves_the_secret_to_the_leader() -
     await behind.admit(enrolment_pb2.JoinRequest(secret=new_secret()))
 
 
-async def test_a_node_that_renews_all_the_time_is_slowed_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each renewal starts a process on the leader."""
-    monkeypatch.setattr(enrolment_module, "RENEWALS", (0.001, 1))
+async def test_a_node_that_renews_all_the_time_is_slowed_down(tmp_path: Path) -> None:
+    """Each renewal costs the leader a signature."""
     async with running() as (cluster, manager):
         for host in ("flood", "other"):
             await joining(manager, cluster.token(), tmp_path, request_id=host, host=host)
         flood, other = (renewal(TlsFiles(tmp_path / host), cluster.addresses["m1"]) for host in ("flood", "other"))
-        await flood.renew()
+        for _ in range(enrolment_module.RENEWALS[1]):
+            await flood.renew()
         with pytest.raises(ResourceExhausted, match="renews its certificate too often"):
             await flood.renew()
         await other.renew()
@@ -501,13 +501,18 @@ async def test_the_loop_renews_when_asked_and_tries_the_next_manager(tmp_path: P
 @pytest.mark.parametrize("unreadable", [False, True])
 async def test_the_loop_outlives_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unreadable: bool) -> None:
     """The node daemon ended, with all its tasks' services, because its certificate could not be written for a moment."""
-    monkeypatch.setattr(renewal_module, "LONGEST_SLEEP", 0.01)
     authority = RootAuthority.create("c1", time.time())
     files = member_files(authority, tmp_path)
     clock = ManualClock(time.time())
     renewed: asyncio.Queue[Peer] = asyncio.Queue()
     loop = Renewal(
-        files, lambda: ["a:1"], clock=clock, rng=random.Random(1), on_renewed=renewed.put, call=_Calls(authority)
+        files,
+        lambda: ["a:1"],
+        clock=clock,
+        rng=random.Random(1),
+        on_renewed=renewed.put,
+        call=_Calls(authority),
+        longest_sleep=0.01,
     )
     failures = [OSError(errno.ENOSPC, "No space left on device")]
     make_directory, read_bytes = tempfile.mkdtemp, Path.read_bytes
@@ -539,9 +544,8 @@ async def test_the_loop_outlives_a_full_disk(tmp_path: Path, monkeypatch: pytest
     assert not failures and loop.failed is None
 
 
-async def test_requests_that_follow_a_renewal_wait_a_little(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requests_that_follow_a_renewal_wait_a_little(tmp_path: Path) -> None:
     """A manager that is to be a worker asks again and again, until it has left the log."""
-    monkeypatch.setattr(renewal_module, "LONGEST_SLEEP", 0.01)
     authority = RootAuthority.create("c1", time.time())
     calls = _Calls(authority)
     clock = ManualClock(time.time())
@@ -553,6 +557,7 @@ async def test_requests_that_follow_a_renewal_wait_a_little(tmp_path: Path, monk
         rng=random.Random(1),
         on_renewed=renewed.put,
         call=calls,
+        longest_sleep=0.01,
     )
     async with asyncio.TaskGroup() as group:
         running_loop = group.create_task(loop.run())

@@ -26,8 +26,8 @@ from swarm.rpc.servers import RpcServer, current_peer, forwarded_peer_metadata, 
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer, ControlStub, add_ControlServicer_to_server
 
-from orchestrator.api.forwarding import channels, forwarder
-from orchestrator.api.forwarding.channels import PeerChannels
+from orchestrator.api.forwarding import forwarder
+from orchestrator.api.forwarding.channels import CLOSING_GRACE, PeerChannels
 from orchestrator.api.forwarding.forwarder import Forwarder, Route
 from orchestrator.consensus import ConsensusStatus, Leadership, Member, MemberStatus
 from orchestrator.store import features
@@ -77,7 +77,7 @@ class _Control(ControlServicer):
         self.serve: Callable[[], Awaitable[None]] | None = None
         self.stream: Callable[[], AsyncIterator[Any]] | None = None
 
-    async def _call_locally(self) -> str:
+    async def _respond(self) -> str:
         self.calls.append((current_peer().role.value, current_peer().name, is_forwarded()))
         self.began.set()
         if self.serve is not None:
@@ -85,11 +85,11 @@ class _Control(ControlServicer):
         return self.node_id
 
     async def GetInfo(self, request, context):  # type: ignore[no-untyped-def]
-        return control_pb2.GetInfoResponse(node_id=await self._call_locally())
+        return control_pb2.GetInfoResponse(node_id=await self._respond())
 
     async def GetNode(self, request, context):  # type: ignore[no-untyped-def]
         answer = control_pb2.GetNodeResponse()
-        answer.node.id = await self._call_locally()
+        answer.node.id = await self._respond()
         return answer
 
     async def GetService(self, request, context):  # type: ignore[no-untyped-def]
@@ -99,36 +99,39 @@ class _Control(ControlServicer):
 
     async def RemoveService(self, request, context):  # type: ignore[no-untyped-def]
         self.request_ids.append(request.request_id)
-        return control_pb2.RemoveResponse(id=await self._call_locally())
+        return control_pb2.RemoveResponse(id=await self._respond())
 
     RemoveNetwork = RemoveService
 
     async def WatchService(self, request, context):  # type: ignore[no-untyped-def]
         answer = control_pb2.ServiceProgress()
-        answer.summary.service.id = await self._call_locally()
+        answer.summary.service.id = await self._respond()
         _mount(answer.summary).options["o"] = "password=geheim"
         yield answer
         await asyncio.Event().wait()
 
     async def ServiceLogs(self, request, context):  # type: ignore[no-untyped-def]
-        yield control_pb2.LogRecord(node_id=await self._call_locally())
+        yield control_pb2.LogRecord(node_id=await self._respond())
         if request.follow:
             await asyncio.Event().wait()
 
     async def ListTasks(self, request, context):  # type: ignore[no-untyped-def]
-        raise Conflict(f"{await self._call_locally()} says so")
+        raise Conflict(f"{await self._respond()} says so")
 
 
 class _Manager:
-    def __init__(self, cluster: _Cluster, node_id: str) -> None:
+    def __init__(
+        self, cluster: _Cluster, node_id: str, closing_grace: float = CLOSING_GRACE, **timeouts: float
+    ) -> None:
         self.tls = cluster.authority.node(node_id)
         self.consensus = _Consensus(cluster, node_id)
-        self.channels = PeerChannels(lambda: self.tls)
+        self.channels = PeerChannels(lambda: self.tls, closing_grace=closing_grace)
         self.forwarder = Forwarder(
             self.consensus,  # type: ignore[arg-type]
             lambda member: self.channels.to(member.address, member.node_id),
             rng=random.Random(1),
             level=lambda: cluster.level,
+            **timeouts,
         )
         self.control = _Control(node_id)
         self.server = RpcServer()
@@ -178,11 +181,13 @@ class _Cluster:
 
 
 @asynccontextmanager
-async def three_managers(leader: str = "m1", *, logs_anywhere: bool = False) -> AsyncIterator[_Cluster]:
+async def three_managers(
+    leader: str = "m1", *, logs_anywhere: bool = False, **timeouts: float
+) -> AsyncIterator[_Cluster]:
     cluster = _Cluster(logs_anywhere=logs_anywhere)
     async with AsyncExitStack() as stack:
         for node_id in ("m1", "m2", "m3"):
-            manager = cluster.managers[node_id] = _Manager(cluster, node_id)
+            manager = cluster.managers[node_id] = _Manager(cluster, node_id, **timeouts)
             await manager.server.start()
             stack.push_async_callback(manager.stop)
         cluster.elect(leader)
@@ -312,9 +317,8 @@ async def _informed(stub: Any) -> Any:
     return stub.GetInfo(control_pb2.GetInfoRequest(), timeout=TIMEOUT)
 
 
-async def test_without_a_leader_the_numbers_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forwarder, "ELECTION_TIMEOUT", 0.2)
-    async with three_managers("") as cluster, cluster.stub("m2") as stub:
+async def test_without_a_leader_the_numbers_are_told() -> None:
+    async with three_managers("", election_timeout=0.2) as cluster, cluster.stub("m2") as stub:
         cluster.managers["m1"].up = cluster.managers["m3"].up = False
         error = await failure(node(stub))
         assert isinstance(error, Unavailable)
@@ -370,9 +374,8 @@ async def test_without_a_request_id_the_outcome_is_unknown() -> None:
         assert cluster.control("m3").calls == []
 
 
-async def test_a_write_whose_leader_was_lost_is_never_called_unwritten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forwarder, "ELECTION_TIMEOUT", 0.3)
-    async with three_managers() as cluster, cluster.stub("m2") as stub:
+async def test_a_write_whose_leader_was_lost_is_never_called_unwritten() -> None:
+    async with three_managers(election_timeout=0.3) as cluster, cluster.stub("m2") as stub:
         cluster.control("m1").serve = _never
         writing = asyncio.create_task(failure(remove(stub, "request-1")))
         await asyncio.wait_for(cluster.control("m1").began.wait(), TIMEOUT)
@@ -408,10 +411,9 @@ async def test_a_call_leaves_a_leader_that_is_cut_off_as_soon_as_there_is_anothe
 
 @pytest.mark.slow
 @pytest.mark.parametrize("successor", ["", "m2"])
-async def test_a_call_does_not_wait_for_a_leader_that_hangs(successor: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_call_does_not_wait_for_a_leader_that_hangs(successor: str) -> None:
     """Followers wait for some seconds before they replace a leader that hangs: longer than a call searches for a leader."""
-    monkeypatch.setattr(forwarder, "ELECTION_TIMEOUT", SEARCH)
-    async with three_managers() as cluster, cluster.stub("m2") as stub:
+    async with three_managers(election_timeout=SEARCH) as cluster, cluster.stub("m2") as stub:
         cluster.control("m1").serve = _never
         asking = asyncio.create_task(remove(stub, "r1"))
         await asyncio.wait_for(cluster.control("m1").began.wait(), TIMEOUT)
@@ -425,9 +427,8 @@ async def test_a_call_does_not_wait_for_a_leader_that_hangs(successor: str, monk
 
 
 @pytest.mark.slow
-async def test_a_quiet_stream_goes_on_with_the_next_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forwarder, "ELECTION_TIMEOUT", SEARCH)
-    async with three_managers() as cluster, cluster.stub("m2") as stub:
+async def test_a_quiet_stream_goes_on_with_the_next_leader() -> None:
+    async with three_managers(election_timeout=SEARCH) as cluster, cluster.stub("m2") as stub:
         watching = stub.WatchService(control_pb2.GetRequest(reference="web"))
         assert (await watching.read()).summary.service.id == "m1"
         await asyncio.sleep(SEARCH + 0.1)
@@ -436,9 +437,8 @@ async def test_a_quiet_stream_goes_on_with_the_next_leader(monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-async def test_a_long_call_survives_the_leaders_death(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forwarder, "ELECTION_TIMEOUT", SEARCH)
-    async with three_managers() as cluster, cluster.stub("m2") as stub:
+async def test_a_long_call_survives_the_leaders_death() -> None:
+    async with three_managers(election_timeout=SEARCH) as cluster, cluster.stub("m2") as stub:
         cluster.control("m1").serve = _never
         asking = asyncio.create_task(remove(stub, "r1"))
         await asyncio.wait_for(cluster.control("m1").began.wait(), TIMEOUT)
@@ -472,9 +472,8 @@ async def test_unavailable_of_something_else_is_not_a_lost_leader() -> None:
         assert len(cluster.control("m1").calls) == 1
 
 
-async def test_a_leader_whose_address_is_dead_is_asked_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forwarder, "CONNECT_TIMEOUT", 0.3)
-    async with three_managers() as cluster, cluster.stub("m2") as stub:
+async def test_a_leader_whose_address_is_dead_is_asked_for_again() -> None:
+    async with three_managers(connect_timeout=0.3) as cluster, cluster.stub("m2") as stub:
         await cluster.managers["m1"].stop()  # nobody has noticed yet
         asking = asyncio.create_task(remove(stub, ""))
         await (await _informed(stub))
@@ -538,13 +537,10 @@ async def test_a_renewed_certificate_is_used_for_the_next_call() -> None:
         assert cluster.managers["m2"].channels.to(cluster.managers["m1"].member.address, "m1") is not before
 
 
-async def test_a_watch_and_a_write_outlive_the_connection_that_a_renewal_replaces(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_watch_and_a_write_outlive_the_connection_that_a_renewal_replaces() -> None:
     """`swarmctl service create` hung for ever, asked of a follower whose certificate was renewed meanwhile: half a minute later
     the old connection to the leader was closed, and neither an answer nor an error came any more."""
-    monkeypatch.setattr(channels, "CLOSING_GRACE", 0.05)
-    async with three_managers() as cluster, cluster.stub("m2") as stub:
+    async with three_managers(closing_grace=0.05) as cluster, cluster.stub("m2") as stub:
         watching = stub.WatchService(control_pb2.WatchServiceRequest(), timeout=TIMEOUT)
         assert (await watching.read()).summary.service.id == "m1"
         control, again = cluster.control("m1"), asyncio.Event()

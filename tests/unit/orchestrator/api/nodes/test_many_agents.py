@@ -9,12 +9,10 @@ import pytest
 from swarm.identity.peers import TlsMaterial
 
 from orchestrator.api.forwarding import channels
-from orchestrator.api.nodes import agents
 from orchestrator.api.nodes.agents import MAX_CONCURRENT, map_limited
 
 
-async def test_only_some_calls_are_under_way_and_the_answers_keep_their_order(monkeypatch):
-    monkeypatch.setattr(agents, "SLOT_TIMEOUT", 600.0)
+async def test_only_some_calls_are_under_way_and_the_answers_keep_their_order():
     under_way, most = set(), []
 
     async def call(number):
@@ -25,21 +23,21 @@ async def test_only_some_calls_are_under_way_and_the_answers_keep_their_order(mo
         under_way.remove(number)
         return -number
 
-    assert await map_limited(range(1000), call) == [-number for number in range(1000)]
+    assert await map_limited(range(1000), call, slot_timeout=600) == [-number for number in range(1000)]
     assert MAX_CONCURRENT / 2 < max(most) <= MAX_CONCURRENT
 
 
-async def test_slow_calls_hold_up_no_others(monkeypatch):
-    monkeypatch.setattr(agents, "SLOT_TIMEOUT", 0.001)
+async def test_slow_calls_hold_up_no_others():
     all_began = asyncio.Barrier(4 * MAX_CONCURRENT)
     async with asyncio.timeout(60):
-        assert len(set(await map_limited(range(4 * MAX_CONCURRENT), lambda _: all_began.wait()))) == 4 * MAX_CONCURRENT
+        assert (
+            len(set(await map_limited(range(4 * MAX_CONCURRENT), lambda _: all_began.wait(), slot_timeout=0.001)))
+            == 4 * MAX_CONCURRENT
+        )
 
 
 async def test_a_connection_that_makes_room_for_others_stays_until_its_calls_end(monkeypatch, tmp_path):
     """Otherwise `service logs --follow` would connect to the nodes of a large service again and again."""
-    monkeypatch.setattr(channels, "MAX_CHANNELS", 1)
-    monkeypatch.setattr(channels, "CLOSING_GRACE", 0.001)
     monkeypatch.setattr(channels, "open_channel", lambda address, *_: grpc.aio.insecure_channel(address))
     address, may_answer = f"unix:{tmp_path}/agent", asyncio.Event()
 
@@ -51,7 +49,7 @@ async def test_a_connection_that_makes_room_for_others_stays_until_its_calls_end
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("Agent", methods)])
     server.add_insecure_port(address)
     await server.start()
-    peers = channels.PeerChannels(lambda: TlsMaterial(b"", b"", b""))
+    peers = channels.PeerChannels(lambda: TlsMaterial(b"", b"", b""), max_channels=1, closing_grace=0.001)
     try:
         first = peers.to(address, "first")
         call = first.unary_unary("/Agent/Ask")(b"", timeout=60)

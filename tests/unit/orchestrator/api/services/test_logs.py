@@ -14,13 +14,11 @@ from swarm.clock import timestamp
 from swarm.errors import NotFound
 from swarm.log_lines import lines_of
 from swarm.rpc.channels import open_local
-from swarm.rpc.retry import Backoff
 from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2, node_pb2, types_pb2
 from swarm.v1.node_pb2_grpc import NodeAgentServicer, add_NodeAgentServicer_to_server
 
-from orchestrator.api.services import logs
-from orchestrator.api.services.logs import LogStream
+from orchestrator.api.services.logs import Limits, LogStream
 from orchestrator.store import Create, Remove, SetTaskStatus, Update, copy_of, kinds
 from tests.unit.orchestrator.api.support import Api, web
 
@@ -67,9 +65,15 @@ class Hosts:
         task.status.state = state
         await self.api.transactions.commit([Create(task)])
 
-    def stream(self, **fields: object) -> AsyncIterator[control_pb2.LogRecord]:
+    def stream(self, limits: Limits | None = None, **fields: object) -> AsyncIterator[control_pb2.LogRecord]:
         request = control_pb2.ServiceLogsRequest(**{"reference": "web", "tail": -1, **fields})  # type: ignore[arg-type]
-        opened = LogStream(self.api.store, lambda node: self.channels[node.id], request, rng=random.Random(1))
+        opened = LogStream(
+            self.api.store,
+            lambda node: self.channels[node.id],
+            request,
+            rng=random.Random(1),
+            limits=limits or Limits(),
+        )
         return opened.records()
 
 
@@ -198,17 +202,18 @@ async def test_tasks_that_were_replaced_are_shown_on_request(tmp_path: Path) -> 
         assert {record.line for record in everything} == {b"old", b"new", b"ended"}
 
 
-async def test_a_node_with_more_tasks_than_fit_into_a_call_shows_all(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_node_with_more_tasks_than_fit_into_a_call_shows_all(tmp_path: Path) -> None:
     """Of a node that remembers more than a thousand tasks of the service, ended ones too, nothing was shown: "is not reachable,
     its logs are missing here: the logs of at most 1000 tasks can be asked for at once"."""
-    monkeypatch.setattr(logs, "MAX_LOG_TASKS", 2)
     async with hosts(tmp_path, "w1") as made:
         for slot, id_ in enumerate("abc", start=1):
             made.agents["w1"].lines[id_] = [id_.encode()]
             await made.add_task(id_, slot, "w1")
-        assert sorted(record.line for record in await collect(made.stream(), never)) == [b"a", b"b", b"c"]
+        assert sorted(record.line for record in await collect(made.stream(Limits(tasks_per_call=2)), never)) == [
+            b"a",
+            b"b",
+            b"c",
+        ]
         assert sorted(len(request.task_ids) for request in made.agents["w1"].requests) == [1, 2]
 
 
@@ -246,14 +251,13 @@ async def test_following_ends_with_the_service(tmp_path: Path) -> None:
         assert await ending == []
 
 
-async def test_a_node_that_is_not_reachable_is_a_notice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logs, "AGENT_TIMEOUT", 0.0)
+async def test_a_node_that_is_not_reachable_is_a_notice(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1", "w2") as made:
         made.agents["w1"].lines = {"a": [b"one"]}
         made.channels["w2"] = open_local(tmp_path / "nobody.sock")
         await made.add_task("a", 1, "w1")
         await made.add_task("b", 2, "w2")
-        records = await collect(made.stream(), never)
+        records = await collect(made.stream(Limits(agent_timeout=0)), never)
         assert [record.line for record in records if record.line] == [b"one"]
         [notice] = [record for record in records if record.notice]
         assert notice.notice.startswith('node "host-w2" is not reachable') and notice.missing
@@ -261,8 +265,7 @@ async def test_a_node_that_is_not_reachable_is_a_notice(tmp_path: Path, monkeypa
         assert any("node host-w2 was removed" in record.notice for record in await collect(made.stream(), never))
 
 
-async def test_a_broken_connection_is_taken_up_where_it_broke(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logs, "_BACKOFF", Backoff(first=0.01, maximum=0.01))
+async def test_a_broken_connection_is_taken_up_where_it_broke(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1") as made:
         made.agents["w1"].lines = {"a": [b"one", b"two", b"three"]}
         await made.add_task("a", 1, "w1")
@@ -292,7 +295,7 @@ async def test_a_connection_that_we_replace_is_taken_up_where_it_was(tmp_path: P
 
 
 @pytest.mark.slow
-async def test_a_reader_that_is_slow_holds_the_agent_back(tmp_path: Path) -> None:
+async def test_a_log_that_exceeds_all_buffers_arrives_completely(tmp_path: Path) -> None:
     async with hosts(tmp_path, "w1") as made:
         made.agents["w1"].lines = {"a": [b"x" * 1000] * 5000}
         await made.add_task("a", 1, "w1")

@@ -10,7 +10,6 @@ from swarm.errors import Unavailable
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.dispatcher.leader import leases
 from orchestrator.dispatcher.leader.leases import LeaseGranter, leased_volumes
 from orchestrator.store import Create, Snapshot
 from tests.unit.orchestrator.dispatcher.managers import Agent, swarm_of
@@ -33,8 +32,7 @@ def test_only_the_primary_gets_a_lease_and_not_while_the_volume_leaves() -> None
     assert [leased_volumes(snapshot, node_id) for node_id in ("n1", "n2", "n3")] == [["a"], ["b"], []]
 
 
-async def test_each_request_is_answered_after_a_check_that_began_later(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leases, "PAUSE", 0.0)
+async def test_each_request_is_answered_after_a_check_that_began_later() -> None:
     checks: asyncio.Queue[asyncio.Future[None]] = asyncio.Queue()
     answers: asyncio.Queue[int] = asyncio.Queue()
 

@@ -64,8 +64,7 @@ async def test_it_ends_while_the_connection_comes_up() -> None:
             assert task.cancelled(), f"cancelled after {wait} s, it is still {task}"
 
 
-async def test_who_does_not_notice_is_cancelled_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cancellation, "_CLEANUP_GRACE_PERIOD", 0.05)
+async def test_who_does_not_notice_is_cancelled_again() -> None:
 
     async def deaf(times: int) -> str:
         for _ in range(times):
@@ -78,4 +77,4 @@ async def test_who_does_not_notice_is_cancelled_again(monkeypatch: pytest.Monkey
     tasks = [asyncio.create_task(deaf(times)) for times in (1, 3)]
     await asyncio.sleep(0)
     async with asyncio.timeout(20):
-        assert await cancellation.cancelled(*tasks) == ["over", "over"]
+        assert await cancellation.cancelled(*tasks, grace_period=0.05) == ["over", "over"]

@@ -125,9 +125,8 @@ def test_what_honest_agents_say_is_taken() -> None:
     check_hello(hello())
 
 
-def test_a_full_queue_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(statuses, "MAXIMUM_PENDING", 1)
-    queue = StatusQueue()
+def test_a_full_queue_refuses() -> None:
+    queue = StatusQueue(capacity=1)
     queue.offer("s", 1, "n1", [update("t1", types.TASK_STATE_RUNNING)])
     with pytest.raises(ResourceExhausted):
         queue.offer("s", 2, "n1", [update("t2", types.TASK_STATE_RUNNING)])
