@@ -22,7 +22,6 @@ from orchestrator.api.progress import shown_progress, summarize
 from orchestrator.api.services import changes as services
 from orchestrator.api.services import port_conflicts
 from orchestrator.api.services.images import check_images, fits_no_node, pin_image
-from orchestrator.api.services.logs import LogStream
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.api.services.stacks import check_stack
 from orchestrator.api.volumes import moves as moving
@@ -240,6 +239,8 @@ class ServiceCalls(Calls):
     async def ServiceLogs(
         self, request: control_pb2.ServiceLogsRequest, context: Context
     ) -> AsyncIterator[control_pb2.LogRecord]:
+        from orchestrator.api.services.logs import LogStream
+
         async for record in LogStream(self._store, self._agent_channel, request, rng=self._rng).records():
             yield record
 

@@ -30,7 +30,7 @@ from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
 CONNECT_TIMEOUT = 5.0  # seconds, to one address
 CALL_TIMEOUT = 120.0  # seconds; a join takes long on a slow manager, or during an election
 _BACKOFF = Backoff(first=0.2, maximum=2.0, attempts=3)
-_TURN = Backoff(first=0.5, maximum=5.0, attempts=100)  # if hundreds of hosts join at once, they take turns
+_BUSY_BACKOFF = Backoff(first=0.5, maximum=5.0, attempts=100)  # for hundreds of hosts that join at once
 
 
 @dataclass(frozen=True)
@@ -76,23 +76,33 @@ async def join(
         feature_level=known_to_nodes(),
     )
 
-    chance = rng if rng is not None else random.Random()
+    response = await send_request(targets, parsed, request, rng or random.Random(), backoff)
+    if parsed.digest not in map(ca_digest, ders_of(response.ca_pem)):
+        raise Unauthenticated("the manager answered with another CA certificate than the join token names")
+    check_issued(keys.key_pem, response.certificate_pem, response.ca_pem)
+    await asyncio.to_thread(files.write, keys.key_pem, response.certificate_pem, response.ca_pem)
+    return Joined(response.node_id, response.cluster_id, response.role, tuple(response.managers))
+
+
+async def send_request(
+    targets: Sequence[str],
+    token: JoinToken,
+    request: enrolment_pb2.JoinRequest,
+    rng: random.Random,
+    backoff: Backoff = _BACKOFF,
+) -> enrolment_pb2.JoinResponse:
+    """The network part of `join`, with its retries."""
 
     async def attempt() -> enrolment_pb2.JoinResponse:
-        return await retry(lambda: _first_answer(targets, parsed, request), backoff=_TURN, rng=chance, on=(Busy,))
+        return await retry(lambda: _first_response(targets, token, request), backoff=_BUSY_BACKOFF, rng=rng, on=(Busy,))
 
-    answer = await retry(attempt, backoff=backoff, rng=chance, on=(Unavailable, OutcomeUnknown))
-    if parsed.digest not in map(ca_digest, ders_of(answer.ca_pem)):
-        raise Unauthenticated("the manager answered with another CA certificate than the join token names")
-    check_issued(keys.key_pem, answer.certificate_pem, answer.ca_pem)
-    await asyncio.to_thread(files.write, keys.key_pem, answer.certificate_pem, answer.ca_pem)
-    return Joined(answer.node_id, answer.cluster_id, answer.role, tuple(answer.managers))
+    return await retry(attempt, backoff=backoff, rng=rng, on=(Unavailable, OutcomeUnknown))
 
 
-async def _first_answer(
+async def _first_response(
     targets: Sequence[str], token: JoinToken, request: enrolment_pb2.JoinRequest
 ) -> enrolment_pb2.JoinResponse:
-    """Asks the addresses in turn. Skips managers that do not answer; stops at the first refusal."""
+    """Tries the addresses in order. Skips managers that do not respond; stops at the first refusal."""
     failures: list[Unavailable] = []
     for target in targets:
         try:

@@ -1,24 +1,22 @@
 """`./dev bench --scale --join [--hosts N]`: hosts join a swarm through the enrolment port of a real manager.
 
-Each host does what `swarm join` does on the network: it fetches the CA, connects again and calls `Join`. The manager signs
+Each host runs the network part of `swarm join`: it fetches the CA, connects again and calls `Join`. The manager signs
 its certificate and writes the node to the Raft log. Keys are generated before the clock starts. The hosts open no sessions.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 
-from swarm.enrolment.joining import fetch_ca
+from swarm.enrolment.joining import send_request
 from swarm.feature_levels import known_to_nodes
 from swarm.identity.keys import check_issued, new_key_and_request
 from swarm.identity.tokens import parse_token
-from swarm.names import MANAGER_TLS_NAME
-from swarm.rpc.channels import open_enrolment_channel
 from swarm.rpc.loop import run
 from swarm.v1 import control_pb2 as control
 from swarm.v1.enrolment_pb2 import JoinRequest
-from swarm.v1.enrolment_pb2_grpc import EnrolmentStub
 
 from tests.bench.scale.swarm import LIMIT, PORT, PREFIX, address_of, cpu_of, large_swarm
 
@@ -38,8 +36,8 @@ async def join_all(token, hosts):
             request_id=f"join-{number}",
             feature_level=known_to_nodes(),
         )
-        async with slots, open_enrolment_channel(target, await fetch_ca(target, token), MANAGER_TLS_NAME) as channel:
-            return await EnrolmentStub(channel).Join(request, timeout=LIMIT)
+        async with slots:
+            return await send_request([target], token, request, random.Random(number))
 
     return await asyncio.gather(*(join(*host) for host in hosts))
 
