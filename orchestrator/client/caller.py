@@ -37,10 +37,11 @@ from orchestrator.client.failover import (
 from orchestrator.client.target import Endpoint
 
 if TYPE_CHECKING:
+    from google.protobuf.message import Message
     from swarm.v1.control_pb2 import Replica
 
 StubT = TypeVar("StubT")
-RequestT = TypeVar("RequestT")
+RequestT = TypeVar("RequestT", bound="Message")
 ResponseT = TypeVar("ResponseT")
 
 CONNECT_TIMEOUT = 2.0  # seconds
