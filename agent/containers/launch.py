@@ -77,7 +77,8 @@ class Launch(ABC):
 
     async def settings_for(self, image: Image) -> ContainerSettings:
         """Changes nothing on the host. Raises InvalidArgument if the spec and the image are not valid together."""
-        devices = await asyncio.to_thread(find_devices, self.spec.container.devices, self.missing_device)
+        wanted = self.spec.container.devices
+        devices = await asyncio.to_thread(find_devices, wanted, self.missing_device) if wanted else ()
         return self.completed(settings.container_settings(self.id, self.spec, image.config, self.paths, devices))
 
     # ------------------------------------------------------------------------------------------ what the owner provides

@@ -198,7 +198,8 @@ class TaskWorker:
             # Report it anyway. A restarted agent can learn the rest from the container.
             log.error("task %s: %s", self.task_id, error)
         self._host.sink.status(self.task_id, status, urgent=any(report.urgent for report in reports))
-        self.container.publish(self._view())
+        if not before.state or status.container.pid or is_final(status.state):  # clients see no steps of the start
+            self.container.publish(self._view())
 
     async def _prepare(self) -> None:
         if self.spec is None:
