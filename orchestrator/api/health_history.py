@@ -132,7 +132,7 @@ class HealthHistory:
             by_service[id_].note(now, health)
         self._series = by_service
 
-    def answer(self, service_ids: Iterable[str], now: float) -> control_pb2.ListServiceHealthResponse:
+    def response(self, service_ids: Iterable[str], now: float) -> control_pb2.ListServiceHealthResponse:
         """The series of these services, or of all if there are none."""
         found = (_message(id_, self._series[id_], now) for id_ in service_ids or self._series if id_ in self._series)
         return control_pb2.ListServiceHealthResponse(services=fitting(found, len(self._series)))

@@ -272,7 +272,7 @@ class Forwarder:
                 return
             except LeaderLost as lost:
                 if begun and method.route is not Route.LEADER_RESUMED:
-                    raise Unavailable(f"the leader was lost: {lost.error}; repeat to go on") from lost
+                    raise Unavailable(f"the leader was lost: {lost.error}; repeat to continue") from lost
                 await search.again(lost)
 
     def _leader_cannot_help(self) -> bool:
@@ -384,7 +384,7 @@ def may_write(request: Any) -> bool:
 
 
 def is_stale(request: Any) -> bool:
-    """Whether the caller accepts an outdated answer from any manager."""
+    """Whether the caller accepts an outdated response from any manager."""
     return "stale" in request.DESCRIPTOR.fields_by_name and bool(request.stale)
 
 

@@ -77,14 +77,14 @@ def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
         if is_kept and any(each.node_id != node.id for each in left):
             yield f'service "{service}" waits for its volume {name}: {waits}'
         else:
-            yield f'service "{service}" goes on without its volume {name} of node "{node_name(node)}"'
+            yield f'service "{service}" continues without its volume {name} of node "{node_name(node)}"'
     for volume in snapshot.table(kinds.VOLUME):
         if volume.home.node_id == node.id and copies_of(snapshot, volume):
             if (copy := successor_copy(snapshot, volume)) is None:
                 yield f'the tasks of volume "{volume.spec.name}" wait: {waits}'
             else:
                 at = show_time(seconds_of(copy.held.contents_at), "")
-                yield f'volume "{volume.spec.name}" goes on with its contents of {at}, on node "{node_name(copy.node)}"'
+                yield f'volume "{volume.spec.name}" continues with its contents of {at}, on node "{node_name(copy.node)}"'
 
 
 def check_quorum_without(node: types_pb2.Node, status: ConsensusStatus, snapshot: Snapshot, *, doing: str) -> None:

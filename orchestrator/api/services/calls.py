@@ -247,4 +247,4 @@ class ServiceCalls(Calls):
     async def ListServiceHealth(
         self, request: control_pb2.ListServiceHealthRequest, context: Context
     ) -> control_pb2.ListServiceHealthResponse:
-        return self._health.answer(request.service_ids, self._clock.wall())
+        return self._health.response(request.service_ids, self._clock.wall())

@@ -112,7 +112,7 @@ def _node_to_promote(
             "has other contents than its copies" if newest_copy(snapshot, volume) else "has no copy that can take over"
         )
         raise FailedPrecondition(
-            f'volume "{volume.spec.name}" {problem}; to go on: {remedy_commands(snapshot, volume)}'
+            f'volume "{volume.spec.name}" {problem}; to continue: {remedy_commands(snapshot, volume)}'
         )
     return copy.node
 
@@ -285,7 +285,7 @@ def _with_primary(
         node = snapshot.nodes[_only_primary(snapshot, service, name)]
         if name in node.description.missing_volumes:
             raise FailedPrecondition(
-                f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to go on'
+                f'volume "{name}" is missing on {node_name(node)}; `swarmctl status` says how to continue'
             )
         set_primary(snapshot, volume, node.id, now, keeps_own=True)
     primary = snapshot.nodes.get(volume.home.node_id)

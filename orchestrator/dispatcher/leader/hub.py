@@ -308,7 +308,7 @@ class LeaderSide:
         nodes = self._hub.snapshot.nodes
         # Most removed nodes were already down, and `Liveness` forgets nodes that are down.
         known = {*self._liveness.known(), *self._leaving, *self._down, *self._registry.known()}
-        for node_id in known.difference(nodes.ids()):
+        for node_id in [node_id for node_id in known if node_id not in nodes]:
             self._liveness.forget(node_id)
             self._leaving.discard(node_id)
             self._down.discard(node_id)

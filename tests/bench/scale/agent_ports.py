@@ -11,7 +11,7 @@ from swarm.v1 import control_pb2, inside_pb2, inside_pb2_grpc, node_pb2, node_pb
 
 
 class Agents(node_pb2_grpc.NodeAgentServicer):
-    """All hosts of a process give the same answers. `totals` counts the probes that they are told to send."""
+    """All hosts of a process give the same responses. `totals` counts the probes that they are asked to send."""
 
     def __init__(self, totals):
         self.totals = totals
@@ -46,7 +46,7 @@ class Agents(node_pb2_grpc.NodeAgentServicer):
             await asyncio.Event().wait()
 
     def __getattr__(self, method):
-        """The methods that nobody calls here."""
+        """The methods that the benchmark does not call."""
         return self.List
 
 

@@ -21,7 +21,7 @@ NODES = 5_000
 
 
 class Leader:
-    """A control core and its state. `deciding` is the processor time that the core has used."""
+    """A control core and its state. `deciding` is the CPU time that the core has used."""
 
     def __init__(self, nodes):
         self.ids = id_source(random.Random(1))
@@ -55,7 +55,7 @@ class Leader:
 
 
 def decide_alone(tasks):
-    """Tasks that are placed per second of processor time, and the seconds to replace one that failed."""
+    """Tasks that are placed per second of CPU time, and the seconds to replace one that failed."""
     with paused():  # managers keep the garbage collector away from their store, too
         leader = Leader(NODES)
         leader.deciding = 0.0

@@ -27,7 +27,7 @@ def new_task(task_id, node_id, *networks, **options):
 async def receivers_during_a_deployment():
     """The nodes among the last three that get a message while the deployment continues."""
     loop, world = asyncio.get_running_loop(), World()
-    await world.found(NODES)
+    await world.initialize(NODES)
     await world.commit(*(Create(new_task(f"db{n}", "n249", BACK, address=n)) for n in (5, 6)))
     hub = Dispatcher(
         world.store,

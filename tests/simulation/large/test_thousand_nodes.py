@@ -107,7 +107,7 @@ def test_a_manager_without_cpu_time_blames_no_node(simulate, manager, seconds):
     assert simulate(stalling(manager, seconds)) == (set(), TASKS)
 
 
-def test_the_simulation_finds_a_leader_that_blames_a_crowd(simulate, monkeypatch):
+def test_the_simulation_finds_a_leader_that_declares_many_silent_nodes_down(simulate, monkeypatch):
     monkeypatch.setattr(liveness, "MASS_SILENCE_FACTOR", liveness.SLOW_FACTOR)
     down, tasks = simulate(stalling("m2", 100))
     assert down

@@ -180,7 +180,7 @@ def test_the_file_is_rewritten_when_changes_have_outgrown_it(tmp_path: Path) -> 
     assert loaded is not None and loaded.index >= 190
 
 
-def test_after_a_full_disk_the_file_is_written_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_after_a_full_disk_the_file_is_rewritten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, mirror = tmp_path / "assignments", Mirror()
     file = MirrorFile(path)
 
@@ -209,7 +209,7 @@ def test_after_a_full_disk_the_file_is_written_anew(tmp_path: Path, monkeypatch:
 # --------------------------------------------------------------------------------------------------------- networks
 
 
-async def test_an_index_is_in_force_once_it_is_applied() -> None:
+async def test_an_index_counts_as_applied_once_its_view_is() -> None:
     plane, applied = FakeDataPlane(), asyncio.Queue[int]()
     applier = NetworkApplier(plane, random.Random(1), applied.put_nowait)
     running = asyncio.create_task(applier.run())
@@ -225,7 +225,7 @@ async def test_an_index_is_in_force_once_it_is_applied() -> None:
     running.cancel()
 
 
-async def test_after_a_cut_of_history_lower_indexes_are_in_force_anew() -> None:
+async def test_after_a_cut_of_history_lower_indexes_are_applied_again() -> None:
     plane, applied = FakeDataPlane(), asyncio.Queue[int]()
     applier = NetworkApplier(plane, random.Random(1), applied.put_nowait)
     running = asyncio.create_task(applier.run())
@@ -240,7 +240,7 @@ async def test_after_a_cut_of_history_lower_indexes_are_in_force_anew() -> None:
     running.cancel()
 
 
-async def test_a_view_of_the_history_before_is_not_in_force_in_the_new_one() -> None:
+async def test_a_view_of_the_history_before_does_not_count_in_the_new_one() -> None:
     began, go_on = asyncio.Event(), asyncio.Event()
 
     class Plane(FakeDataPlane):
@@ -260,7 +260,7 @@ async def test_a_view_of_the_history_before_is_not_in_force_in_the_new_one() -> 
     running.cancel()
 
 
-async def test_a_gate_begins_anew() -> None:
+async def test_a_gate_restarts_at_zero() -> None:
     gate = Gate(900)
     gate.restart()
     assert not await gate.reached(7, 0.0)

@@ -13,7 +13,7 @@ def status(state: types.TaskState.ValueType) -> types.TaskStatus:
     return types.TaskStatus(state=state)
 
 
-def test_what_somebody_waits_for_goes_at_once_and_takes_the_rest_along() -> None:
+def test_an_urgent_status_goes_at_once_and_takes_the_rest_along() -> None:
     outbox = Outbox()
     outbox.put("a", status(PREPARING), 0.0, urgent=False)
     assert outbox.take(0.0) is None

@@ -353,7 +353,7 @@ async def test_a_node_that_leaves_says_so_in_each_session_until_it_stays_after_a
         await asyncio.wait_for(stayed.wait(), 10)
 
 
-async def test_a_session_is_opened_anew_with_a_new_certificate(tmp_path: Path) -> None:
+async def test_a_session_is_reopened_with_a_new_certificate(tmp_path: Path) -> None:
     started = asyncio.Event()
 
     async def serve(conversation: Conversation) -> None:

@@ -249,9 +249,7 @@ async def test_a_new_revision_starts_a_new_update(api: Api) -> None:
 
 
 @pytest.mark.parametrize("state", [types_pb2.UPDATE_STATE_PAUSED, types_pb2.UPDATE_STATE_ROLLBACK_PAUSED])
-async def test_other_ports_start_an_update_that_was_paused_anew(
-    api: Api, state: types_pb2.UpdateState.ValueType
-) -> None:
+async def test_other_ports_restart_an_update_that_was_paused(api: Api, state: types_pb2.UpdateState.ValueType) -> None:
     """A user who published a port after an update was paused saw it listed, and no task ever took connections on it."""
     service = copy_of((await create(api, web())).service)
     service.update_status.state = state
@@ -709,7 +707,7 @@ async def test_rotating_one_token_leaves_the_other(api: Api) -> None:
     assert (await api.service.RotateJoinToken(request, CONTEXT)).worker == after.worker
 
 
-async def test_people_and_servers_get_certificates(api: Api) -> None:
+async def test_users_and_servers_get_certificates(api: Api) -> None:
     csr = new_key_and_request("x").csr_pem
 
     async def issue(role: str, addresses: list[str] | None = None) -> bytes:

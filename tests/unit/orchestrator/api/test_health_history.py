@@ -43,7 +43,7 @@ def test_a_scaled_service_has_its_new_size() -> None:
     assert points(curve, START + 10) == [(0, 5, 5)]
 
 
-def test_old_points_are_forgotten_but_the_curve_reaches_back_to_them() -> None:
+def test_old_points_are_forgotten_but_the_series_reaches_back_to_them() -> None:
     curve = HealthSeries()
     for minute in range(2 * KEPT):
         curve.note(START + minute * PERIOD, Health(3, minute % 2, 1))
@@ -52,7 +52,7 @@ def test_old_points_are_forgotten_but_the_curve_reaches_back_to_them() -> None:
     assert len(kept) <= KEPT + 2
 
 
-async def test_every_manager_answers_with_the_curves_of_the_services_it_has() -> None:
+async def test_every_manager_responds_with_the_series_of_the_services_it_has() -> None:
     api = await Api().start()
     created = await api.service.CreateService(control_pb2.CreateServiceRequest(spec=web(replicas=2)), CONTEXT)
     api.health.observe(api.snapshot, api.clock.wall())
@@ -82,6 +82,6 @@ async def test_the_history_outlives_a_restart(tmp_path: Path) -> None:
     after.observe(empty, START + 3 * PERIOD)
     after.observe(api.snapshot, START + 4 * PERIOD)
     now = START + 5 * PERIOD
-    assert after.answer((), now) == before.answer((), now) != HealthHistory().answer((), now)
+    assert after.response((), now) == before.response((), now) != HealthHistory().response((), now)
     file.write_text("[1")
-    assert not HealthHistory(file).answer((), now).services
+    assert not HealthHistory(file).response((), now).services

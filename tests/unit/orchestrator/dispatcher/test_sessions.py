@@ -25,9 +25,9 @@ from tests.unit.orchestrator.dispatcher.worlds import BACK, World, node, task
 TASK = dispatcher.ASSIGNED_KIND_TASK
 
 
-async def founded() -> World:
+async def initialized() -> World:
     world = World()
-    await world.found(2)
+    await world.initialize(2)
     for number in (1, 2):  # not heard of yet
         unknown = copy_of(world.store.snapshot().nodes[f"n{number}"])
         unknown.status.state = types.NODE_STATE_UNKNOWN
@@ -44,7 +44,7 @@ def task_state(swarm: Swarm, task_id: str) -> int:
 
 
 async def test_a_session_makes_its_node_ready_with_what_the_agent_says_of_its_host() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm, AsyncExitStack() as stack:
         agent = Agent(swarm, "n1")
         agent.hello.description.address = "192.0.2.77"  # the host has moved
@@ -63,7 +63,7 @@ async def test_a_session_makes_its_node_ready_with_what_the_agent_says_of_its_ho
 @pytest.mark.parametrize("manager", ["m1", "m2"])
 async def test_a_description_may_change_during_a_session(manager: str) -> None:
     """Through the leader, and through a follower. What others could take for a task is refused."""
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers[manager]) as agent:
             await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
@@ -79,13 +79,13 @@ async def test_a_description_may_change_during_a_session(manager: str) -> None:
 
 
 async def test_tasks_go_out_and_statuses_come_in_through_the_leader() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         await _one_task(swarm, "m1")
 
 
 async def test_tasks_go_out_and_statuses_come_in_through_a_follower() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm:
         await _one_task(swarm, "m2")
 
@@ -110,7 +110,7 @@ async def _one_task(swarm: Swarm, manager: str) -> None:
 
 
 async def test_the_watermark_waits_for_every_node_on_the_network() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm:
         slow = Agent(swarm, "n2")
         async with (
@@ -134,7 +134,7 @@ async def test_the_watermark_waits_for_every_node_on_the_network() -> None:
 
 
 async def test_a_change_of_leadership_disturbs_no_session_and_loses_no_status() -> None:
-    world = await founded()
+    world = await initialized()
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED)))
     async with swarm_of(world.store, "m1", "m2", "m3") as swarm:
         agents = {"n1": Agent(swarm, "n1"), "n2": Agent(swarm, "n2")}
@@ -157,7 +157,7 @@ async def test_a_change_of_leadership_disturbs_no_session_and_loses_no_status() 
 
 
 async def test_a_leader_that_leads_again_at_once_keeps_the_sessions_of_its_followers() -> None:
-    world = await founded()
+    world = await initialized()
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED)))
     async with swarm_of(world.store, "m1", "m2") as swarm, Agent(swarm, "n1").connected(swarm.managers["m2"]) as agent:
         await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
@@ -170,7 +170,7 @@ async def test_a_leader_that_leads_again_at_once_keeps_the_sessions_of_its_follo
 
 @pytest.mark.slow
 async def test_a_silent_node_is_down_and_one_that_comes_back_is_ready() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]):
             await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
@@ -182,7 +182,7 @@ async def test_a_silent_node_is_down_and_one_that_comes_back_is_ready() -> None:
 
 
 async def test_a_change_of_one_node_does_not_read_all_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = await founded()
+    world = await initialized()
     async with (
         swarm_of(world.store, "m1") as swarm,
         Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent,
@@ -202,7 +202,7 @@ async def test_a_change_of_one_node_does_not_read_all_nodes(monkeypatch: pytest.
 
 
 async def test_a_newer_boot_ends_the_session_at_another_manager() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm, Agent(swarm, "n1").connected(swarm.managers["m2"]) as old:
         await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
         async with Agent(swarm, "n1", "boot-2", 2).connected(swarm.managers["m1"]):
@@ -213,7 +213,7 @@ async def test_a_newer_boot_ends_the_session_at_another_manager() -> None:
 
 
 async def test_a_cloned_state_directory_is_reported() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         manager = swarm.managers["m1"]
         async with Agent(swarm, "n1", "boot-a", 4).connected(manager) as original:
@@ -230,7 +230,7 @@ async def test_a_cloned_state_directory_is_reported() -> None:
 
 @pytest.mark.slow
 async def test_sessions_end_where_no_leader_is_known_for_too_long() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m2"]) as agent:
             await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
@@ -247,7 +247,7 @@ async def test_sessions_end_where_no_leader_is_known_for_too_long() -> None:
 @pytest.mark.slow
 async def test_a_manager_that_is_catching_up_tells_agents_nothing() -> None:
     """An agent that is told an old role deletes the locked keys of its manager."""
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm:
         behind = swarm.managers["m2"]
         behind.view.current = False
@@ -260,7 +260,7 @@ async def test_a_manager_that_is_catching_up_tells_agents_nothing() -> None:
 
 
 async def test_a_demoted_manager_sends_its_agents_away_at_once() -> None:
-    world = await founded()
+    world = await initialized()
     cluster = copy_of(world.store.snapshot().cluster)
     cluster.spec.heartbeat_period.FromSeconds(60)  # so that it does not miss its leader
     await world.commit(Update(cluster))
@@ -280,7 +280,7 @@ async def test_a_demoted_manager_sends_its_agents_away_at_once() -> None:
 
 @pytest.mark.slow
 async def test_an_agent_that_has_seen_more_is_sent_elsewhere() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         agent = Agent(swarm, "n1")
         agent.hello.seen_epoch, agent.hello.seen_index = 1, 10_000
@@ -292,7 +292,7 @@ async def test_an_agent_that_has_seen_more_is_sent_elsewhere() -> None:
 
 @pytest.mark.slow
 async def test_a_removed_node_is_told_so() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
             await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
@@ -317,7 +317,7 @@ async def test_a_removed_node_is_told_so() -> None:
 async def test_a_node_that_was_down_before_it_was_removed_is_forgotten() -> None:
     """A leader grew with every node that had come and gone: what it remembers of one was forgotten only where the node was
     removed while it lived."""
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         async with Agent(swarm, "n2").connected(swarm.managers["m1"]):
             await swarm.until(lambda: state_of(swarm, "n2") == types.NODE_STATE_READY)
@@ -332,7 +332,7 @@ async def test_a_node_that_was_down_before_it_was_removed_is_forgotten() -> None
 
 
 async def test_a_node_of_another_cluster_is_refused() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         agent = Agent(swarm, "n1")
         agent.hello.cluster_id = "another"
@@ -343,7 +343,7 @@ async def test_a_node_of_another_cluster_is_refused() -> None:
 
 
 async def test_settings_follow_the_store() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
         await agent.until(lambda: agent.settings is not None)
         await swarm.transactions.commit([Create(node(9, manager=True))])
@@ -357,7 +357,7 @@ async def test_settings_follow_the_store() -> None:
 
 
 async def test_a_manager_that_cannot_take_more_in_says_so() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
         await agent.until(lambda: agent.settings is not None)
         swarm.managers["m1"].service.hub.statuses.capacity = 0
@@ -368,14 +368,14 @@ async def test_a_manager_that_cannot_take_more_in_says_so() -> None:
 
 
 async def test_a_second_hello_ends_the_session() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
         agent.say(dispatcher.AgentMessage(hello=agent.hello))
         await agent.until(lambda: agent.ended is not None)
 
 
 async def test_a_relay_speaks_only_for_itself_and_only_to_the_leader() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm:
         tls = swarm.certificate("m2", types.NODE_ROLE_MANAGER)
 
@@ -395,7 +395,7 @@ async def test_a_relay_speaks_only_for_itself_and_only_to_the_leader() -> None:
 
 
 async def test_a_worker_is_no_relay() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         tls = swarm.certificate("n1", types.NODE_ROLE_WORKER)
         async with open_channel(swarm.managers["m1"].address, tls, MANAGER_TLS_NAME) as channel:
@@ -406,7 +406,7 @@ async def test_a_worker_is_no_relay() -> None:
 
 
 async def test_an_agent_writes_only_statuses_of_its_own_tasks() -> None:
-    world = await founded()
+    world = await initialized()
     await world.commit(Create(task("theirs", "n2", state=types.TASK_STATE_PREPARING)))
     async with swarm_of(world.store, "m1") as swarm, Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
         agent.report(1, theirs=types.TASK_STATE_FAILED)
@@ -418,7 +418,7 @@ async def test_an_agent_writes_only_statuses_of_its_own_tasks() -> None:
 async def test_an_agent_cannot_displace_what_another_one_says_of_its_task() -> None:
     """A failed task stayed RUNNING for ever, and was not replaced, where another node spoke of it in the same moment: that was
     not believed, but its own node's word had made way for it in the queue, and was acknowledged."""
-    world = await founded()
+    world = await initialized()
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED)))
     async with swarm_of(world.store, "m1") as swarm:
         manager = swarm.managers["m1"]
@@ -438,7 +438,7 @@ async def test_an_agent_cannot_displace_what_another_one_says_of_its_task() -> N
 
 @pytest.mark.parametrize("manager", ["m1", "m2"])
 async def test_a_node_that_leaves_is_down_at_once_although_its_session_goes_on(manager: str) -> None:
-    world = await founded()
+    world = await initialized()
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_RUNNING)))
     async with swarm_of(world.store, "m1", "m2") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers[manager]) as agent:
@@ -464,7 +464,7 @@ async def test_a_node_that_leaves_is_down_at_once_although_its_session_goes_on(m
 
 
 async def test_a_session_that_just_ends_leaves_its_node_the_time_to_come_back() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]):
             await swarm.until(lambda: state_of(swarm, "n1") == types.NODE_STATE_READY)
@@ -480,7 +480,7 @@ async def test_a_session_that_just_ends_leaves_its_node_the_time_to_come_back() 
 
 
 async def test_a_node_cannot_claim_another_nodes_address() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         thief = Agent(swarm, "n1")
         thief.hello.description.address = swarm.store.snapshot().nodes["n2"].description.address
@@ -492,7 +492,7 @@ async def test_a_node_cannot_claim_another_nodes_address() -> None:
 
 async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down() -> None:
     """Each session with another host name was written to the log, and every node's data plane made anew."""
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1", rates=NodeRates(sessions=(0.001, 2))) as swarm:
         for number in range(3):
             flood = Agent(swarm, "n1", boot_id=f"boot-{number}", counter=number)
@@ -504,7 +504,7 @@ async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down() -> None
 
 
 async def test_a_node_that_sends_all_the_time_is_read_slowly() -> None:
-    world = await founded()
+    world = await initialized()
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED)))
     await world.commit(Create(task("t2", "n2", BACK, address=6, state=types.TASK_STATE_ASSIGNED)))
     async with (
@@ -522,7 +522,7 @@ async def test_a_node_that_sends_all_the_time_is_read_slowly() -> None:
 
 
 async def test_a_manager_that_shuts_down_takes_no_new_session() -> None:
-    async with swarm_of((await founded()).store, "m1") as swarm:
+    async with swarm_of((await initialized()).store, "m1") as swarm:
         swarm.managers["m1"].service.shut_down()
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
             await agent.until(lambda: agent.ended is not None)
@@ -530,7 +530,7 @@ async def test_a_manager_that_shuts_down_takes_no_new_session() -> None:
 
 
 async def test_a_manager_does_not_keep_the_state_that_it_began_with() -> None:
-    world = await founded()
+    world = await initialized()
     await world.commit(Create(task("t1", "n1")))
     first = world.store.snapshot().tasks
     async with swarm_of(world.store, "m1") as swarm:
@@ -542,7 +542,7 @@ async def test_a_manager_does_not_keep_the_state_that_it_began_with() -> None:
 
 
 async def test_a_session_that_has_ended_needs_no_garbage_collection() -> None:
-    world = await founded()
+    world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         hub = swarm.managers["m1"].service.hub
         session = hub.begin("n1", Agent(swarm, "n1").hello)

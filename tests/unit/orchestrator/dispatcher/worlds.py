@@ -30,7 +30,7 @@ class World:
         await self.transactions.commit(changes)
         return self.store.snapshot()
 
-    async def found(self, nodes: int = 3) -> Snapshot:
+    async def initialize(self, nodes: int = 3) -> Snapshot:
         """A cluster with nodes n1, n2 … and the networks ingress, back and front."""
         cluster = types.Cluster(id="c1", epoch=1, feature_level=features.SUPPORTED)
         cluster.ca.certificate_pem = b"the CA"

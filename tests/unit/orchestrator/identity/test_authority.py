@@ -51,7 +51,7 @@ def test_a_nodes_certificate_says_who_what_and_of_which_cluster(
     assert peer.expires_at == int(NOW + 7200)
 
 
-def test_people_are_no_servers_and_servers_are_no_nodes(authority: RootAuthority) -> None:
+def test_users_are_no_servers_and_servers_are_no_nodes(authority: RootAuthority) -> None:
     csr = new_key_and_request("x").csr_pem
     person = x509.load_pem_x509_certificate(authority.issue(csr, Subject("Ann Ö", Role.ADMIN), now=NOW))
     usage = person.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value

@@ -318,7 +318,7 @@ async def test_an_address_without_a_manager_says_so(tmp_path: Path) -> None:
             await joining(f"127.0.0.1:{port}", cluster.token(), tmp_path)
 
 
-async def test_addresses_are_tried_in_turn(tmp_path: Path) -> None:
+async def test_addresses_are_tried_in_order(tmp_path: Path) -> None:
     async with running() as (cluster, manager):
         joined = await join(
             cluster.token(),

@@ -119,7 +119,7 @@ def peer(name: str, role: Role = Role.WORKER, *, cluster: str = "c1", age: float
     return Peer(name, role, cluster, NOW + 1e6, NOW - age)
 
 
-def test_members_people_and_local_callers_are_welcome(snapshot: Snapshot) -> None:
+def test_members_users_and_local_callers_are_welcome(snapshot: Snapshot) -> None:
     for welcome in (LOCAL_PEER, ANONYMOUS_PEER, peer("m1", Role.MANAGER), peer("Ann", Role.ADMIN)):
         assert not is_revoked(snapshot, welcome, NOW)
 
@@ -211,3 +211,11 @@ def test_a_node_moves_to_its_own_addresses_only(snapshot: Snapshot) -> None:
     inside = types_pb2.Network(id="n", spec=types_pb2.NetworkSpec(name="mine"), subnet="10.8.0.0/24")
     with pytest.raises(FailedPrecondition, match='the subnet of network "mine"'):
         check_move(snapshot.with_changes([Create(inside)]), "w1", "10.8.0.7", "10.8.0.7")
+
+
+def test_a_join_does_not_scan_the_nodes(snapshot: Snapshot, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its cost would grow with the swarm."""
+    monkeypatch.setattr(type(snapshot.nodes), "__iter__", lambda _: pytest.fail("all nodes were scanned"))
+    with pytest.raises(InvalidArgument, match="no other host reaches it"):
+        check_reachable(snapshot, "new", "127.0.0.1")
+    assert manager_addresses(snapshot) == ["10.1.0.1:2378"]

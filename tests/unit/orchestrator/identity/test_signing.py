@@ -22,7 +22,7 @@ CLUSTER = types_pb2.Cluster(id="c1", ca=AUTHORITY.state())
 KEYS = new_key_and_request("x")
 
 
-async def test_nodes_people_and_servers_get_their_certificates() -> None:
+async def test_nodes_users_and_servers_get_their_certificates() -> None:
     csr = KEYS.csr_pem
     node, person, server = await asyncio.gather(
         signing.sign(CLUSTER, csr, Subject("n1", Role.MANAGER), now=NOW, validity=7200.5),

@@ -23,7 +23,7 @@ def page(world: World, path: str, **query: str) -> dict[str, dict[str, str]]:
 
 async def test_every_manager_and_agent_is_found() -> None:
     world = World()
-    await world.found(1)
+    await world.initialize(1)
     manager = node(2, manager=True)
     manager.spec.labels["rack.row"] = "a"
     silent = types.Node(id="n3", number=3)
@@ -41,7 +41,7 @@ async def test_every_manager_and_agent_is_found() -> None:
 
 async def test_tasks_with_a_port_for_prometheus_are_found() -> None:
     world = World()
-    await world.found(1)
+    await world.initialize(1)
     web = service("web", BACK, FRONT)
     web.spec.task.container.labels.update({"prometheus.port": "9090", "prometheus.path": "/stats"})
     await world.commit(

@@ -20,7 +20,7 @@ from tests.unit.orchestrator.dispatcher.worlds import BACK, World, node, service
 async def cluster(nodes: int) -> World:
     """A cluster with a real CA, whose certificate the metrics read."""
     world = World()
-    snapshot = await world.found(nodes)
+    snapshot = await world.initialize(nodes)
     assert snapshot.cluster is not None
     founded = copy_of(snapshot.cluster)
     founded.ca.certificate_pem = RootAuthority.create("c1", time.time()).certificate_pem

@@ -210,7 +210,7 @@ async def failure(call: Awaitable[Any]) -> Exception:
     return from_rpc(caught.value)
 
 
-async def test_the_leader_answers_whoever_is_asked_and_knows_the_caller() -> None:
+async def test_the_leader_responds_through_any_manager_and_knows_the_caller() -> None:
     async with three_managers() as cluster:
         for asked in ("m1", "m2", "m3"):
             async with cluster.stub(asked) as stub:
@@ -238,7 +238,7 @@ async def test_some_methods_are_answered_anywhere() -> None:
         assert (await stub.GetInfo(control_pb2.GetInfoRequest(), timeout=TIMEOUT)).node_id == "m2"
 
 
-async def test_a_read_that_may_be_stale_is_answered_by_whoever_is_asked() -> None:
+async def test_a_read_that_may_be_stale_is_served_by_any_manager() -> None:
     async with three_managers() as cluster, cluster.stub("m2") as stub:
         request = control_pb2.GetRequest(reference="x", stale=True)
         assert (await stub.GetNode(request, timeout=TIMEOUT)).node.id == "m2"

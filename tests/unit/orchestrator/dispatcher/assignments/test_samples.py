@@ -24,7 +24,7 @@ WEB = f"{BACK}/web"
 
 async def world_of(nodes: int, replicas: int = 0) -> World:
     world = World()
-    networks = [copy_of(network) for network in (await world.found(nodes)).networks]
+    networks = [copy_of(network) for network in (await world.initialize(nodes)).networks]
     for number, network in enumerate(networks):
         network.subnet = f"10.{number}.0.0/20"
     web, named = service("web", BACK), revision("named", "web")

@@ -26,7 +26,7 @@ def connect(mirror: Mirror, mirrors: Mirrors, *, older: bool = False) -> dispatc
 
 async def test_an_agent_gets_only_what_differs_from_its_disk(tmp_path: Path) -> None:
     world = World()
-    await world.found(800)
+    await world.initialize(800)
     web = service("web", BACK)
     web.published_ports.add(published_port=80, target_port=80, host_ip="127.0.0.1")
     tasks = [task(f"t{number}", f"n{number}", BACK, address=number + 4) for number in range(1, 40)]
@@ -55,7 +55,7 @@ async def test_an_agent_gets_only_what_differs_from_its_disk(tmp_path: Path) -> 
 
 async def test_nobody_hears_that_a_node_without_endpoints_is_down() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     mirrors = Mirrors(await world.commit(Create(task("t1", "n1"))))
     down = copy_of(mirrors.snapshot.nodes["n1"])
     down.status.state = types.NODE_STATE_DOWN

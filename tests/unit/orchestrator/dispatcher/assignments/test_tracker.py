@@ -51,7 +51,7 @@ def complete(mirrors: Mirrors, node_id: str) -> ReferenceMirror:
 
 async def test_a_node_holds_its_tasks_their_networks_and_all_that_is_on_them() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     snapshot = await world.commit(
         Create(revision("r1", "web")),
         Create(service("web", BACK)),
@@ -75,10 +75,10 @@ async def test_a_node_holds_its_tasks_their_networks_and_all_that_is_on_them() -
     assert idle.names(ENDPOINT) == set()
 
 
-async def test_containers_of_people_are_known_on_their_networks() -> None:
+async def test_standalone_containers_are_known_on_their_networks() -> None:
     """For other nodes, which may be older, each is a service with one task."""
     world = World()
-    await world.found()
+    await world.initialize()
     snapshot = await world.commit(Create(task("t1", "n2", BACK)))
     mirrors = Mirrors(snapshot)
     mirror, other = complete(mirrors, "n1"), complete(mirrors, "n2")
@@ -120,7 +120,7 @@ async def test_a_node_does_not_hear_of_a_global_task_before_it_is_assigned() -> 
     """A global service's task that found no room (too little memory, a taken host port) or no address said so in `service
     ps`, and was started all the same: its agent took it up at once, without addresses where it had none yet."""
     world = World()
-    await world.found()
+    await world.initialize()
     waiting = task("t1", "n1", BACK, state=types.TASK_STATE_PENDING)
     snapshot = await world.commit(Create(revision("r1", "web")), Create(service("web", BACK)))
     mirrors = Mirrors(snapshot)
@@ -141,7 +141,7 @@ async def test_a_node_does_not_hear_of_a_global_task_before_it_is_assigned() -> 
 
 async def test_an_endpoint_serves_while_its_task_runs_healthy_and_is_wanted() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     mirrors = Mirrors(await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED))))
 
     def serving() -> bool:
@@ -176,7 +176,7 @@ async def test_an_endpoint_serves_while_its_task_runs_healthy_and_is_wanted() ->
 
 async def test_endpoints_that_begin_to_serve_may_wait_for_others_of_their_service() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     mirrors = Mirrors(world.store.snapshot())
     running = types.TaskStatus(state=types.TASK_STATE_RUNNING)
 
@@ -197,7 +197,7 @@ async def test_endpoints_that_begin_to_serve_may_wait_for_others_of_their_servic
 
 async def test_an_agent_hears_nothing_of_the_statuses_that_it_reported() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     mirrors = Mirrors(await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_ASSIGNED))))
     status = types.TaskStatus(state=types.TASK_STATE_PREPARING, message="pulling image")
     diff = mirrors.apply(await world.commit(SetTaskStatus("t1", status)), [(kinds.TASK, "t1")])
@@ -207,7 +207,7 @@ async def test_an_agent_hears_nothing_of_the_statuses_that_it_reported() -> None
 
 async def test_a_change_on_a_network_concerns_only_the_nodes_on_it() -> None:
     world = World()
-    await world.found(5)
+    await world.initialize(5)
     mirrors = Mirrors(await world.commit(Create(task("t1", "n1", BACK)), Create(task("t2", "n2", BACK, address=6))))
     snapshot = await world.commit(SetDesiredState("t1", types.TASK_STATE_SHUTDOWN))
     diff = mirrors.apply(snapshot, [(kinds.TASK, "t1")])
@@ -221,7 +221,7 @@ async def test_a_change_on_a_network_concerns_only_the_nodes_on_it() -> None:
 
 async def test_a_change_on_the_ingress_network_concerns_every_node() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     mirrors = Mirrors(world.store.snapshot())
     diff = mirrors.apply(await world.commit(Create(task("t1", "n1", INGRESS))), [(kinds.TASK, "t1")])
     assert diff is not None
@@ -232,7 +232,7 @@ async def test_a_change_on_the_ingress_network_concerns_every_node() -> None:
 
 async def test_a_new_node_is_a_peer_of_all_others_and_not_of_itself() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     mirrors = Mirrors(world.store.snapshot())
     diff = mirrors.apply(await world.commit(Create(node(4))), [(kinds.NODE, "n4")])
     assert diff is not None
@@ -243,7 +243,7 @@ async def test_a_new_node_is_a_peer_of_all_others_and_not_of_itself() -> None:
 
 async def test_a_service_that_is_being_removed_has_no_name_any_more() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     mirrors = Mirrors(await world.commit(Create(service("web", BACK)), Create(task("t1", "n1", BACK))))
     assert complete(mirrors, "n1").names(SERVICE) == {f"{BACK}/web"}
     removing = copy_of(world.store.snapshot().services["web"])
@@ -252,7 +252,7 @@ async def test_a_service_that_is_being_removed_has_no_name_any_more() -> None:
     assert complete(mirrors, "n1").names(SERVICE) == set()
 
 
-async def test_lost_events_and_a_new_ingress_network_make_all_mirrors_anew() -> None:
+async def test_lost_events_and_a_new_ingress_network_rebuild_all_mirrors() -> None:
     world = World()
     await world.commit(Create(types.Cluster(id="c1", epoch=1)), Create(node(1)))
     mirrors = Mirrors(world.store.snapshot())
@@ -273,7 +273,7 @@ async def test_only_nodes_whose_tasks_name_an_object_get_it() -> None:
     """What counts is a task that has not ended. The node keeps no copy after that, and hears of changes until then."""
     with widget.declared():
         world = World()
-        await world.found()
+        await world.initialize()
         await world.commit(Create(revision("r1", "web", widget="w1")), Create(revision("r2", "db")))
         await world.commit(Create(wheel("w1")), Create(wheel("w2")))
         await world.commit(Create(task("t1", "n1", BACK)), Create(task("t2", "n2", BACK, address=6, revision_id="r2")))
@@ -299,7 +299,7 @@ async def test_only_nodes_whose_tasks_name_an_object_get_it() -> None:
 
 async def _random_history(rng: random.Random) -> None:
     world = World()
-    await world.found(4)
+    await world.initialize(4)
     await world.commit(Create(revision("r1", "web", widget="w1")), Create(revision("r2", "web", widget="w2")))
     mirrors = Mirrors(world.store.snapshot())
     nodes = ["n1", "n2", "n3", "n4"]
@@ -393,7 +393,7 @@ def _without_reported(mirror: ReferenceMirror) -> dict[wire.Key, dispatcher.Assi
 async def test_the_last_task_takes_connections_until_its_successor_can() -> None:
     """A user who updated a service with one task got no answers for the whole stop grace period."""
     world = World()
-    await world.found()
+    await world.initialize()
     ready = types.TASK_STATE_READY
     snapshot = await world.commit(
         Create(revision("r1", "web")), Create(service("web", BACK)), Create(task("old", "n1", BACK))
@@ -421,7 +421,7 @@ async def test_the_last_task_takes_connections_until_its_successor_can() -> None
 
 async def test_only_nodes_with_tasks_of_a_service_get_its_logins() -> None:
     world = World()
-    await world.found(2)
+    await world.initialize(2)
     await world.commit(Create(service("web")), Create(revision("r1", "web")))
     mirrors = Mirrors(await world.commit(Create(task("t1", "n1"))))
     first = complete(mirrors, "n1")

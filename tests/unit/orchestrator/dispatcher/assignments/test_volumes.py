@@ -25,7 +25,7 @@ def volume(primary: str = "", *copies: str, next_node: str = "") -> types.Volume
 
 async def test_each_node_hears_of_the_volumes_that_it_has_or_had() -> None:
     world = World()
-    mirrors = Mirrors(await world.found())
+    mirrors = Mirrors(await world.initialize())
     held = {node_id: ReferenceMirror() for node_id in NODES}
 
     async def after(change: Change, key: tuple[object, str]) -> Sequence[str]:

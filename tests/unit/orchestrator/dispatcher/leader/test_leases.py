@@ -65,7 +65,7 @@ async def test_each_request_is_answered_after_a_check_that_began_later() -> None
 @pytest.mark.parametrize("manager", ["m1", "m2"])
 async def test_an_agent_gets_its_leases_from_the_leader_and_through_a_follower(manager: str) -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     await world.commit(Create(volume("a", "n1")))
     async with swarm_of(world.store, "m1", "m2") as swarm:
         agent = Agent(swarm, "n1")

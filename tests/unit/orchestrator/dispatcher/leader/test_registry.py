@@ -48,7 +48,7 @@ def test_old_sessions_that_are_announced_to_a_new_leader_are_ordered_by_their_be
     assert verdict.loser.via == "m1"
 
 
-def test_two_boots_that_claim_one_counter_in_turn_are_a_clone() -> None:
+def test_two_boots_that_claim_one_counter_alternately_are_a_clone() -> None:
     registry = SessionRegistry()
     registry.claim(claim("s1", "a", 5))
     assert registry.claim(claim("s2", "b", 5)).reason == SUPERSEDED  # may be a restored backup

@@ -30,7 +30,7 @@ def test_a_host_whose_agent_restarts_is_not_gone() -> None:
     assert nodes.gone == set()
 
 
-def test_thousands_of_silent_nodes_are_probed_in_turns_and_once_in_a_period() -> None:
+def test_thousands_of_silent_nodes_are_probed_in_batches_and_once_in_a_period() -> None:
     probed = []
 
     def probe(node):

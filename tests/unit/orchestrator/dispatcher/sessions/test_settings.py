@@ -11,7 +11,7 @@ from tests.unit.orchestrator.dispatcher.worlds import World, node
 
 async def test_every_session_hears_of_managers_and_only_its_own_hears_of_a_worker() -> None:
     world = World()
-    source = SettingsSource(await world.found(3), 1.0)
+    source = SettingsSource(await world.initialize(3), 1.0)
 
     worker = copy_of(world.store.snapshot().nodes["n1"])
     worker.spec.labels["disk"] = "ssd"
@@ -32,14 +32,14 @@ async def test_every_session_hears_of_managers_and_only_its_own_hears_of_a_worke
 
 async def test_agents_beat_more_slowly_if_the_managers_need_long_for_an_election() -> None:
     """They would turn to other managers, which know no leader either, before the next one is elected."""
-    snapshot = await World().found(3)
+    snapshot = await World().initialize(3)
     assert period_of(snapshot, 0.6) == 1.0
     assert period_of(snapshot, 6.0) == 6.0
 
 
 async def test_every_session_gets_the_logins_for_registries() -> None:
     world = World()
-    source = SettingsSource(await world.found(3), 1.0)
+    source = SettingsSource(await world.initialize(3), 1.0)
     login = types.Login(id="l1", spec=types.LoginSpec(name="registry.example", username="ann", password="sesame"))
     assert source.update(await world.commit(Create(login)), 1.0)
     assert list(source.of("n1").logins) == [login.spec]

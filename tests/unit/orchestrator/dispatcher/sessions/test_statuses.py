@@ -132,9 +132,9 @@ def test_a_full_queue_refuses() -> None:
         queue.offer("s", 2, "n1", [update("t2", types.TASK_STATE_RUNNING)])
 
 
-async def test_only_news_of_the_reporters_own_tasks_is_written() -> None:
+async def test_only_updates_of_the_reporters_own_tasks_is_written() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     snapshot = await world.commit(
         Create(task("mine", "n1", state=types.TASK_STATE_PREPARING)),
         Create(task("known", "n1", state=types.TASK_STATE_RUNNING)),
@@ -170,16 +170,16 @@ async def test_an_agent_cannot_write_states_that_belong_to_managers(state: types
     """A task whose broken or hostile agent said 999 of it had ended for good and never counted as stopped: it kept its
     addresses, whatever was said of it afterwards, until its node was removed."""
     world = World()
-    await world.found()
+    await world.initialize()
     snapshot = await world.commit(Create(task("t1", "n1", state=types.TASK_STATE_PENDING)))
     queue = StatusQueue()
     queue.offer("s", 1, "n1", [update("t1", state)])
     assert status_changes(snapshot, queue.take()) == []
 
 
-async def test_a_new_message_in_the_same_state_is_news() -> None:
+async def test_a_new_message_in_the_same_state_is_written() -> None:
     world = World()
-    await world.found()
+    await world.initialize()
     snapshot = await world.commit(Create(task("t1", "n1", state=types.TASK_STATE_PREPARING)))
     queue = StatusQueue()
     queue.offer("s", 1, "n1", [update("t1", types.TASK_STATE_PREPARING, "pulling image")])
