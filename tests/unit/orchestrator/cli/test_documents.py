@@ -1,4 +1,4 @@
-"""The commands in the documents exist, with the flags and arguments that they are shown with. Links lead somewhere."""
+"""The commands in the documents exist, with the flags and arguments that they are shown with. Links and paths resolve."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import re
 import shlex
 from collections.abc import Iterator
+from functools import cache
 from itertools import takewhile
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,13 @@ COMMAND = re.compile(r"(?<!\S)swarmctl\s.+")
 LINK = re.compile(r"\]\(([^)#\s]*)(?:#([^)\s]+))?\)")
 HEADING = re.compile(r"^#+ (.+)", re.MULTILINE)
 PAGE = re.compile(r"(?<![\w./-])docs/[\w-]+\.\w+")
+SOURCE_DIRECTORIES = ("agent", "orchestrator", "proto", "tests")
+SOURCE_PATH = re.compile(rf"`((?:{'|'.join(SOURCE_DIRECTORIES)})/[\w./-]*|[\w./-]+\.(?:py|proto))[`:]")
+FOREIGN_PATHS = {
+    "orchestrator/api/validation/widgets.py",  # the reader of docs/extending.md creates these two
+    "orchestrator/cli/commands/widgets.py",
+    "tests/integration/credentials",  # in docker-py's repository
+}
 
 
 def commands_in(text: str) -> Iterator[str]:
@@ -99,9 +107,35 @@ def test_links_lead_to_pages_and_headings(document: Path) -> None:
 
 @pytest.mark.slow
 def test_the_code_names_pages_that_exist() -> None:
-    sources = [
-        file for folder in ("agent", "orchestrator", "proto", "tests") for file in ROOT.glob(f"{folder}/**/*.py")
-    ]
+    sources = [file for directory in SOURCE_DIRECTORIES for file in ROOT.glob(f"{directory}/**/*.py")]
     named = {(page, file) for file in (*sources, ROOT / "README.md") for page in PAGE.findall(file.read_text())}
     assert named
     assert not [(page, file) for page, file in named if not (ROOT / page).exists()]
+
+
+@cache
+def source_paths() -> frozenset[str]:
+    """Each source and test file and their directories, also without leading directories, as in `store/kinds.py`."""
+    paths = set()
+    for directory in SOURCE_DIRECTORIES:
+        for file in ROOT.glob(f"{directory}/**/*"):
+            if file.is_file() and file.suffix != ".pyc":  # a moved package can leave its byte code behind
+                parts = file.relative_to(ROOT).parts
+                paths |= {"/".join(parts[start:]) for start in range(len(parts))}
+                paths |= {"/".join(parts[:end]) for end in range(1, len(parts))}
+    return frozenset(paths)
+
+
+def missing_paths(text: str) -> list[str]:
+    known = source_paths() | FOREIGN_PATHS
+    return [path for path in SOURCE_PATH.findall(text) if path.rstrip("/") not in known and not (ROOT / path).is_file()]
+
+
+@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda document: str(document.relative_to(ROOT)))
+def test_source_paths_in_a_document_exist(document: Path) -> None:
+    assert missing_paths(document.read_text()) == []
+
+
+def test_a_missing_path_is_noticed() -> None:
+    text = "`tests/unit/`, `cli/test_documents.py`, `/etc/hosts`, `agent/gone`, `store/gone.py`, `gone.py::test_it`"
+    assert missing_paths(text) == ["agent/gone", "store/gone.py", "gone.py"]
