@@ -1,4 +1,4 @@
-# Two web servers, and a visitor who calls them by their name.
+# Two web servers, and a client that reaches them by service name.
 services:
   web:
     image: web

@@ -1,4 +1,4 @@
-# Prometheus, which finds everything in the swarm by itself, with alerts.
+# Prometheus, with service discovery for the whole swarm, and alerts.
 services:
   prometheus:
     build: prometheus
@@ -30,7 +30,7 @@ secrets:
     file: ${METRICS_TOKEN:-/var/lib/swarm-lab/${SWARM_LAB:-default}/metrics-token}
 
 networks:
-  swarm: # of the services that belong to no stack
+  swarm: # the network of services that belong to no stack
     name: default
     external: true
 

@@ -1,5 +1,5 @@
-# Only the leading manager serves the cluster's metrics. `max by` hides from alerts that another manager leads now, and
-# `keep_firing_for` that Prometheus has not read the new leader's metrics yet.
+# Only the leader serves the cluster's metrics. `max by` keeps alerts stable across a leader change, and
+# `keep_firing_for` covers the time until Prometheus has scraped the new leader.
 groups:
   - name: recorded
     rules:
@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: No manager leads. Services run on, but nothing can be changed or replaced.
 
-      - alert: SwarmProblem # all that `swarmctl status` names: the managers decide what is one
+      - alert: SwarmProblem # every problem that `swarmctl status` reports
         expr: max by (type, name, finding, severity) (swarm_finding{severity!="note"})
         for: 1m
         keep_firing_for: 30s
@@ -29,7 +29,7 @@ groups:
           summary: "{{ $labels.type }} {{ $labels.name }}: {{ $labels.finding }}"
           action: "`swarmctl status` says why, and what to do."
 
-      - alert: TargetDown # on nodes that are not down as a whole
+      - alert: TargetDown # unless the whole node is down
         expr: >
           up == 0
           unless on (instance) label_replace(max by (node) (swarm_node_ready) == 0, "instance", "$1", "node", "(.*)")
@@ -38,7 +38,7 @@ groups:
         annotations:
           summary: Prometheus cannot read the metrics of {{ $labels.job }} {{ $labels.instance }}.
 
-      - alert: DiskFilling # before it is a problem
+      - alert: DiskFilling # before the disk is full
         expr: >
           instance:swarm_disk_free:ratio < 0.4 and predict_linear(instance:swarm_disk_free:ratio[1h], 4 * 3600) < 0
         for: 5m

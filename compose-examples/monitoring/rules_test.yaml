@@ -37,7 +37,7 @@ tests:
       - {series: 'swarm_finding{instance="m2", type="node", name="w1", finding="down", severity="warning"}', values: "_x6 1x6 stale"}
       - {series: 'swarm_finding{instance="m1", type="service", name="web", finding="stalled", severity="critical"}', values: "1x2 stale"}
     alert_rule_test:
-      - alertname: SwarmProblem # although no manager says so at the moment
+      - alertname: SwarmProblem # although no manager reports it at the moment
         eval_time: 75s
         exp_alerts:
           - exp_labels: {severity: warning, type: node, name: w1, finding: down}

@@ -10,7 +10,7 @@ services:
       - --certificatesresolvers.acme.acme.caserver=https://pebble:14000/dir
       - --certificatesresolvers.acme.acme.cacertificates=/run/secrets/authority # for tests
       - --certificatesresolvers.acme.acme.keytype=EC256
-      - --certificatesresolvers.acme.acme.tlschallenge.delay=2 # seconds, until every node of the swarm leads here
+      - --certificatesresolvers.acme.acme.tlschallenge.delay=2 # seconds, until every node of the swarm routes to this task
       - --certificatesresolvers.acme.acme.storage=/certificates/acme.json
       - --providers.swarm.endpoint=unix:///run/swarm-docker/api.sock
       - --providers.swarm.exposedbydefault=false
@@ -18,7 +18,7 @@ services:
     ports: ["${HTTP_PORT:-80}:80", "${HTTPS_PORT:-443}:443"]
     networks:
       default:
-        aliases: [shop.example.com, blog.example.com] # for tests: pebble looks whether the names lead here
+        aliases: [shop.example.com, blog.example.com] # for tests: pebble checks that the names resolve to Traefik
     volumes:
       - /run/swarm-docker:/run/swarm-docker
       - certificates:/certificates
@@ -44,7 +44,7 @@ services:
         order: start-first
       labels:
         traefik.enable: "true"
-        traefik.swarm.lbswarm: "true" # the virtual IP, which always leads to replicas that answer
+        traefik.swarm.lbswarm: "true" # the virtual IP, which only routes to healthy replicas
         traefik.http.routers.shop.rule: Host(`shop.example.com`)
         traefik.http.services.shop.loadbalancer.server.port: 80
 
