@@ -1,0 +1,4 @@
+"""Builds images with buildah. Start at `builder`.
+
+May import `storage`, and `agent.runtime` and `agent.network` to restrict `RUN` steps.
+"""
