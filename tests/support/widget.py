@@ -85,7 +85,7 @@ WIDGET: Kind[Any] = Kind(
 ROWS = authorization.plain_calls("widget")
 
 
-# 3. orchestrator/api/validation/widgets.py
+# 3. orchestrator/validation/widgets.py
 def check_widget_spec(spec: Any) -> None:
     if not spec.colour:
         raise InvalidArgument("colour: a widget needs one")

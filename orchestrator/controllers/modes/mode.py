@@ -1,4 +1,4 @@
-"""The interface of service modes. Controllers, API and metrics use it and never read `spec.mode` themselves."""
+"""The interface of service modes. Controllers, API and metrics use it instead of `spec.mode` where they can."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.invocation import listed
 from orchestrator.stacks.model import Present, Stack
-from orchestrator.stacks.plan import Plan, Remove
+from orchestrator.stacks.plan import Create, Plan, Remove
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -65,7 +65,7 @@ def check_with_managers(managers: Caller[ControlStub], stack: Stack, plan: Plan)
     for step in plan.steps:
         if isinstance(step, Remove):
             request.removed.append(step.stored.id)
-        elif step.kind == "network":
+        elif isinstance(step, Create) and step.kind == "network":
             request.networks.append(step.spec)
         elif step.kind == "service":
             request.services.append(step.spec)

@@ -168,7 +168,7 @@ def test_each_failure_has_its_reason() -> None:
     assert "exit code 7 (last output: no such table)" in words_in(row)
 
 
-def test_a_task_that_restarts_after_a_failure_does_not_look_well() -> None:
+def test_a_task_that_restarts_after_a_failure_does_not_look_healthy() -> None:
     starting = task("web.1", types.TASK_STATE_STARTING).task
     assert badge_of(starting).kind == "wait"
     starting.consecutive_failures = 1

@@ -201,7 +201,7 @@ def test_what_a_program_may_miss_is_a_warning(keys: str, warning: str) -> None:
     assert len(found) == 1 and warning in found[0]
 
 
-def test_all_that_the_swarm_cannot_do_is_told_at_once() -> None:
+def test_all_that_the_swarm_cannot_do_is_reported_at_once() -> None:
     with pytest.raises(InvalidArgument) as caught:
         service("pid: host\nruntime: other\nvolumes: ['./conf:/conf:ro']\ncap_add: ['a b']")
     assert [line.split(": ")[1] for line in str(caught.value).splitlines()] == [

@@ -102,12 +102,12 @@ def test_files_that_cannot_be_read(text: str, reason: str) -> None:
     assert str(caught.value) == reason
 
 
-def test_a_service_outside_of_services_is_told_where_it_could_be() -> None:
+def test_a_service_outside_of_services_gets_a_hint() -> None:
     with pytest.raises(InvalidArgument, match="db: 'db' is not known here; possible are name"):
         loaded({"a.yaml": "services: {web: {image: x}}\ndb: {image: x}"})
 
 
-def test_all_problems_are_told_at_once_with_their_places() -> None:
+def test_all_problems_are_reported_at_once_with_their_places() -> None:
     text = """\
     services:
       web:
@@ -160,7 +160,7 @@ def test_variables_that_cannot_be_filled_in() -> None:
     assert problems.warnings == ["a.yaml:4: services.web.user: the variable A is not set; it is blank"]
 
 
-def test_the_folder_s_env_file_fills_in_what_the_environment_lacks() -> None:
+def test_the_directory_s_env_file_fills_in_what_the_environment_lacks() -> None:
     files = {"a.yaml": "services: {web: {image: 'x:$TAG$OWN', scale: '${N}'}}", ".env": "TAG=1\nOWN=file\nN=3\n"}
     found = loaded(files, environment={"OWN": "environment"})["services"]["web"]
     assert (found["image"], found["scale"]) == ("x:1environment", 3)
@@ -307,7 +307,7 @@ def test_circles() -> None:
         loaded({"a.yaml": "services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}"})
 
 
-def test_an_included_project_has_its_own_folder_and_variables() -> None:
+def test_an_included_project_has_its_own_directory_and_variables() -> None:
     shared = "networks: {out: {external: true}}"
     files = {
         "a.yaml": "include: [one/a.yaml, two.yaml]\nservices: {one: {user: changed}}",

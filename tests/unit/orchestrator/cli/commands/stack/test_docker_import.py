@@ -170,11 +170,11 @@ def test_a_docker_swarm_becomes_stacks_that_deploy_here(imported: Callable[[], R
     assert others["shared_lonely"].task.container.mounts[0].source == "stuff"
 
 
-def test_a_subnet_that_docker_may_have_chosen_is_told(imported: Callable[[], Result]) -> None:
+def test_a_subnet_that_docker_may_have_chosen_is_reported(imported: Callable[[], Result]) -> None:
     assert "network shop_back keeps the subnet 10.77.0.0/24; if Docker chose it, remove `ipam`" in imported().out
 
 
-def test_what_is_there_stays_and_what_cannot_be_read_is_told(
+def test_what_is_there_stays_and_what_cannot_be_read_is_reported(
     imported: Callable[[], Result], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert imported().code == 0
@@ -184,7 +184,7 @@ def test_what_is_there_stays_and_what_cannot_be_read_is_told(
     assert "This node is not a swarm manager" in imported().err
 
 
-def test_fields_that_are_not_understood_are_told(
+def test_fields_that_are_not_understood_are_reported(
     imported: Callable[[], Result], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     changed = json.loads(json.dumps(RECORDED["services"]))

@@ -51,7 +51,7 @@ def stored(name: str, device: str = "tmpfs") -> control.ServiceSummary:
     return control.ServiceSummary(service=service)
 
 
-def test_all_mistakes_are_told_before_anything_is_asked(swarmctl: Run, script: Script, compose: Path) -> None:
+def test_all_mistakes_are_reported_before_anything_is_asked(swarmctl: Run, script: Script, compose: Path) -> None:
     compose.write_text(COMPOSE.replace("image: x", "image: x\n    privileged: true\n    imagee: y"))
     done = swarmctl("stack", "deploy", "-c", str(compose), "s")
     assert done.code == 2 and not script.requests
@@ -66,7 +66,7 @@ def test_a_file_that_is_too_large_for_a_config_says_where_to_put_it(swarmctl: Ru
     assert done.code == 2 and "dump.sql is larger than 1 MiB" in done.err and "put them into an image" in done.err
 
 
-def test_a_stack_without_active_services_is_told(swarmctl: Run, script: Script, compose: Path) -> None:
+def test_a_stack_without_active_services_is_reported(swarmctl: Run, script: Script, compose: Path) -> None:
     compose.write_text("services: {web: {image: x, profiles: [debug]}}")
     done = swarmctl("stack", "deploy", "--prune", "-c", str(compose), "s")
     assert done.code == 2 and "choose one with --profile" in done.err and not script.requests
@@ -141,7 +141,7 @@ def publishing(name: str, port: int) -> control.ServiceSummary:
     return found
 
 
-def test_a_port_that_another_service_has_is_told_before_anything_changes(
+def test_a_port_that_another_service_has_is_reported_before_anything_changes(
     swarmctl: Run, script: Script, compose: Path
 ) -> None:
     compose.write_text("services: {web: {image: x, ports: ['80:80', '81:81']}}")
@@ -274,7 +274,7 @@ def test_a_service_cannot_become_a_job(swarmctl: Run, script: Script, compose: P
     assert not script.asked("CreateNetwork")
 
 
-def test_external_objects_that_are_missing_are_told_together(swarmctl: Run, script: Script, compose: Path) -> None:
+def test_external_objects_that_are_missing_are_reported_together(swarmctl: Run, script: Script, compose: Path) -> None:
     compose.write_text(
         "services: {web: {image: x, networks: [hub]}}\nnetworks: {hub: {external: true}}\nsecrets: {key: {external: true}}"
     )
@@ -377,7 +377,7 @@ def test_an_image_that_stays_on_this_host_replaces_the_tasks_when_it_is_new(
     assert new.no_resolve_image and not script.asked("CheckImages")
 
 
-def test_missing_images_are_told_together_before_anything_is_created(
+def test_missing_images_are_reported_together_before_anything_is_created(
     swarmctl: Run, script: Script, compose: Path
 ) -> None:
     compose.write_text("services: {web: {image: a}, db: {image: b}, cache: {image: b}}")
@@ -417,7 +417,7 @@ def test_a_deployment_that_was_rolled_back_has_failed(swarmctl: Run, script: Scr
     assert done.code != 0 and "update rolled back" in done.err
 
 
-def test_names_that_others_cannot_tell_apart_are_told(swarmctl: Run, script: Script, compose: Path) -> None:
+def test_names_that_others_cannot_tell_apart_are_reported(swarmctl: Run, script: Script, compose: Path) -> None:
     compose.write_text("services: {db: {image: x, networks: [hub]}}\nnetworks: {hub: {external: true}}")
     other = stored("other_db")
     other.service.spec.task.networks.add(network="n1", aliases=["db"])
@@ -503,7 +503,7 @@ def test_the_logs_of_a_stack_are_those_of_its_services(swarmctl: Run, script: Sc
 
 
 @pytest.mark.parametrize("command", ["ps", "services"])
-def test_a_stack_that_is_not_there_is_told(swarmctl: Run, script: Script, command: str) -> None:
+def test_a_stack_that_is_not_there_is_reported(swarmctl: Run, script: Script, command: str) -> None:
     script.answers["ListServices"] = control.ListServicesResponse()
     done = swarmctl("stack", command, "t")
     assert (done.code, done.err) == (3, "Error: nothing found in stack: t\n")
