@@ -84,23 +84,29 @@ def restart(lab: TestLab, program: Program, *names: str) -> None:
             pool.submit(program.swarmctl, lab.name, "lab", "start", "--name", lab.name, name, timeout=300)
 
 
+def import_tiny(program: Program, lab: TestLab, directory: Path) -> None:
+    """Creates the image `tiny`, a web server."""
+    files, archive = directory / "root", directory / "image.tar"
+    (files / "bin").mkdir(parents=True)
+    (files / "www").mkdir()
+    (files / "www" / "index.html").write_text("hello")
+    shutil.copy(BUSYBOX, files / "bin" / "busybox")
+    for name in ("httpd", "sh", "sleep", "true"):
+        (files / "bin" / name).symlink_to("busybox")
+    subprocess.run(["tar", "-C", str(files), "-cf", str(archive), "."], check=True)
+    command = 'CMD ["/bin/httpd","-f","-p","80","-h","/www"]'
+    program.swarmctl(lab.name, "image", "import", "--quiet", "-c", command, str(archive), "tiny")
+
+
 def fill(level: int, program: Program, lab: TestLab, directory: Path) -> None:
     """Makes an object of each kind that the release knows, with its own client."""
 
     def run(line: str, *more: str) -> None:
         program.swarmctl(lab.name, *line.split(), *more)
 
-    files = directory / "root"
-    (files / "bin").mkdir(parents=True)
-    (files / "www").mkdir()
-    (files / "www" / "index.html").write_text("hello")
-    shutil.copy(BUSYBOX, files / "bin" / "busybox")
-    for name in ("httpd", "sleep", "true"):
-        (files / "bin" / name).symlink_to("busybox")
-    archive, text = directory / "image.tar", directory / "text"
-    subprocess.run(["tar", "-C", str(files), "-cf", str(archive), "."], check=True)
+    import_tiny(program, lab, directory)
+    text = directory / "text"
     text.write_text("kept")
-    run("image import --quiet -c", 'CMD ["/bin/httpd","-f","-p","80","-h","/www"]', str(archive), "tiny")
     run("cert issue --role admin ann -o", str(directory / "ann"))
     run("node update --label-add zone=a w1")
     run("network create --driver overlay --label a=b back")
@@ -223,6 +229,36 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
     if level >= 4:
         check_copies(lab)
     check_old_manager(program, lab)
+
+
+def test_standalone_containers_are_adopted_in_both_directions(tmp_path: Path) -> None:
+    program = Program.of(4, tmp_path / "release")
+    with lab_name() as name:
+        program.swarmctl(name, "lab", "up", "--name", name, "--managers", "1", "--workers", "0", timeout=300)
+        layout = load(name)
+        assert layout is not None
+        lab = TestLab(layout)
+        import_tiny(program, lab, tmp_path)
+        program.swarmctl(name, "run", "-d", "--name", "web", "-p", f"{PORT}:80", "-v", "data:/data", "tiny")
+        program.swarmctl(name, "run", "-d", "--name", "paused", "tiny")
+        program.swarmctl(name, "pause", "paused")
+        program.swarmctl(
+            name, "run", "--name", "counter", "tiny", "/bin/sh", "-c", "echo x >> /runs; busybox cat /runs"
+        )
+        for runs, version in enumerate((NEW, program), start=2):
+            listed = ("ps", "--all", "--format", "{{.Names}} {{.State}}")
+            before = lab.swarmctl(*listed), lab.containers()
+            restart(lab, version, "m1")
+            assert (lab.swarmctl(*listed), lab.containers()) == before
+            assert lab.swarmctl("start", "--attach", "counter").split() == ["x"] * runs
+            lab.swarmctl("restart", "--time", "0", "web")
+            assert eventually(lambda: lab.get("m1", PORT, "/")) == "hello"
+            lab.swarmctl("unpause", "paused")
+            lab.swarmctl("pause", "paused")
+        restart(lab, NEW, "m1")
+        lab.swarmctl("rm", "--force", "web", "paused", "counter")
+        engine = lab.host("m1").state_directory / "engine"
+        assert not [*engine.glob("containers/*"), *engine.glob("rootfs/*"), *lab.containers()]
 
 
 def check_new_client(lab: TestLab) -> None:
