@@ -13,12 +13,12 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli import completion
+from orchestrator.cli.finish import finish
 from orchestrator.cli.formatting import output
 from orchestrator.cli.generic import ChangeFlags, Command, NewFlags, ObjectCommands, change_labels
 from orchestrator.cli.invocation import for_each, listed, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import change_service
-from orchestrator.cli.progress.finish import finish
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.text_files import read_content

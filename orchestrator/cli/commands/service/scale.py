@@ -13,12 +13,12 @@ from swarm.specs.quantities import count
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.cli.finish import DRY_RUN, finish
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import Service, Services, for_each, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import roll_back
 from orchestrator.cli.progress import wait
-from orchestrator.cli.progress.finish import DRY_RUN, finish
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
 
 if TYPE_CHECKING:

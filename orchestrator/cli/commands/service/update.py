@@ -13,10 +13,10 @@ from swarm.specs.services import changed_spec, flags
 from swarm.specs.setting import Given, SettingContext
 from swarm.v1 import control_pb2 as control
 
+from orchestrator.cli.finish import DRY_RUN, finish
 from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import change_service, roll_back
-from orchestrator.cli.progress.finish import DRY_RUN, finish
 from orchestrator.cli.progress.flags import ChangeFlags, wait_seconds
 from orchestrator.cli.user_credentials import service_login
 

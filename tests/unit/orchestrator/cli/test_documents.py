@@ -29,7 +29,7 @@ PAGE = re.compile(r"(?<![\w./-])docs/[\w-]+\.\w+")
 SOURCE_DIRECTORIES = ("agent", "orchestrator", "proto", "tests")
 SOURCE_PATH = re.compile(rf"`((?:{'|'.join(SOURCE_DIRECTORIES)})/[\w./-]*|[\w./-]+\.(?:py|proto))[`:]")
 FOREIGN_PATHS = {
-    "orchestrator/api/validation/widgets.py",  # the reader of docs/extending.md creates these two
+    "orchestrator/validation/widgets.py",  # the reader of docs/extending.md creates these two
     "orchestrator/cli/commands/widgets.py",
     "tests/integration/credentials",  # in docker-py's repository
 }
