@@ -102,7 +102,7 @@ async def test_a_client_that_stops_reading_is_left_behind(bench: Bench) -> None:
         await bench.runtime.start("c")
         async with asyncio.timeout(30):
             assert (await bench.runtime.wait("c")).exit_code == 0
-        with pytest.raises(DeadlineExceeded, match="nobody read"):
+        with pytest.raises(DeadlineExceeded, match="was not read"):
             await everything(client)
 
 

@@ -149,9 +149,15 @@ class RpcServer:
         call_priority: CallPriority | None = None,
         check_period: float = REVOCATION_CHECK_PERIOD,
         handshake_timeout: float = HANDSHAKE_TIMEOUT,
+        request_timeout: float = REQUEST_TIMEOUT,
     ) -> None:
         self._interceptor = _Interceptor(
-            anonymous, is_revoked, is_demoted, call_priority or CallPriority(), check_period
+            anonymous,
+            is_revoked,
+            is_demoted,
+            call_priority or CallPriority(),
+            check_period=check_period,
+            request_timeout=request_timeout,
         )
         options = dict(_ANONYMOUS_OPTIONS if anonymous else _OPTIONS)
         options["grpc.server_handshake_timeout_ms"] = round(1000 * handshake_timeout)
@@ -224,9 +230,12 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         is_revoked: Callable[[Peer], bool],
         is_demoted: Callable[[Peer], bool],
         call_priority: CallPriority,
+        *,
         check_period: float,
+        request_timeout: float,
     ) -> None:
         self._check_period = check_period
+        self._request_timeout = request_timeout
         self._call_priority = call_priority
         self.anonymous = anonymous
         self._is_revoked = is_revoked
@@ -328,7 +337,9 @@ class _Interceptor(grpc.aio.ServerInterceptor):
                     if handler.request_streaming:
                         response = await handler.stream_unary(requests, context)
                     else:
-                        response = await handler.unary_unary(await first_request(requests), context)
+                        response = await handler.unary_unary(
+                            await first_request(requests, self._request_timeout), context
+                        )
                     return redacted(peers[-1], method, response)
 
         return serve
@@ -342,7 +353,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
                     if handler.request_streaming:
                         responses = handler.stream_stream(requests, context)
                     else:
-                        responses = handler.unary_stream(await first_request(requests), context)
+                        responses = handler.unary_stream(await first_request(requests, self._request_timeout), context)
                     async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:
                         async for response in checked:
                             yield redacted(peers[-1], method, response)
@@ -399,13 +410,13 @@ class _Interceptor(grpc.aio.ServerInterceptor):
                 raise NodeRemoved(f"{peer.name!r} is not, or no longer, a member of this swarm")
 
 
-async def first_request(requests: AsyncIterator[Any]) -> Any:
+async def first_request(requests: AsyncIterator[Any], timeout: float = REQUEST_TIMEOUT) -> Any:
     """The only request of a call, or the first of a stream. Raises DeadlineExceeded or InvalidArgument."""
     try:
-        async with asyncio.timeout(REQUEST_TIMEOUT):
+        async with asyncio.timeout(timeout):
             return await anext(aiter(requests))
     except TimeoutError as error:
-        raise DeadlineExceeded(f"the request did not arrive within {REQUEST_TIMEOUT:g} s") from error
+        raise DeadlineExceeded(f"the request did not arrive within {timeout:g} s") from error
     except StopAsyncIteration as error:
         raise InvalidArgument("the call ended without a request") from error
 

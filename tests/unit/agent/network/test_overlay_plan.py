@@ -101,7 +101,7 @@ def test_a_device_that_goes_takes_its_entries_along() -> None:
     assert not found.removed_forwards and not found.removed_neighbours
 
 
-def test_a_device_that_is_made_anew_gets_all_its_entries() -> None:
+def test_a_device_that_is_recreated_gets_all_its_entries() -> None:
     state = _state(overlay(BACKEND, endpoint(BACKEND, "a", "n2", "10.0.16.6")))
     other = HostState({4097: replace(state.overlays[4097], mtu=1000)}, state.forwards, state.neighbours)
     found = changes(other, state)
@@ -109,7 +109,9 @@ def test_a_device_that_is_made_anew_gets_all_its_entries() -> None:
     assert len(found.added_forwards) == len(found.added_neighbours) == 1
 
 
-def test_a_device_that_somebody_removed_is_a_failure_that_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_device_that_another_program_removed_is_a_failure_that_is_tried_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """`ip link delete` of a network's tunnel device: at the next task of that network elsewhere the node daemon failed
     unexpectedly, and the node had neither session nor manager until swarmd was restarted."""
     sockets = MagicMock()
@@ -123,7 +125,7 @@ def test_a_device_that_somebody_removed_is_a_failure_that_is_tried_again(monkeyp
             devices.apply_changes(half)
 
 
-def test_a_device_that_somebody_renamed_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_device_that_another_program_renamed_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """`ip link set sw1001 name br-shop`: the node daemon failed unexpectedly, and again at each start."""
     bridge = rtnetlink.Link(7, "sw1001", overlay_alias(BACKEND.id), "bridge", 0, 1450, "", True)
     monkeypatch.setattr(devices, "NetlinkSocket", MagicMock())

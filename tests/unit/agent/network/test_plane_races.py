@@ -85,7 +85,7 @@ async def test_a_record_that_cannot_be_written_leaves_nothing_of_the_task(
     assert torn_down == [tmp_path / "run" / "netns" / "t1"] and await plane.attached() == set()
 
 
-async def test_a_network_that_cannot_be_removed_is_told_in_a_sentence(
+async def test_a_network_that_cannot_be_removed_gives_one_sentence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plane = plane_on(Kernel(), tmp_path, monkeypatch)

@@ -77,7 +77,7 @@ def test_killing_takes_the_kernels_one_step_where_version_2_has_it(tmp_path: Pat
 
 
 def test_killing_never_means_ourselves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """swarmd ran in a process namespace of its own, and somebody outside of it had entered a container: the kernel lists that
+    """swarmd ran in a process namespace of its own, and a process outside of it had entered a container: the kernel lists that
     process as 0, and the container's removal would have killed swarmd with all of its process group."""
     killed: list[int] = []
     monkeypatch.setattr("os.kill", lambda pid, _: killed.append(pid))
@@ -88,7 +88,7 @@ def test_killing_never_means_ourselves(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 def test_groups_that_go_while_they_are_listed_are_no_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A container with control groups of its own ended while it was removed: its creation failed "unexpectedly", or it was
+    """A container with cgroups of its own exited while it was removed: its creation failed "unexpectedly", or it was
     removed only after a pause."""
     tree(tmp_path, "swarm/abc/inner")
 

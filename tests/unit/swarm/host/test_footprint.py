@@ -32,7 +32,7 @@ asyncio.run(greet())
     assert "ssl.SSLError" in done.stderr, done.stderr
 
 
-# No daemon needs these until somebody uses a rare feature.
+# No daemon needs these until a user needs a rare feature.
 HEAVY = "prometheus_client yaml typer pyroute2 httpcore"
 
 

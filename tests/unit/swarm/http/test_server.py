@@ -54,7 +54,7 @@ async def test_a_slow_answer_is_reported() -> None:
         assert (await ask(port, GET)).startswith(b"HTTP/1.1 504 ")
 
 
-async def test_who_does_not_speak_http_is_told() -> None:
+async def test_a_client_that_does_not_speak_http_gets_an_error() -> None:
     async with serving(echo) as port:
         assert (await ask(port, b"\x16\x03\x01 hello\r\n\r\n")).startswith(b"HTTP/1.1 400 ")
         assert (await ask(port, b"GET /" + b"x" * 20_000 + b" HTTP/1.1")).startswith(b"HTTP/1.1 431 ")
@@ -68,7 +68,7 @@ async def test_a_connection_carries_several_requests_even_if_they_come_at_once()
         assert bodies == [b"hi/", b"/", b"/c"]
 
 
-async def test_one_client_too_many_is_told() -> None:
+async def test_one_client_too_many_gets_an_error() -> None:
     async with serving(echo, Limits(connections=1, idle=5.0)) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(GET)

@@ -1,4 +1,4 @@
-"""Who floods us waits; nobody else does."""
+"""A caller that floods us waits; other callers do not."""
 
 from __future__ import annotations
 

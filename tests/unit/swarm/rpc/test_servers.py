@@ -90,7 +90,7 @@ async def serving(
     anonymous: bool = False,
     is_revoked: Callable[[Peer], bool] = lambda _: False,
     is_demoted: Callable[[Peer], bool] = lambda _: False,
-    handshake_timeout: float = servers.HANDSHAKE_TIMEOUT,
+    **timeouts: float,
 ) -> AsyncIterator[tuple[str, _Control]]:
     control = _Control()
     server = RpcServer(
@@ -98,7 +98,7 @@ async def serving(
         is_revoked=is_revoked,
         is_demoted=is_demoted,
         check_period=0.05,
-        handshake_timeout=handshake_timeout,
+        **timeouts,
     )
     add_ControlServicer_to_server(control, server.server)
     add_EnrolmentServicer_to_server(_Enrolment(), server.server)
@@ -366,20 +366,22 @@ async def unfinished(channel: grpc.aio.Channel, method: str, number: int) -> lis
 
 
 @pytest.mark.slow
-async def test_a_stranger_who_leaves_calls_unfinished_gets_few_and_not_for_long(
-    authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_stranger_who_leaves_calls_unfinished_gets_few_and_not_for_long(authority: TestAuthority) -> None:
     """gRPC kept all of them, for ever."""
     tls, method = authority.node("m1"), "/swarm.v1.Enrolment/Join"
+    async with (
+        serving(lambda: tls, anonymous=True, request_timeout=0.5) as (address, _),
+        open_enrolment_channel(address, tls.ca, "swarm-manager") as channel,
+    ):
+        calls = await unfinished(channel, method, servers.MAX_CALLS_PER_PEER)
+        async with asyncio.timeout(CALL_TIMEOUT):
+            assert {await call.code() for call in calls} == {grpc.StatusCode.DEADLINE_EXCEEDED}
+        calls = await unfinished(channel, method, 1)
+        assert await calls[0].code() == grpc.StatusCode.DEADLINE_EXCEEDED, "the slots are free again"
     async with serving(lambda: tls, anonymous=True) as (address, _), AsyncExitStack() as stack:
         channels = [
             await stack.enter_async_context(open_enrolment_channel(address, tls.ca, "swarm-manager")) for _ in range(3)
         ]
-        with monkeypatch.context() as patched:
-            patched.setattr(servers, "REQUEST_TIMEOUT", 0.5)
-            calls = await unfinished(channels[0], method, servers.MAX_CALLS_PER_PEER)
-            async with asyncio.timeout(CALL_TIMEOUT):
-                assert {await call.code() for call in calls} == {grpc.StatusCode.DEADLINE_EXCEEDED}
         calls = [call for each in channels for call in await unfinished(each, method, servers.MAX_CALLS_PER_PEER)]
         ended = asyncio.as_completed([call.code() for call in calls], timeout=CALL_TIMEOUT)
         refused = [await next(ended) for _ in range(servers.MAX_CALLS_PER_PEER)]

@@ -1,4 +1,4 @@
-"""Which subnets, addresses and ports containers of people get, and what is refused."""
+"""Which subnets, addresses and ports standalone containers get, and what is refused."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_a_subnet_is_one_that_nobody_uses() -> None:
         choose_subnet("", (), map(str, POOLS))
 
 
-def test_a_subnet_that_somebody_asks_for_must_not_be_that_of_another_network() -> None:
+def test_a_subnet_that_a_user_asks_for_must_not_be_that_of_another_network() -> None:
     assert str(choose_subnet("192.0.2.0/24", ["192.0.2.7/24"], ())) == "192.0.2.0/24"
     with pytest.raises(PermissionDenied, match="Pool overlaps with other one on this address space"):
         choose_subnet("172.18.5.0/24", (), ["172.18.0.0/16"])
@@ -59,7 +59,7 @@ def test_containers_get_the_lowest_free_address_or_the_one_that_they_had() -> No
     assert choose_address(SPEC, ["172.18.0.2", "172.18.0.4"]) == "172.18.0.3"
     assert choose_address(SPEC, ["172.18.0.2"], before="172.18.0.7") == "172.18.0.7"
     assert choose_address(SPEC, ["172.18.0.7"], before="172.18.0.7") == "172.18.0.2"
-    assert choose_address(SPEC, (), before="10.0.0.7") == "172.18.0.2"  # the network was made anew
+    assert choose_address(SPEC, (), before="10.0.0.7") == "172.18.0.2"  # the network was recreated
 
 
 def test_addresses_come_from_the_range_of_the_network() -> None:
@@ -70,7 +70,7 @@ def test_addresses_come_from_the_range_of_the_network() -> None:
         choose_address(small, ["10.0.0.9"])
 
 
-def test_an_address_that_somebody_asks_for_must_be_free_and_in_the_network() -> None:
+def test_an_address_that_a_user_asks_for_must_be_free_and_in_the_network() -> None:
     for wanted, error, words in (
         ("172.18.0.5", PermissionDenied, "Address already in use"),
         ("172.18.0.1", PermissionDenied, "Address already in use"),

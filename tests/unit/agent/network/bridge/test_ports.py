@@ -1,4 +1,4 @@
-"""Which ports of the host the containers of people get."""
+"""Which ports of the host the standalone containers get."""
 
 from __future__ import annotations
 

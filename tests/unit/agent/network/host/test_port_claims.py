@@ -1,4 +1,4 @@
-"""Published ports belong to whoever used them first: a program of the host, or a service."""
+"""Published ports belong to their first user: a program of the host, or a service."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What people may give a container that they run by hand, in the OCI specification."""
+"""The options that only standalone containers have, in the OCI specification."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ def test_settings_that_the_specification_knows_are_there_as_they_are() -> None:
     assert (found["process"]["oomScoreAdj"], found["process"]["noNewPrivileges"]) == (-500, True)
 
 
-def test_labels_of_people_are_no_orders_to_the_runtime() -> None:
+def test_labels_of_users_are_no_orders_to_the_runtime() -> None:
     found = document(labels={"run.oci.hooks.stderr": "/etc/passwd", "org.systemd.property.X": "1", "swarm.task": "t"})
     assert found["annotations"] == {"swarm.task": "t"}
 
@@ -121,7 +121,7 @@ def test_what_the_host_cannot_give_is_left_out_with_a_warning() -> None:
     assert len(found.warnings) == 2 and "CAP_SYS_ADMIN" in found.warnings[0] and "nofile" in found.warnings[1]
 
 
-def test_mounts_of_people_replace_ours_and_come_last() -> None:
+def test_mounts_of_users_replace_ours_and_come_last() -> None:
     mounts = document(
         mounts=(BindMount(Path("/host"), "/data/", True), TmpfsMount("/dev/shm", 1 << 20)), read_only=True
     )["mounts"]

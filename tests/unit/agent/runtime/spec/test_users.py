@@ -61,7 +61,7 @@ def test_links_of_the_image_do_not_lead_out_of_it(root: Path, tmp_path: Path) ->
     assert path_in_root(root, "/a/etc/passwd") is None
 
 
-def test_odd_files_of_an_image_are_told_in_a_sentence(root: Path) -> None:
+def test_odd_files_of_an_image_give_one_sentence(root: Path) -> None:
     """A task of an image with an account number of thousands of digits, or a link to a name that is too long, failed because
     "the node daemon failed unexpectedly"."""
     with (root / "etc/passwd").open("a") as stream:
