@@ -1,7 +1,7 @@
 """The program `swarmctl`, as it is installed: imports it, and begins.
 
 Importing takes longer than some commands. Ctrl-C ends the process meanwhile as it ends any program, without a traceback; once
-all is there, commands end it themselves (and say what goes on in the background).
+all is there, commands end it themselves (and say what continues in the background).
 """
 
 from __future__ import annotations

@@ -31,6 +31,9 @@ class Terminal:
     def resize(self, rows: int, columns: int) -> None:
         fcntl.ioctl(self._terminal, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 
+    def is_raw(self) -> bool:
+        return not termios.tcgetattr(self._terminal)[3] & termios.ICANON
+
     def type(self, keys: bytes) -> None:
         os.write(self._terminal, keys)
 
@@ -76,7 +79,9 @@ def test_a_shell_in_a_terminal(node: TestLab) -> None:
     assert first.exit_code() == 0
 
     again = Terminal(*swarmctl, "attach", "--node", "w1", "shell")
-    time.sleep(1)
+    eventually(again.is_raw, timeout=60)  # entering raw mode discards earlier input
+    again.type(b"one\n")
+    again.until(b"got one\r\n")  # only an open session can be resumed
     with node.long_heartbeat():
         node.kill_daemon("w1")
         again.type(b"two\n")

@@ -72,7 +72,7 @@ def wait(
                     break
     except KeyboardInterrupt:
         output.note(
-            f"Stopped waiting; service {name} goes on in the background (`swarmctl service ps {name}` shows it)"
+            f"Stopped waiting; service {name} continues in the background (`swarmctl service ps {name}` shows it)"
         )
         raise
     except _TimeIsUp:
@@ -82,7 +82,7 @@ def wait(
         reason = f" ({problem})" if problem else ""
         raise NotConverged(
             f"service {name} did not converge within {words.duration(timeout or 0)}: "
-            f"{done} of {words.plural(desired, 'task')} {state}{reason}{tracker.waits}; it goes on in the background"
+            f"{done} of {words.plural(desired, 'task')} {state}{reason}{tracker.waits}; it continues in the background"
         ) from None
     if not tracker.has_finished:
         raise NotFound(f"service {name} was removed while it was waited for")
@@ -134,13 +134,13 @@ def _watch(
             if not warned:
                 warn(f"{error}; waiting for one")
                 warned = True
-            final = Unavailable(f"{error}; service {service.spec.name} is in the swarm and goes on in the background")
+            final = Unavailable(f"{error}; service {service.spec.name} is in the swarm and continues in the background")
             time.sleep(outage.retry_delay(final))
 
 
 @contextlib.contextmanager
 def _alarm(seconds: float | None) -> Iterator[None]:
-    """Raises _TimeIsUp in the block after `seconds`. A timeout between answers would not work, because the stream may
+    """Raises _TimeIsUp in the block after `seconds`. A timeout between responses would not work, because the stream may
     be silent."""
 
     def ring(_: int, __: FrameType | None) -> None:

@@ -90,7 +90,7 @@ def _rotate(managers: Caller[ControlStub], options: AuthorityFlags) -> None:
     try:
         _wait(managers, options.quiet)
     except KeyboardInterrupt:
-        output.note("Stopped waiting; the rotation goes on in the background.")
+        output.note("Stopped waiting; the rotation continues in the background.")
         raise
 
 

@@ -222,7 +222,7 @@ def test_ctrl_c_while_waiting_leaves_the_service_alone(script: Script, serve: Ca
         _, error = process.communicate(timeout=60)
         forever.set()
     assert process.returncode == 130
-    assert error.startswith("Stopped waiting; service web goes on in the background")
+    assert error.startswith("Stopped waiting; service web continues in the background")
     assert not script.asked("RemoveService")
 
 

@@ -235,7 +235,7 @@ def test_networks(script: Script, swarmctl: Run) -> None:
     assert script.only("RemoveNetwork").request_id
 
 
-def test_networks_that_nobody_uses_are_removed(script: Script, swarmctl: Run) -> None:
+def test_unused_networks_are_removed(script: Script, swarmctl: Run) -> None:
     networks = [types.Network(id=name, spec=types.NetworkSpec(name=name)) for name in ("free", "used", "ingress")]
     script.answers["ListNetworks"] = control.ListNetworksResponse(networks=networks)
     refusals = {"used": InUse('network "used" is used'), "ingress": FailedPrecondition("belongs to the swarm")}

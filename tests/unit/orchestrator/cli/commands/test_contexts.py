@@ -71,7 +71,7 @@ def test_bad_input_makes_nothing(run: Run, line: str, sentence: str) -> None:
     assert run("context ls -q").lines == ["default"]
 
 
-def test_files_that_people_edited(run: Run, tmp_path: Path) -> None:
+def test_files_that_users_edited(run: Run, tmp_path: Path) -> None:
     run("context create shop --host /nowhere/shop")
     run("context use shop")
     file = tmp_path / "configuration/swarmctl/contexts/shop.json"

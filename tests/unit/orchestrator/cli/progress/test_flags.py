@@ -40,7 +40,7 @@ def test_managers_that_are_all_away_are_waited_for(capsys: pytest.CaptureFixture
 
 def test_managers_that_stay_away_are_given_up_and_the_service_is_said_to_go_on() -> None:
     with pytest.raises(
-        Unavailable, match="no manager is reachable; service web is in the swarm and goes on in the back"
+        Unavailable, match="no manager is reachable; service web is in the swarm and continues in the back"
     ):
         waiting.wait(cast(Any, Away(10**9)), service(), quiet=True, timeouts=waiting.Timeouts(outage=0.05))
 

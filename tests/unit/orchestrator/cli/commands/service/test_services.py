@@ -528,7 +528,7 @@ def test_old_tasks_that_serve_during_an_update_are_not_said_to_be_missing(script
     script.answers["WatchService"] = held_up
     result = swarmctl("service", "update", "--wait-timeout", "300ms", "--image", "nginx:2", "web")
     assert result.code == 7
-    assert "did not converge within 300ms: 0 of 3 tasks updated; it goes on in the background" in result.err
+    assert "did not converge within 300ms: 0 of 3 tasks updated; it continues in the background" in result.err
 
 
 def test_ps_says_why_nothing_is_heard_of_a_task(script: Script, swarmctl: Run) -> None:

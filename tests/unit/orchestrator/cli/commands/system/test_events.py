@@ -47,7 +47,7 @@ def test_scripts_get_dockers_lines_and_fields(run: Callable[..., list[str]]) -> 
     assert json.loads(line) == event
 
 
-def test_people_get_short_lines() -> None:
+def test_terminals_get_short_lines() -> None:
     event = types.Event(type="service", action="update", id="s1")
     event.attributes.update({"name": "web", "replicas.old": "2", "replicas.new": "5"})
     assert short_line(event).partition("  ")[2] == "service web: update (replicas 2 → 5)"
