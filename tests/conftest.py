@@ -37,6 +37,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
     items[:] = kept
 
 
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("root") and os.geteuid() != 0:
+        pytest.skip("needs root")
+
+
 def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
     """Which faults the simulations met. `record_property` brings the counts here from wherever the tests ran."""
     met: Counter[str] = Counter()

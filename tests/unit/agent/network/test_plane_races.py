@@ -69,6 +69,7 @@ def plane_on(kernel: Kernel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     return LinuxDataPlane(tmp_path / "state", tmp_path / "run")
 
 
+@pytest.mark.root
 async def test_a_record_that_cannot_be_written_leaves_nothing_of_the_task(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -85,6 +86,7 @@ async def test_a_record_that_cannot_be_written_leaves_nothing_of_the_task(
     assert torn_down == [tmp_path / "run" / "netns" / "t1"] and await plane.attached() == set()
 
 
+@pytest.mark.root
 async def test_a_network_that_cannot_be_removed_gives_one_sentence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -94,6 +96,7 @@ async def test_a_network_that_cannot_be_removed_gives_one_sentence(
         await plane.detach("t1")
 
 
+@pytest.mark.root
 async def test_flows_are_forgotten_while_a_task_is_being_detached(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -146,6 +149,7 @@ async def test_a_resolver_that_does_not_stay_is_not_started_without_pause(
     await plane.stop()
 
 
+@pytest.mark.root
 async def test_what_cannot_be_removed_does_not_keep_the_rest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node left the swarm while its resolver could not be ended, or nftables refused: the bridges and the containers'
     namespaces stayed, and nobody removed them any more."""
@@ -166,6 +170,7 @@ async def test_what_cannot_be_removed_does_not_keep_the_rest(tmp_path: Path, mon
     assert sorted(removed) == ["links", "t1"] and not (tmp_path / "run" / "network").exists()
 
 
+@pytest.mark.root
 async def test_a_removal_that_fails_leaves_no_threads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node left the swarm while swarmd was short of descriptors: leaving failed unexpectedly, and threads stayed."""
     before = threading.enumerate()

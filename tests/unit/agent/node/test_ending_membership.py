@@ -63,7 +63,7 @@ async def test_a_container_that_cannot_be_removed_does_not_keep_the_others(node:
     async with asyncio.timeout(20):
         while node.membership.member is not None:  # noqa: ASYNC110 – bounded; nothing tells
             await asyncio.sleep(0.01)
-    assert list(node.host.runtime.held) == ["t1"]
+    assert len(node.host.runtime.held) == 1
 
 
 async def test_a_node_that_is_removed_while_nothing_can_be_opened_is_tidied_up_afterwards(

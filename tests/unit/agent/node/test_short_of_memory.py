@@ -92,7 +92,7 @@ async def test_a_node_takes_up_its_tasks_once_there_is_memory(tmp_path: Path, mo
 async def test_a_resolver_that_died_is_started_once_there_is_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """The resolver died, and that moment nothing could be forked: no container of the host could resolve a name until the next
     change of a network or of swarmd."""
-    monkeypatch.setattr(plane, "RESOLVER_PAUSE_SECONDS", 0.001)
+    monkeypatch.setattr(plane, "RESOLVER_RESTART_DELAY", 0.001)
     refreshed, refresh = asyncio.Event(), Short(1)
 
     class Resolver:

@@ -89,6 +89,7 @@ async def test_an_image_is_shown_with_its_containers_and_gets_a_name(tmp_path: P
     assert (tagged.image_id, tagged.reference) == ("sha256:id", "docker.io/library/shop:latest")
 
 
+@pytest.mark.root
 async def test_a_build_unpacks_its_context_builds_pushes_and_leaves_nothing(tmp_path: Path) -> None:
     serve, images = service(tmp_path)
     context = tar_of(("Containerfile", b"FROM scratch"), ("app/run", b"x"))
@@ -109,6 +110,7 @@ async def test_a_build_unpacks_its_context_builds_pushes_and_leaves_nothing(tmp_
     assert list((tmp_path / "uploads").iterdir()) == []
 
 
+@pytest.mark.root
 async def test_what_was_built_or_imported_is_pushed_with_the_users_own_login(tmp_path: Path) -> None:
     """Only the swarm's login counted, which should not be able to push."""
     serve, images = service(tmp_path)
@@ -128,6 +130,7 @@ async def test_a_push_names_the_digest_that_others_can_pull(tmp_path: Path) -> N
     assert (answers[-1].reference, answers[-1].digest) == ("docker.io/library/web:latest", "sha256:in-the-registry")
 
 
+@pytest.mark.root
 @pytest.mark.parametrize(
     "members",
     [[("../evil", b"x")], [("/etc/evil", b"x"), ("link", "/etc/passwd")], [("link", "../../outside")]],
@@ -150,6 +153,7 @@ async def test_a_context_that_leads_outside_is_refused(
     assert list((tmp_path / "uploads").iterdir()) == []
 
 
+@pytest.mark.root
 async def test_what_is_no_archive_is_refused(tmp_path: Path) -> None:
     serve, _ = service(tmp_path)
     with pytest.raises(InvalidArgument, match="not a tar archive"):

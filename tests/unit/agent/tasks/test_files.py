@@ -53,6 +53,7 @@ def files_in(host: FakeHost, task_id: str = "t1") -> dict[str, Path]:
     return found
 
 
+@pytest.mark.root
 async def test_files_have_their_path_owner_and_mode(host: FakeHost, tasks: TaskSupervisor) -> None:
     def use(name: str, **values: Any) -> types.FileReference:
         return types.FileReference(id=name, name=name, **values)
@@ -80,6 +81,7 @@ async def test_files_have_their_path_owner_and_mode(host: FakeHost, tasks: TaskS
     assert not (host.state / "run/files/t1").exists()
 
 
+@pytest.mark.root
 async def test_placeholders_are_filled_in_for_each_task(host: FakeHost, tasks: TaskSupervisor) -> None:
     container = types.ContainerSpec(
         image="web", env=["USER={{.Service.Name}}"],

@@ -175,6 +175,7 @@ def mounted(host: FakeHost) -> bool:
     return f" {host.state / 'volumes' / 'data'} " in Path("/proc/self/mountinfo").read_text()
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("kind", ["tmpfs", "none"])
 async def test_a_volume_with_options_is_mounted_while_tasks_use_it(
     host: FakeHost, tasks: TaskSupervisor, tmp_path: Path, kind: str
@@ -230,6 +231,7 @@ async def test_a_volume_that_a_task_uses_is_not_removed_not_even_after_a_restart
         await restarted.remove("data")
 
 
+@pytest.mark.root
 def test_a_directory_in_a_volume_is_mounted_and_a_link_is_not(tmp_path: Path) -> None:
     """Whoever has the whole volume could put a link to a directory of the host there."""
     (tmp_path / "data" / "own" / "deep").mkdir(parents=True)
@@ -289,6 +291,7 @@ async def test_a_mounted_volume_whose_file_server_is_gone_holds_nobody_up(
     assert "the volume data could not be checked within 1 s" in status.error
 
 
+@pytest.mark.root
 async def test_a_volume_that_cannot_be_unmounted_holds_nobody_up(
     host: FakeHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:

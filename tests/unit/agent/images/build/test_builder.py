@@ -71,6 +71,7 @@ def parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[Builds, Buil
     return builds, builder
 
 
+@pytest.mark.root
 async def test_a_client_can_give_instructions_secrets_and_logins(parts: tuple[Builds, Builder], tmp_path: Path) -> None:
     builds, builder = parts
     (tmp_path / ".dockerignore").write_text("*")
@@ -86,6 +87,7 @@ async def test_a_client_can_give_instructions_secrets_and_logins(parts: tuple[Bu
     assert not list((tmp_path / "run").rglob("auth-*")), "no secret stays"
 
 
+@pytest.mark.root
 async def test_a_build_that_follows_an_interrupted_one_keeps_its_own_container(
     parts: tuple[Builds, Builder], tmp_path: Path
 ) -> None:

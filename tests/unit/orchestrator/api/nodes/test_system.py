@@ -145,7 +145,7 @@ def test_filters_choose_by_age_and_label(run: Run, node: Node) -> None:
 
 def test_pruning_asks_first(run: Run, node: Node) -> None:
     code, _, err = run("system", "prune")
-    assert code != 0 and "the logs of tasks that have ended" in err
+    assert code != 0 and "the logs of stopped tasks" in err
     assert node.logs() == {"t1", "t2"}
 
 

@@ -298,6 +298,7 @@ def here(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FakeRuntime, "state", state)
 
 
+@pytest.mark.root
 def test_a_program_may_close_a_forwarded_connection_before_it_has_read_everything(
     cluster: Cluster, here: None, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -320,6 +321,7 @@ def test_a_program_may_close_a_forwarded_connection_before_it_has_read_everythin
     assert not forwarding.is_alive() and capsys.readouterr().err == ""
 
 
+@pytest.mark.root
 @pytest.mark.slow
 def test_forwarded_connections_leave_nothing_open(cluster: Cluster, here: None) -> None:
     """Each left two descriptors, so `port-forward` ended after about 500 connections."""
