@@ -15,7 +15,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 
-from agent.runtime.interface import ContainerPhase, ContainerState
+from agent.runtime.interface import ContainerState
 
 
 class State(enum.Enum):
@@ -79,12 +79,6 @@ TRANSITIONS: Mapping[State, Mapping[Event, State]] = {
     },
 }
 
-_ADOPTED = {
-    ContainerPhase.CREATED: State.CREATED,
-    ContainerPhase.RUNNING: State.RUNNING,
-    ContainerPhase.EXITED: State.EXITED,
-}
-
 
 def after(state: State, event: Event) -> State:
     """Raises AssertionError if the event is impossible in this state."""
@@ -97,4 +91,4 @@ def adopted(found: ContainerState | None) -> State:
     """The state of a container that an earlier agent process left. `found` is what the runtime has of it."""
     if found is None:
         return State.IDLE
-    return State.PAUSED if found.paused else _ADOPTED[found.phase]
+    return State.PAUSED if found.paused else State[found.phase.name]

@@ -204,7 +204,7 @@ class ImagesService(ImagesServicer):
     async def Load(self, requests: AsyncIterator[node.ImageChunk], context: Any) -> AsyncIterator[node.ImageProgress]:
         async with archives.drain_on_error(requests), scratch(self._uploads) as directory:
             archive = directory / "images.tar"
-            await archives.receive(_data(requests), archive, archives.MAX_ARCHIVE_BYTES)
+            await archives.receive(_pieces(requests, "data"), archive, archives.MAX_ARCHIVE_BYTES)
             for reference in await self._images.load(archive):
                 self._emit("load", reference, reference)
                 yield node.ImageProgress(line=f"loaded {reference}", reference=reference)
@@ -243,8 +243,3 @@ def _information(image: StoredImage, containers: int) -> node.ImageInfo:
 async def _pieces(requests: AsyncIterator[Any], field: str) -> AsyncIterator[bytes]:
     async for request in requests:
         yield getattr(request, field)
-
-
-async def _data(requests: AsyncIterator[node.ImageChunk]) -> AsyncIterator[bytes]:
-    async for request in requests:
-        yield request.data

@@ -32,7 +32,7 @@ class LocalNodeService(LocalNodeServicer):
         if member is None:
             return found
         mirror = member.assigned.mirror
-        for worker in member.tasks.workers():
+        for worker in member.tasks.workers.values():
             if worker.container.is_listed:
                 made = found.tasks.add(task=worker.task, spec=worker.spec)
                 made.task.status.CopyFrom(worker.status)  # newer than what the managers know

@@ -18,6 +18,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from swarm.errors import InvalidArgument, first_error
 from swarm.log_lines import Line, Source, in_order, records
 from swarm.names import MAX_LOG_TASKS
+from swarm.rpc.cancellation import cancelled
 from swarm.specs.log_drivers import file_limit
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
@@ -127,18 +128,12 @@ async def following(
             async with asyncio.TaskGroup() as group:
                 for log in logs:
                     group.create_task(pump(log))
-        except BaseExceptionGroup as errors:
-            raise first_error(errors) from errors
-
-    async def finish() -> None:
-        try:
-            await pump_all()
-        except Exception:
+        except ExceptionGroup as errors:
             await queue.put(None)
-            raise
-        await queue.put(None)  # not in a `finally`: after a cancellation nobody reads the queue, and `put` would block
+            raise first_error(errors) from errors
+        await queue.put(None)  # not in a `finally`: after a cancellation nothing reads the queue, and `put` would block
 
-    pumping = asyncio.create_task(finish())
+    pumping = asyncio.create_task(pump_all())
     try:
         yield []
         over = False
@@ -151,5 +146,4 @@ async def following(
                 yield lines
         await pumping
     finally:
-        pumping.cancel()
-        await asyncio.gather(pumping, return_exceptions=True)
+        await cancelled(pumping)

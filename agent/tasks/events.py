@@ -12,6 +12,8 @@ from dataclasses import dataclass
 
 from swarm.v1 import types_pb2 as types
 
+from agent.runtime.interface import ContainerPhase
+
 
 class Phase(enum.Enum):
     """The progress of a task on this node. It is finer than the observed state that managers see."""
@@ -29,15 +31,6 @@ class Phase(enum.Enum):
     FORGOTTEN = "forgotten"  # nothing is left of the task
 
 
-class Found(enum.Enum):
-    """The state of a task's container when the agent restarts."""
-
-    NOTHING = "nothing"
-    CREATED = "created"
-    RUNNING = "running"
-    EXITED = "exited"  # also if the host restarted before the container started: both look the same
-
-
 # ----------------------------------------------------------------------------------------------------------- events
 
 
@@ -50,11 +43,13 @@ class Assigned:
 
 @dataclass(frozen=True)
 class Recovered:
-    """An earlier agent process recorded this task. `found` is the state of its container."""
+    """An earlier agent process recorded this task. `found` is the phase of its container, if that exists.
+
+    It is also EXITED if the host restarted before the container started: both look the same."""
 
     state: types.TaskState.ValueType
     desired: types.TaskState.ValueType
-    found: Found
+    found: ContainerPhase | None
     has_health: bool
 
 

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 
 from swarm.v1 import types_pb2 as types
 
+from agent.runtime.interface import ContainerPhase
 from agent.tasks.events import (
     Assigned,
     BecameHealthy,
@@ -32,7 +33,6 @@ from agent.tasks.events import (
     Event,
     Exited,
     Forget,
-    Found,
     Phase,
     Prepare,
     Prepared,
@@ -126,14 +126,18 @@ class TaskMachine:
         # A running container was started, even if a full disk kept that out of the record. For an exited container, only
         # the record shows whether it was started. If it was, resume it like a running one: its exit event comes at
         # once.
-        exited = event.found is Found.EXITED and event.state >= types.TASK_STATE_STARTING
-        if event.found is Found.RUNNING or exited:
+        exited = event.found is ContainerPhase.EXITED and event.state >= types.TASK_STATE_STARTING
+        if event.found is ContainerPhase.RUNNING or exited:
             return self._resume_running(event)
         return self._resume_unstarted(event)
 
     def _resume_unstarted(self, event: Recovered) -> list[Command]:
         # The container may exist before its network is ready. Only the record shows that everything was ready.
-        if event.found is Found.CREATED and event.state >= types.TASK_STATE_READY and not is_stop(event.desired):
+        if (
+            event.found is ContainerPhase.CREATED
+            and event.state >= types.TASK_STATE_READY
+            and not is_stop(event.desired)
+        ):
             if event.state >= types.TASK_STATE_STARTING:
                 return self._start()
             return self._on_prepared(Prepared("", event.has_health))

@@ -13,6 +13,7 @@ import random
 from collections import Counter
 
 from swarm.errors import DeadlineExceeded, SwarmError
+from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import Backoff
 from swarm.v1 import types_pb2 as types
 
@@ -38,7 +39,7 @@ class TaskSupervisor:
         self._host, self._engine, self._backends = host, host.engine, host.backends
         self._epoch = 0
         self._rng = rng
-        self._workers: dict[str, TaskWorker] = {}
+        self.workers: dict[str, TaskWorker] = {}  # by id; also those of finished tasks
         self._running: dict[str, asyncio.Task[None]] = {}
         self._recovered: dict[str, TaskRecord] | None = {}
         self._found: dict[str, ContainerState] = {}
@@ -61,12 +62,12 @@ class TaskSupervisor:
         for task_id, record in (first or {}).items():
             self._add(task_id, record, mirror)
         for task_id, task in mirror.tasks.items():
-            worker = self._workers.get(task_id)
+            worker = self.workers.get(task_id)
             if worker is None:
                 self._add(task_id, None, mirror)
             elif worker.task != task:
                 worker.assign(task, mirror)
-        for task_id, worker in self._workers.items():
+        for task_id, worker in self.workers.items():
             if task_id not in mirror.tasks:
                 worker.unassign()
         if first is not None or mirror.epoch != self._epoch:
@@ -78,7 +79,7 @@ class TaskSupervisor:
     def _add(self, task_id: str, record: TaskRecord | None, mirror: Mirror) -> None:
         worker = TaskWorker(task_id, self._host, self, random.Random(self._rng.random()), record)
         task = mirror.tasks.get(task_id)
-        self._workers[task_id] = worker
+        self.workers[task_id] = worker
         self._emptied.clear()
         if task is not None:
             worker.assign(task, mirror)
@@ -98,14 +99,14 @@ class TaskSupervisor:
             log.exception("task %s: its worker failed; the task is adopted at the agent's next start", worker.task_id)
         finally:
             if worker.container.is_removed:
-                self._workers.pop(worker.task_id, None)
+                self.workers.pop(worker.task_id, None)
                 self._running.pop(worker.task_id, None)
-                if not self._workers:
+                if not self.workers:
                     self._emptied.set()
 
     def _resend(self, mirror: Mirror) -> None:
         """Sends statuses again that an earlier agent process did not send, or that a snapshot restore has undone."""
-        for task_id, worker in self._workers.items():
+        for task_id, worker in self.workers.items():
             task = mirror.tasks.get(task_id)
             if task is not None and worker.status.state > task.status.state:
                 self._host.sink.status(task_id, worker.status, urgent=True)
@@ -115,7 +116,7 @@ class TaskSupervisor:
         a snapshot restore. Raises DeadlineExceeded."""
         volumes = self._backends.volumes
         for name, users in (await asyncio.to_thread(volumes.all_users)).items():
-            for old in filter(None, map(self._workers.get, users)) if task.id in users else ():
+            for old in filter(None, map(self.workers.get, users)) if task.id in users else ():
                 is_dropped = not old.is_assigned or old.task.desired_state == types.TASK_STATE_REMOVE
                 is_same_slot = (old.task.service_id, old.task.slot) == (task.service_id, task.slot)
                 is_replaced = is_stop(old.task.desired_state) and (is_same_slot or volumes.is_single_writer(name))
@@ -135,7 +136,7 @@ class TaskSupervisor:
     async def _remove_leftovers(self) -> bool:
         """Removes everything that belongs to no unfinished task. Returns whether all of it is gone."""
         try:
-            found = await asyncio.to_thread(self._with_files) - self._workers.keys()
+            found = await asyncio.to_thread(self._with_files) - self.workers.keys()
             found |= (await self._engine.found(Owner.TASK)).keys()
             found |= await self._host.data_plane.attached() | await self._backends.images.mounted()
         except (SwarmError, OSError) as error:
@@ -143,7 +144,7 @@ class TaskSupervisor:
             return False
         clean = True
         for task_id in sorted(found):
-            worker = self._workers.get(task_id)
+            worker = self.workers.get(task_id)
             if worker is None or worker.machine.finished:
                 log.info("removing the leftovers of task %s", task_id)
                 try:
@@ -162,11 +163,8 @@ class TaskSupervisor:
 
     async def close(self) -> None:
         """The agent process exits. The containers keep running."""
-        jobs = [*self._running.values(), *([self._sweep] if self._sweep is not None else [])]
-        for job in jobs:
-            job.cancel()
-        await asyncio.gather(*jobs, return_exceptions=True)
-        for worker in self._workers.values():
+        await cancelled(*self._running.values(), *([self._sweep] if self._sweep is not None else []))
+        for worker in self.workers.values():
             self._engine.forget(worker.container)
 
     async def remove_all(self, timeout: float) -> None:
@@ -175,15 +173,15 @@ class TaskSupervisor:
         for task_id, record in (self._recovered or {}).items():
             self._add(task_id, record, Mirror())
         self._recovered = None
-        for worker in list(self._workers.values()):
+        for worker in list(self.workers.values()):
             worker.unassign()
         try:
             async with asyncio.timeout(timeout):
                 await self._emptied.wait()
         except TimeoutError as error:
-            names = ", ".join(sorted(self._workers)[:5])
+            names = ", ".join(sorted(self.workers)[:5])
             raise DeadlineExceeded(
-                f"{len(self._workers)} tasks have not stopped within {timeout:g} s, among them {names}"
+                f"{len(self.workers)} tasks have not stopped within {timeout:g} s, among them {names}"
             ) from error
         await self._remove_leftovers()
 
@@ -191,23 +189,20 @@ class TaskSupervisor:
 
     def __len__(self) -> int:
         """Number of unfinished tasks."""
-        return sum(not worker.machine.finished for worker in self._workers.values())
+        return sum(not worker.machine.finished for worker in self.workers.values())
 
     @property
     def stopping(self) -> int:
         """Number of tasks that should stop but have not finished."""
         return sum(
-            is_stop(worker.task.desired_state) and not worker.machine.finished for worker in self._workers.values()
+            is_stop(worker.task.desired_state) and not worker.machine.finished for worker in self.workers.values()
         )
-
-    def worker(self, task_id: str) -> TaskWorker | None:
-        return self._workers.get(task_id)
 
     def running(self) -> list[TaskWorker]:
         """The workers of the tasks whose containers run."""
         return [
             worker
-            for worker in self._workers.values()
+            for worker in self.workers.values()
             if worker.machine.state in (types.TASK_STATE_STARTING, types.TASK_STATE_RUNNING)
         ]
 
@@ -221,38 +216,31 @@ class TaskSupervisor:
         running = {worker.task_id: worker.status.container.pid for worker in self.running()}
         partners = [
             Partner(worker.task_id, running.get(worker.task_id, 0))
-            for worker in self._workers.values()
+            for worker in self.workers.values()
             if name in (worker.task.service_name, worker.name, worker.task_id)
             and not worker.machine.finished
             and not is_stop(worker.task.desired_state)
         ]
         siblings = [  # without the task that this one replaces
             worker.task_id
-            for worker in self._workers.values()
+            for worker in self.workers.values()
             if worker.task.service_id == sidecar.service_id
             and worker.task.slot != sidecar.slot
             and not worker.machine.finished
         ]
         return least_used(partners, siblings, self._backends.directories)
 
-    def workers(self) -> list[TaskWorker]:
-        """The workers of all tasks, also of those that have finished."""
-        return list(self._workers.values())
-
-    def task_ids(self) -> set[str]:
-        return set(self._workers)
-
     def using_image(self, digest: str) -> int:
         """Number of unfinished tasks that use the image with this digest."""
         return sum(
             worker.status.container.image_digest == digest and not worker.machine.finished
-            for worker in self._workers.values()
+            for worker in self.workers.values()
         )
 
     def by_state(self) -> Counter[str]:
         """Number of tasks in each observed state, by its lower-case name."""
         return Counter(
             types.TaskState.Name(worker.machine.state).removeprefix("TASK_STATE_").lower()
-            for worker in self._workers.values()
+            for worker in self.workers.values()
             if worker.machine.state
         )

@@ -18,6 +18,7 @@ from typing import Protocol
 
 from swarm.errors import FailedPrecondition, InternalError, SwarmError
 from swarm.names import STACK_LABEL, task_name
+from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import Backoff
 from swarm.specs.networks import partner_of
 from swarm.specs.templates import Values, values_of
@@ -30,10 +31,10 @@ from agent.containers.states import State
 from agent.exec.files import ProcessView
 from agent.host.disk import disk_error
 from agent.host.layout import Owner
-from agent.runtime.interface import ContainerPhase, ContainerState
+from agent.runtime.interface import ContainerState
 from agent.session.mirror import Mirror
 from agent.tasks import events, sidecars
-from agent.tasks.events import Command, Event, Found
+from agent.tasks.events import Command, Event
 from agent.tasks.host import ServiceKey, TaskHost
 from agent.tasks.launch import TaskLaunch
 from agent.tasks.machine import TaskMachine, is_final, is_stop
@@ -44,11 +45,6 @@ log = logging.getLogger(__name__)
 WITHDRAWAL_TIMEOUT = 2.0  # seconds that a stop waits until all nodes have removed the task from DNS and virtual IPs
 DRAIN_POLLS = Backoff(first=0.05, maximum=0.5)
 _EXITED = (types.TASK_STATE_COMPLETE, types.TASK_STATE_FAILED, types.TASK_STATE_SHUTDOWN)
-_FOUND = {
-    ContainerPhase.CREATED: Found.CREATED,
-    ContainerPhase.RUNNING: Found.RUNNING,
-    ContainerPhase.EXITED: Found.EXITED,
-}
 
 
 class OtherTasks(Protocol):
@@ -106,8 +102,8 @@ class TaskWorker:
             return
         self.container.adopt(self._view(), found)
         desired = self.task.desired_state or types.TASK_STATE_REMOVE
-        left = Found.NOTHING if found is None else _FOUND[found.phase]
-        self._post(events.Recovered(self.status.state, desired, left, self.record.health is not None))
+        phase = found.phase if found is not None else None
+        self._post(events.Recovered(self.status.state, desired, phase, self.record.health is not None))
 
     def _post(self, event: Event) -> None:
         self._events.put_nowait(event)
@@ -151,7 +147,7 @@ class TaskWorker:
                 if self.machine.finished:
                     self.finished.set()
         finally:
-            await self._cancel_jobs()
+            await cancelled(*self._jobs)
             await self.container.close()
 
     # ---------------------------------------------------------------------------------------------------- commands
@@ -174,7 +170,7 @@ class TaskWorker:
             case events.Stop():
                 self._spawn(self._stop, _lost)
             case events.CleanUp():
-                await self._cancel_jobs()
+                await cancelled(*self._jobs)
                 self._spawn(self._clean_up, lambda _: events.CleanedUp())
             case events.ReleaseRootfs():
                 await self._release()
@@ -352,12 +348,6 @@ class TaskWorker:
             log.exception("task %s: a step failed unexpectedly", self.task_id)
             sentence = f"the node daemon failed unexpectedly ({type(error).__name__}: {error}); its log says more"
             self._post(failed(str(disk_error(error, "this node", InternalError(sentence)))))
-
-    async def _cancel_jobs(self) -> None:
-        jobs = [job for job in self._jobs if not job.done()]
-        for job in jobs:
-            job.cancel()
-        await asyncio.gather(*jobs, return_exceptions=True)
 
 
 def _lost(sentence: str) -> Event:

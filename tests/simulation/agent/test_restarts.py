@@ -123,7 +123,7 @@ class Day:
     def settled(self) -> bool:
         assert self.agent is not None
         for task_id, task in self.mirror.tasks.items():
-            worker = self.agent.worker(task_id)
+            worker = self.agent.workers.get(task_id)
             if worker is None:
                 return False
             resting = worker.machine.finished or (
@@ -131,7 +131,7 @@ class Day:
             )
             if not resting:
                 return False
-        return self.agent.task_ids() == set(self.mirror.tasks)
+        return self.agent.workers.keys() == set(self.mirror.tasks)
 
 
 def check_reports(host: FakeHost) -> None:
@@ -156,7 +156,9 @@ async def test_a_node_comes_to_rest_as_assigned(seed: int, tmp_path: Path) -> No
     await day.until(day.settled, "the node came to rest after the faults")
     assert day.agent is not None
     alive = {
-        task_id for task_id in day.mirror.tasks if (worker := day.agent.worker(task_id)) and not worker.machine.finished
+        task_id
+        for task_id in day.mirror.tasks
+        if (worker := day.agent.workers.get(task_id)) and not worker.machine.finished
     }
     await day.until(lambda: set(day.host.runtime.held) == alive, "the leftovers are removed")
     # Everything is taken away.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from swarm.v1 import types_pb2 as types
 
+from agent.runtime.interface import ContainerPhase
 from agent.tasks import events as e
 from agent.tasks.machine import TaskMachine
 
@@ -158,35 +159,35 @@ def test_errors_are_cut_to_what_a_status_may_hold() -> None:
 @pytest.mark.parametrize(
     ("state", "desired", "found", "health", "expected"),
     [
-        (RUNNING, RUNNING, e.Found.RUNNING, False, ["WatchExit"]),
-        (RUNNING, RUNNING, e.Found.RUNNING, True, ["WatchExit", "WatchHealth"]),
-        (RUNNING, RUNNING, e.Found.NOTHING, False, ["CleanUp"]),
-        (RUNNING, SHUTDOWN, e.Found.RUNNING, False, ["WatchExit", "Drain"]),
-        (types.TASK_STATE_STARTING, RUNNING, e.Found.RUNNING, False, ["RUNNING", "WatchExit"]),
-        (types.TASK_STATE_STARTING, RUNNING, e.Found.RUNNING, True, ["STARTING", "WatchExit", "WatchHealth"]),
-        (types.TASK_STATE_STARTING, RUNNING, e.Found.CREATED, False, ["STARTING", "Start"]),
-        (types.TASK_STATE_PREPARING, RUNNING, e.Found.NOTHING, False, ["PREPARING", "Prepare"]),
-        (types.TASK_STATE_PREPARING, RUNNING, e.Found.CREATED, False, ["PREPARING", "Prepare"]),
-        (READY, RUNNING, e.Found.CREATED, False, ["READY", "STARTING", "Start"]),
-        (READY, READY, e.Found.CREATED, False, ["READY"]),
-        (READY, RUNNING, e.Found.NOTHING, False, ["READY", "Prepare"]),
+        (RUNNING, RUNNING, ContainerPhase.RUNNING, False, ["WatchExit"]),
+        (RUNNING, RUNNING, ContainerPhase.RUNNING, True, ["WatchExit", "WatchHealth"]),
+        (RUNNING, RUNNING, None, False, ["CleanUp"]),
+        (RUNNING, SHUTDOWN, ContainerPhase.RUNNING, False, ["WatchExit", "Drain"]),
+        (types.TASK_STATE_STARTING, RUNNING, ContainerPhase.RUNNING, False, ["RUNNING", "WatchExit"]),
+        (types.TASK_STATE_STARTING, RUNNING, ContainerPhase.RUNNING, True, ["STARTING", "WatchExit", "WatchHealth"]),
+        (types.TASK_STATE_STARTING, RUNNING, ContainerPhase.CREATED, False, ["STARTING", "Start"]),
+        (types.TASK_STATE_PREPARING, RUNNING, None, False, ["PREPARING", "Prepare"]),
+        (types.TASK_STATE_PREPARING, RUNNING, ContainerPhase.CREATED, False, ["PREPARING", "Prepare"]),
+        (READY, RUNNING, ContainerPhase.CREATED, False, ["READY", "STARTING", "Start"]),
+        (READY, READY, ContainerPhase.CREATED, False, ["READY"]),
+        (READY, RUNNING, None, False, ["READY", "Prepare"]),
         # It never ran: the host restarted. It was reported RUNNING and then FAILED with exit code 137.
-        (types.TASK_STATE_PREPARING, RUNNING, e.Found.EXITED, False, ["PREPARING", "Prepare"]),
-        (READY, READY, e.Found.EXITED, False, ["READY", "Prepare"]),
-        (types.TASK_STATE_PREPARING, SHUTDOWN, e.Found.EXITED, False, ["CleanUp"]),
-        (types.TASK_STATE_STARTING, RUNNING, e.Found.EXITED, False, ["RUNNING", "WatchExit"]),
-        (RUNNING, RUNNING, e.Found.EXITED, False, ["WatchExit"]),
+        (types.TASK_STATE_PREPARING, RUNNING, ContainerPhase.EXITED, False, ["PREPARING", "Prepare"]),
+        (READY, READY, ContainerPhase.EXITED, False, ["READY", "Prepare"]),
+        (types.TASK_STATE_PREPARING, SHUTDOWN, ContainerPhase.EXITED, False, ["CleanUp"]),
+        (types.TASK_STATE_STARTING, RUNNING, ContainerPhase.EXITED, False, ["RUNNING", "WatchExit"]),
+        (RUNNING, RUNNING, ContainerPhase.EXITED, False, ["WatchExit"]),
         # It runs although the record could not be written.
-        (READY, RUNNING, e.Found.RUNNING, False, ["RUNNING", "WatchExit"]),
-        (types.TASK_STATE_PREPARING, SHUTDOWN, e.Found.NOTHING, False, ["CleanUp"]),
-        (types.TASK_STATE_PREPARING, SHUTDOWN, e.Found.CREATED, False, ["CleanUp"]),
-        (types.TASK_STATE_FAILED, RUNNING, e.Found.NOTHING, False, []),
+        (READY, RUNNING, ContainerPhase.RUNNING, False, ["RUNNING", "WatchExit"]),
+        (types.TASK_STATE_PREPARING, SHUTDOWN, None, False, ["CleanUp"]),
+        (types.TASK_STATE_PREPARING, SHUTDOWN, ContainerPhase.CREATED, False, ["CleanUp"]),
+        (types.TASK_STATE_FAILED, RUNNING, None, False, []),
     ],
 )
 def test_recovery(
     state: types.TaskState.ValueType,
     desired: types.TaskState.ValueType,
-    found: e.Found,
+    found: ContainerPhase | None,
     health: bool,
     expected: list[str],
 ) -> None:
@@ -195,13 +196,16 @@ def test_recovery(
 
 @pytest.mark.parametrize("exit_code", [0, 137, 143])
 def test_a_task_that_ended_with_its_host_has_neither_failed_nor_finished(exit_code: int) -> None:
-    recovered, exited = e.Recovered(RUNNING, RUNNING, e.Found.EXITED, False), e.Exited(exit_code, before_boot=True)
+    recovered, exited = (
+        e.Recovered(RUNNING, RUNNING, ContainerPhase.EXITED, False),
+        e.Exited(exit_code, before_boot=True),
+    )
     assert kinds(play(TaskMachine(), recovered, exited, e.CleanedUp())) == ["SHUTDOWN", "ReleaseRootfs"]
 
 
 def test_progress_after_a_recovery_does_not_move_the_state_back() -> None:
     machine = TaskMachine()
-    play(machine, e.Recovered(READY, RUNNING, e.Found.NOTHING, False))
+    play(machine, e.Recovered(READY, RUNNING, None, False))
     assert kinds(play(machine, e.PrepareProgress("pulling"))) == ["READY"]
 
 

@@ -517,7 +517,7 @@ async def test_a_task_whose_files_cannot_be_removed_is_forgotten_all_the_same(
     monkeypatch.setattr(host.volumes, "release", refused)
     tasks.apply(world())
     async with asyncio.timeout(10):
-        while tasks.worker("t1") is not None:  # noqa: ASYNC110 – bounded; nothing tells
+        while tasks.workers.get("t1") is not None:  # noqa: ASYNC110 – bounded; nothing tells
             await asyncio.sleep(0.001)
 
 
@@ -532,7 +532,7 @@ async def test_an_anonymous_volume_of_directories_however_deep_goes_with_its_tas
     nest(volume, 1500)
     tasks.apply(world())
     async with asyncio.timeout(10):
-        while tasks.worker("t1") is not None:  # noqa: ASYNC110 – bounded; nothing tells
+        while tasks.workers.get("t1") is not None:  # noqa: ASYNC110 – bounded; nothing tells
             await asyncio.sleep(0.001)
     assert not volume.exists()
 
