@@ -5,6 +5,9 @@ and keeps that namespace alive. The library has global state, so only one call r
 
 Closing a context takes 10–20 ms, because the kernel then finishes the transaction. An open context uses half a
 megabyte. Separate threads therefore close the contexts, and the number of open contexts is limited.
+
+The library calls select(2), and aborts the process if its socket has a descriptor of 1024 or more. So a process with that
+many open files runs the `nft` binary instead, which is slower.
 """
 
 from __future__ import annotations
@@ -12,16 +15,21 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
+import os
 import socket
+import subprocess
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from swarm.errors import FailedPrecondition, InternalError, ResourceExhausted
+from swarm.errors import FailedPrecondition, InternalError
+
+from agent.network.kernel import namespaces
 
 LIBRARY = "libnftables.so.1"
 MAX_ERROR_LENGTH = 400
 MAX_DESCRIPTOR = 1000  # leaves room for files that other threads open meanwhile
+BINARY_TIMEOUT = 120.0  # seconds
 
 _lock = threading.Lock()
 
@@ -45,14 +53,9 @@ def _library() -> ctypes.CDLL:
     return library
 
 
-def _check_descriptors() -> None:
-    """The library calls select(2), and aborts the process if its socket has a descriptor of 1024 or more."""
+def _has_low_descriptor() -> bool:
     with socket.socket(socket.AF_UNIX) as probe:  # gets the lowest free descriptor
-        if probe.fileno() > MAX_DESCRIPTOR:
-            raise ResourceExhausted(
-                f"nftables cannot be used while swarmd has more than {MAX_DESCRIPTOR} open files; "
-                "close some exec or log sessions, or run fewer containers on this host"
-            )
+        return probe.fileno() <= MAX_DESCRIPTOR
 
 
 class Nft:
@@ -60,8 +63,11 @@ class Nft:
 
     def __init__(self) -> None:
         library = _library()
+        self._context = self._namespace = None
         with _lock:
-            _check_descriptors()
+            if not _has_low_descriptor():
+                self._namespace = namespaces.current_namespace()
+                return
             self._context = library.nft_ctx_new(0)
             if not self._context:
                 raise InternalError("libnftables could not be opened")
@@ -70,24 +76,44 @@ class Nft:
 
     def close(self) -> None:
         """Frees the context. This can take a while, but other contexts stay usable."""
-        context, self._context = self._context, None
+        context, namespace, self._context, self._namespace = self._context, self._namespace, None, None
         if context:
             _library().nft_ctx_free(context)
+        if namespace is not None:
+            os.close(namespace)
 
     def run(self, commands: str) -> str:
         """Runs the commands as one transaction and returns their output. Raises InternalError."""
         if not commands:
             return ""
-        library = _library()
-        with _lock:
-            failed = library.nft_run_cmd_from_buffer(self._context, commands.encode())
-            error_text = library.nft_ctx_get_error_buffer(self._context) or b""
-            output: bytes = library.nft_ctx_get_output_buffer(self._context) or b""
+        if self._namespace is None:
+            failed, output, error_text = _call_library(self._context, commands.encode())
+        else:
+            failed, output, error_text = _call_binary(self._namespace, commands.encode())
         if failed:
             raise InternalError(
                 f"nftables refused a change: {error_text.decode(errors='replace')[:MAX_ERROR_LENGTH].strip()}"
             )
         return output.decode(errors="replace")
+
+
+def _call_library(context: int | None, commands: bytes) -> tuple[int, bytes, bytes]:
+    library = _library()
+    with _lock:
+        failed = library.nft_run_cmd_from_buffer(context, commands)
+        error_text = library.nft_ctx_get_error_buffer(context) or b""
+        return failed, library.nft_ctx_get_output_buffer(context) or b"", error_text
+
+
+def _call_binary(namespace: int, commands: bytes) -> tuple[int, bytes, bytes]:
+    words = "nsenter", f"--net=/proc/self/fd/{namespace}", "nft", "--file", "-"
+    try:
+        done = subprocess.run(
+            words, input=commands, capture_output=True, pass_fds=[namespace], timeout=BINARY_TIMEOUT, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise InternalError(f"nft cannot be run: {error}") from error
+    return done.returncode, done.stdout, done.stderr
 
 
 class NftContexts:

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
@@ -112,20 +113,23 @@ def test_netlink_messages_and_libnftables_write_the_same_virtual_ips() -> None:
 
 CROWDED = """
 import os, resource
-from swarm.errors import ResourceExhausted
+from swarm.errors import InternalError
 from agent.network.kernel.nft import Nft
 
 resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
 files = [os.dup(1) for _ in range(1100)]
+nft = Nft()
+nft.run("add table ip t")
+print(nft.run("list tables"))
 try:
-    Nft().run("add table ip t")
-except ResourceExhausted as error:
+    nft.run("add table ip u; delete table ip missing")
+except InternalError as error:
     print(error)
-os.close(files[0])
-Nft().run("add table ip t")
 """
 
 
-def test_many_open_files_give_an_error_instead_of_an_abort_in_libnftables() -> None:
+def test_rules_can_be_changed_with_more_open_files_than_libnftables_supports() -> None:
     done = subprocess.run([sys.executable, "-c", CROWDED], capture_output=True, text=True, timeout=60, check=True)
-    assert "open files" in done.stdout
+    assert "table ip t" in done.stdout and "nftables refused a change" in done.stdout
+    with closing(Nft()) as nft:
+        assert nft.run("list tables").strip() == "table ip t"
