@@ -105,5 +105,5 @@ async def test_a_generator_that_is_cancelled_by_what_it_waits_for_is_no_endless_
     async with Pumped(cut_off()) as pumped:
         assert await anext(pumped) == 1
         async with asyncio.timeout(20):
-            with pytest.raises(Unavailable, match="cut off"):
+            with pytest.raises(Unavailable, match="was interrupted"):
                 await anext(pumped)
