@@ -1,0 +1,1 @@
+"""Tests of volumes that span several packages of the agent and the orchestrator, so they mirror none."""
