@@ -20,7 +20,7 @@ def main() -> None:
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115, PTH123 - for the life of the process
     handler = signal.getsignal(signal.SIGINT)
-    if handler is signal.default_int_handler:  # not where whoever started us has it ignored
+    if handler is signal.default_int_handler:  # unless the parent process set it to be ignored
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from orchestrator.cli.main import main as swarmctl
 

@@ -1,5 +1,5 @@
 """The version of a build: the time of its commit, as YY.MMDD.HHMMSS in UTC. So each commit has a higher version than the
-one before, and nobody has to think of it.
+one before, and no manual version bump is needed.
 
 Hatchling asks for it when it builds. In a checkout, ``./dev`` runs this file to write ``swarm/version.py``. An archive that
 ``git archive`` or GitHub made has no history, but its time in ``archive-time``. If there is neither (a plain copy, or

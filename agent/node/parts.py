@@ -40,7 +40,7 @@ class NodeParts:
     freezer: Freezer
     clock: Clock
     rng: random.Random
-    use_registry: Callable[[str], None]  # tells the image store the cluster's default registry
+    use_registry: Callable[[str], None]  # passes the cluster's default registry to the image store
     counters: TaskCounters = field(default_factory=TaskCounters)
     until_serving: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)  # waits until the services may answer
     manager_program: Sequence[str] = python("-m", "orchestrator.manager", "run")

@@ -80,7 +80,7 @@ def remove(name: str) -> None:
 
 
 def _directory() -> Path:
-    home = os.path.expanduser("~/.config")  # noqa: PTH111 - pathlib fails for a user without a home
+    home = os.path.expanduser("~/.config")  # noqa: PTH111 - pathlib fails for a user without a home directory
     return Path(os.environ.get("XDG_CONFIG_HOME") or home, "swarmctl", "contexts")
 
 

@@ -223,7 +223,7 @@ def classify(error: Any, attempt: Attempt, policy: Policy) -> SwarmError:
         return converted
     if isinstance(converted, DeadlineExceeded):
         return ConnectionLost(f"{peer} did not answer within {attempt.timeout:.0f} s")
-    # gRPC reports all of these as UNAVAILABLE. Only its text tells them apart.
+    # gRPC reports all of these as UNAVAILABLE. Only its text distinguishes them.
     details = error.details() or ""
     reason = connection_reason(details)
     timed_out = "Endpoint closing" in reason  # our side closed the connection, because the server hangs

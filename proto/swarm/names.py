@@ -101,7 +101,7 @@ def endpoint_mac(address: str) -> str:
 
 
 def bridge_mac(node_number: int) -> str:
-    """The MAC of a node's bridges, from `Node.number`. It tells a task which node a published port's traffic came
+    """The MAC of a node's bridges, from `Node.number`. It shows a task which node a published port's traffic came
     through."""
     if not 0 < node_number < 1 << 24:
         raise ValueError(f"node number {node_number} is not in 1 … 2**24-1")

@@ -29,7 +29,7 @@ _FOREIGN = f"{MARK_PREFIX:#x}"  # a packet mark that lasts from the forward hook
 
 
 def guard(family: str) -> Table:
-    """The table. It decides after source NAT, and a mark tells it there which packets were forwarded."""
+    """The table. It decides after source NAT, and a mark identifies the forwarded packets there."""
     ours = f'"{BRIDGE_PREFIX}*"'
     return Table(
         family,

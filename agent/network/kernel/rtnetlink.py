@@ -191,7 +191,7 @@ def _forward(index: int, mac: str, flags: int, destination: str = "", *, static:
 
 
 def add_port_entry(index: int, mac: str, what: str) -> Request:
-    """Tells the bridge that `mac` is behind its port `index`."""
+    """Adds a forwarding entry to the bridge: `mac` is behind its port `index`."""
     return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, _forward(index, mac, NTF_MASTER), what)
 
 
@@ -200,7 +200,7 @@ def delete_port_entry(index: int, mac: str, what: str) -> Request:
 
 
 def add_tunnel_entry(index: int, mac: str, destination: str, what: str, *, static: bool = True) -> Request:
-    """Tells a VXLAN device which tunnel end `mac` is behind. Learning does not change a `static` entry."""
+    """Sets the tunnel endpoint of `mac` on a VXLAN device. Learning does not change a `static` entry."""
     entry = _forward(index, mac, NTF_SELF, destination, static=static)
     return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, entry, what)
 

@@ -165,16 +165,20 @@ class PrimaryVolumes:
         """Activates volumes without waiting for a new task: containers may use them already, or their service is stopped."""
         store, mirror = self._store, self._mirror()
         for volume in list(mirror.every(types.Volume)):
-            home, name = volume.home, volume.spec.name
+            primary, name = volume.home, volume.spec.name
             try:
-                if home.node_id == self._node_id:
-                    is_in_place = home.generation == 1 or home.filled or home.keeps_own or volume in self.mine()
+                if primary.node_id == self._node_id:
+                    is_in_place = (
+                        primary.generation == 1 or primary.filled or primary.keeps_own or volume in self.mine()
+                    )
                     is_here = store.path(name).exists() if is_in_place else store.copies.complete(name)
-                    if is_here and not home.HasField("leaving_since") and not self._is_active(volume):
+                    if is_here and not primary.HasField("leaving_since") and not self._is_active(volume):
                         await activate(store, volume, self._node_id, self._clock)
-                elif home.node_id and store.history.read(name) is not None:
-                    peer = mirror.peers.get(home.node_id)
-                    await asyncio.to_thread(note_successor, store, volume, home.node_id if peer is None else peer.name)
+                elif primary.node_id and store.history.read(name) is not None:
+                    peer = mirror.peers.get(primary.node_id)
+                    await asyncio.to_thread(
+                        note_successor, store, volume, primary.node_id if peer is None else peer.name
+                    )
             except (SwarmError, OSError) as error:
                 log.warning("the volume %s cannot be copied yet: %s", name, error)
 
@@ -265,22 +269,24 @@ class PrimaryVolumes:
         from agent.volumes.replication.rounds import copy_round
         from agent.volumes.replication.transfer import Target
 
-        name, home, peers = volume.spec.name, volume.home, self._mirror().peers
+        name, primary, peers = volume.spec.name, volume.home, self._mirror().peers
         progress.moved = 0
-        if not home.HasField("leaving_since"):
-            progress.size = (await self._store.size(name) or 0) if home.next_node_id else 0
-        paces = {} if home.HasField("leaving_since") else {home.next_node_id: partial(self._pace, volume, progress)}
+        if not primary.HasField("leaving_since"):
+            progress.size = (await self._store.size(name) or 0) if primary.next_node_id else 0
+        paces = (
+            {} if primary.HasField("leaving_since") else {primary.next_node_id: partial(self._pace, volume, progress)}
+        )
         targets = {
             id_: Target(f"node {peers[id_].name}", partial(self._connect, peers[id_]), paces.get(id_))
             for id_ in copied_to(volume)
             if id_ in peers
         }
-        if home.HasField("leaving_since"):
-            if home.next_node_id in targets:  # stopped tasks do not wait for the other copies
-                targets = {home.next_node_id: targets[home.next_node_id]}
+        if primary.HasField("leaving_since"):
+            if primary.next_node_id in targets:  # stopped tasks do not wait for the other copies
+                targets = {primary.next_node_id: targets[primary.next_node_id]}
             async with self._store.unused(name) as source:
                 start = await self._label(volume)
-                start.left_at.CopyFrom(home.leaving_since)
+                start.left_at.CopyFrom(primary.leaving_since)
                 made = await copy_round(start, source, targets, nullcontext, self._clock)
         else:
             commands = volume.spec.copies
@@ -310,11 +316,11 @@ class PrimaryVolumes:
             progress.problem = f"the address of node {unknown[0]} is not known yet"
         progress.froze = made.froze
         progress.sent_ahead_to = ""
-        if home.next_node_id in made.ahead and not home.HasField("leaving_since"):
+        if primary.next_node_id in made.ahead and not primary.HasField("leaving_since"):
             # A move needs neither the other copies nor a frozen pass, which a busy database may never complete.
-            progress.sent_ahead_to, progress.problem, progress.reached = home.next_node_id, "", frozenset(targets)
-        if home.HasField("leaving_since") and not (problem or progress.problem):
-            progress.settled.CopyFrom(home.leaving_since)
+            progress.sent_ahead_to, progress.problem, progress.reached = primary.next_node_id, "", frozenset(targets)
+        if primary.HasField("leaving_since") and not (problem or progress.problem):
+            progress.settled.CopyFrom(primary.leaving_since)
 
     async def _label(self, volume: types.Volume) -> About:
         """The metadata for the copies of the next round. Raises OSError."""

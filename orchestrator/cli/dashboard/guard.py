@@ -1,6 +1,6 @@
 """Decides who may send requests to the dashboard. Pure, except for the tokens and the event.
 
-The dashboard acts with the rights of the user who started it, so nobody else may use it:
+The dashboard acts with the rights of the user who started it, so no other user may use it:
 
 * Other users of this machine can connect to the port. They do not have the token of the link, which works until one browser
   has used it. This browser gets a cookie.

@@ -114,8 +114,8 @@ class Connection:
     async def _body(self) -> AsyncIterator[bytes]:
         """Raises ConnectionError if the client stops in the middle."""
         if self._wire.they_are_waiting_for_100_continue:
-            go_on = h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue")
-            self._writer.write(self._wire.send(go_on) or b"")
+            interim = h11.InformationalResponse(status_code=100, headers=[], reason=b"Continue")
+            self._writer.write(self._wire.send(interim) or b"")
         while not self._received.is_set():
             chunks = []  # all that have arrived, because each part costs its reader a call
             try:
