@@ -24,11 +24,11 @@ DOCKER = Path(__file__).with_name("docker_commands.json")
 DOCUMENT = Path(__file__).parents[1] / "docs/docker.md"
 MARK = "<!-- tests/docker_comparison.py writes everything below -->\n"
 COMPARED = ("service", "node", "stack", "secret", "config", "swarm", "network", "volume", "image")
-BY_HAND = (
+STANDALONE = (
     "run", "create", "ps", "start", "stop", "restart", "kill", "pause", "unpause", "wait", "rm", "rename", "update", "inspect",
     "port", "diff", "commit", "export",
 )  # fmt: skip
-TASKS = ("exec", "logs", "attach", "cp", "top", "stats", "events", *BY_HAND)
+TASKS = ("exec", "logs", "attach", "cp", "top", "stats", "events", *STANDALONE)
 
 _FLAG = re.compile(r"^ {2,6}(?:-(\w), )?--([\w-]+)", re.MULTILINE)
 _COMMAND = re.compile(r"^  ([\w-]+) ", re.MULTILINE)
@@ -194,7 +194,7 @@ def _code(words: Iterable[str]) -> str:
 
 
 def document(text: str) -> str:
-    """The document with a new table. What people wrote above the mark stays."""
+    """The document with a new table. The text above the mark stays."""
     docker = json.loads(DOCKER.read_text())
     about = (
         f"## What is missing\n\nThis compares `swarmctl` with {docker['version']}:\n"

@@ -1,1 +1,1 @@
-"""Measurements: what `./dev bench` runs. Figures are told side by side as medians and ratios, never asserted."""
+"""Measurements: what `./dev bench` runs. Figures are reported side by side as medians and ratios, never asserted."""

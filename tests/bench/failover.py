@@ -1,6 +1,6 @@
 """`./dev bench --failover [--trials N]`: how long a swarm of three managers takes no writes when its leader is lost.
 
-Each trial takes the leader away (killed; its cable pulled; or, for comparison, stopped as planned), at once asks another
+Each trial takes the leader away (killed; its network link down; or, for comparison, stopped as planned), at once asks another
 manager to create a network, and counts the seconds until that is done: what a client sees that does not even know of the loss.
 Between trials all managers are well again.
 """
@@ -30,7 +30,7 @@ from orchestrator.lab.layout import LabLayout
 from tests.bench.subject import wait
 
 WANTED = "median ≤ 0.6 s, worst ≤ 1.5 s"
-_SETTLED = 1.0  # seconds that all is well before the next trial
+_SETTLED = 1.0  # seconds that the swarm is healthy before the next trial
 _names = itertools.count(1)
 
 
@@ -56,7 +56,7 @@ class Managers:
         return ""
 
     def settled(self) -> str:
-        """The leader, once it has led a swarm that is well for a while."""
+        """The leader, once it has led a healthy swarm for a while."""
         known, since = "", 0.0
 
         def steady() -> bool:

@@ -198,7 +198,7 @@ async def restart(report: Report, members: Cluster, leader: Remote) -> None:
 
 
 async def behind(report: Report, members: Cluster, leader: Remote) -> None:
-    """A follower that was away for longer than the log reaches back gets a snapshot, while writes go on."""
+    """A follower that was away for longer than the log reaches back gets a snapshot, while writes continue."""
     follower = next(member for member in members.members if member is not leader)
     await quiet(members.members)
     await follower.kill()

@@ -1,6 +1,6 @@
 """A manager's log and store as a process of its own: `python -m tests.bench.raft_member DIRECTORY NAME MEMBERS`.
 
-What a manager has around its log – TLS, sealing, the store, transactions, the control loop – without agents and people. It
+What a manager has around its log – TLS, sealing, the store, transactions, the control loop – without agents and users. It
 reads one JSON request a line ({id, do, ...}), plays the load that the request names from its own event loop, as a manager's
 API does, and answers with one line. Meanwhile it notes when each tick of the protocol began.
 """
@@ -47,7 +47,7 @@ log = logging.getLogger(__name__)
 
 
 def task(id_: str, *, padding: int = 0) -> types.Task:
-    """A task that ended long ago; nobody acts upon it."""
+    """A task that exited long ago; no controller acts on it."""
     return types.Task(
         id=id_,
         service_id="bench",
@@ -352,7 +352,7 @@ async def main(directory: Path, name: str, members: dict[str, str]) -> None:
     async def answer(request: dict[str, Any]) -> dict[str, Any]:
         try:
             return await member.answer(request)
-        except Exception as error:  # noqa: BLE001 – told to who asked
+        except Exception as error:  # noqa: BLE001 – reported to the caller
             return {"error": f"{type(error).__name__}: {error}"}
 
     await serve(answer)

@@ -18,13 +18,13 @@ REST = 2.0  # seconds in which the agents apply the last changes
 
 
 def agents_cpu(lab: TestLab) -> float:
-    """Seconds of processor time of all `swarmd` processes, without the programs that they start."""
+    """Seconds of CPU time of all `swarmd` processes, without their child processes."""
     pids = [hosts.processes(host).daemon for host in lab.layout.hosts]
     return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids if pid)  # what clock_getcpuclockid(3) returns
 
 
 def deploy(lab: TestLab, services: int) -> tuple[float, float]:
-    """Returns the seconds until all tasks run, and the agents' seconds of processor time."""
+    """Returns the seconds until all tasks run, and the agents' seconds of CPU time."""
     service = {"image": IMAGE, "command": ["/bin/sleep", "100000"], "stop_signal": "SIGKILL"}
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "compose.yaml")

@@ -1,4 +1,4 @@
-"""What a cluster under measurement must offer, whoever made it. Commands go through the product's own command line,
+"""The interface of a cluster under measurement, for any product. Commands go through the product's own command line,
 detached; observations through its own API, polled alike."""
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ TIMEOUT = 120.0
 
 
 class Missed(Exception):
-    """Something that was waited for did not happen in time: told as a miss, not hidden."""
+    """A wait timed out. It is reported as a miss, not hidden."""
 
 
 class Subject(Protocol):

@@ -159,7 +159,7 @@ ELSEWHERE = {
     "replicas-max-per-node": f"{_SCHEDULER}::test_replicas_per_node_are_limited",
     "restart-condition": f"{_SCENARIOS}::test_the_restart_condition_decides",
     "restart-delay": f"{_RESTARTS}::test_a_given_delay_replaces_the_backoff",
-    "restart-max-attempts": f"{_SCENARIOS}::test_restarts_end_after_the_maximum_of_attempts_whoever_leads",
+    "restart-max-attempts": f"{_SCENARIOS}::test_restarts_end_after_the_maximum_of_attempts_across_leader_changes",
     "restart-window": f"{_RESTARTS}::test_attempts_are_counted_by_revision_and_within_the_window",
     "update-parallelism": f"{_LIFE}::test_a_rolling_update_loses_no_request",
     "update-delay": f"{_SCENARIOS}::test_an_update_waits_its_delay_between_slots",

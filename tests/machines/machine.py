@@ -1,7 +1,7 @@
 """Real Debian 12 machines under emulation: systemd, cgroup v2, AppArmor and Debian's own kernel.
 
 The lab's hosts share one kernel and have no init system. These machines show what the lab cannot: the systemd unit, a
-reboot, version 2 of control groups. They run some ten times slower than the host, so they also show what a small or
+reboot, cgroup v2. They run some ten times slower than the host, so they also show what a small or
 overloaded machine does. `SWARM_MACHINES_ACCELERATOR=kvm` makes them quick if this host can run guests.
 
 Disk images are kept in `SWARM_MACHINES` (/var/tmp/swarm-machines). Each machine writes to a copy-on-write disk of its own.
@@ -24,7 +24,7 @@ from tests.support.lab import eventually
 PROJECT = Path(__file__).resolve().parents[2]
 DIRECTORY = Path(os.environ.get("SWARM_MACHINES", "/var/tmp/swarm-machines"))
 ACCELERATOR = os.environ.get("SWARM_MACHINES_ACCELERATOR", "tcg,thread=multi")
-BOOT_TIMEOUT = 1200.0  # a booting machine competes with the others for the host's processors
+BOOT_TIMEOUT = 1200.0  # a booting machine competes with the others for the host's CPUs
 HOST_PACKAGES = (
     "runc conmon buildah nftables conntrack tini rsync python3-venv busybox-static"  # what the README asks of a host
 )
@@ -43,7 +43,7 @@ SERVICES_DO_NOT_START = "#!/bin/sh\nexit 101\n"
 
 
 class MachineError(AssertionError):
-    """A machine did not do what it was told; the message holds what it said."""
+    """A command failed on a machine. The message holds its output."""
 
 
 def _run(*command: str | Path, timeout: float = 1800, **options: object) -> str:
@@ -75,7 +75,7 @@ def fresh_image() -> Path:
         _run("debootstrap", "--variant=minbase", f"--include={SYSTEM_PACKAGES}", "bookworm", root, _package_source())
         _use_hosts_package_sources(root)
         (root / "etc/network/interfaces").write_text(NETWORK)
-        # The machines boot from the copies made below. To make these files anew, as some packages ask, takes them 20 minutes.
+        # The machines boot from the copies made below. To regenerate these files, as some packages ask, takes them 20 minutes.
         (root / "etc/initramfs-tools/update-initramfs.conf").write_text("update_initramfs=no\n")
         (root / "etc/hostname").write_text("machine\n")
         (root / "etc/hosts").write_text("127.0.0.1 localhost machine\n")
@@ -91,7 +91,7 @@ def fresh_image() -> Path:
 
 
 def host_image() -> Path:
-    """The fresh image with this checkout installed as README and docs/operating.md say; made anew for each run.
+    """The fresh image with this checkout installed as README and docs/operating.md say; rebuilt for each run.
 
     The installation runs in a chroot, at the host's speed.
     """
@@ -191,7 +191,7 @@ class Machine:
                 "-display", "none", "-monitor", "none", "-serial", f"file:{DIRECTORY}/console{self.number}.log",
                 "-kernel", f"{DIRECTORY}/vmlinuz", "-initrd", f"{DIRECTORY}/initrd.img",
                 "-append", self._kernel_options,
-                "-drive", f"file={self.disk},if=virtio,format=qcow2,cache=unsafe",  # nobody keeps it
+                "-drive", f"file={self.disk},if=virtio,format=qcow2,cache=unsafe",  # it is not kept
                 "-netdev", f"user,id=outside,hostfwd=tcp:127.0.0.1:{self._ssh_port}-:22",
                 "-device", f"virtio-net-pci,netdev=outside,mac=52:54:00:00:00:0{self.number}",
                 "-netdev", f"vde,id=inside,sock={DIRECTORY}/switch",

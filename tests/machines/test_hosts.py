@@ -1,4 +1,4 @@
-"""What a lab cannot show: systemd, version 2 of control groups, crun, AppArmor, memory pressure and a reboot."""
+"""What a lab cannot show: systemd, cgroup v2, crun, AppArmor, memory pressure and a reboot."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def wait_replicas(asked: Machine, service: str, count: int) -> None:
 
 
 def container_group(host: Machine, service: str) -> str:
-    """The control group of the service's task on `host`."""
+    """The cgroup of the service's task on `host`."""
     running = "-f desired-state=running -f node=$(hostname)"
     task = host.run(f"swarmctl service ps --quiet --no-trunc {running} {service}").strip()
     return f"/sys/fs/cgroup/swarm/{task}"
@@ -31,7 +31,7 @@ def test_a_service_answers_on_every_host(swarm: list[Machine]) -> None:
         assert len(answers) > 1, answers
 
 
-def test_limits_hold_in_version_2_of_control_groups(swarm: list[Machine]) -> None:
+def test_limits_hold_with_cgroup_v2(swarm: list[Machine]) -> None:
     first = swarm[0]
     first.run(
         "swarmctl service create --mode global --name limited --limit-memory 64m --limit-cpu 0.5 --limit-pids 50 web",

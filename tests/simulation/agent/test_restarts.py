@@ -49,7 +49,7 @@ class Day:
         if self.agent is not None:
             await self.agent.close()
             self.agent = None
-            # A killed process has no threads that go on writing.
+            # A killed process has no threads that keep writing.
             self.threads.shutdown(wait=True)
 
     def assign(self, *objects: object) -> None:

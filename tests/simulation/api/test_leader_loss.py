@@ -189,7 +189,7 @@ async def _write_many(api: Any, count: int) -> list[str]:
 
 
 @pytest.mark.slow
-async def test_without_a_quorum_the_numbers_are_told(tmp_path: Path) -> None:
+async def test_without_a_quorum_the_error_gives_the_numbers(tmp_path: Path) -> None:
     async with (
         cluster(tmp_path) as (authority, managers),
         stub(managers["m3"], authority.person("Ann", Role.ADMIN)) as api,

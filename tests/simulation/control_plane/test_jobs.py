@@ -70,7 +70,7 @@ def test_a_job_completes_each_slot_once_and_runs_few_at_a_time() -> None:
     assert world.snapshot.services[service_id].runs[0].HasField("ended_at")
 
 
-def test_more_replicas_go_on_with_the_run_and_a_change_begins_another() -> None:
+def test_more_replicas_continue_the_run_and_a_change_starts_a_new_run() -> None:
     world = World(2)
     service_id = world.create_service("count", job(completions=2))
     world.run(30)
@@ -151,7 +151,7 @@ def test_a_new_secret_does_not_repeat_a_job() -> None:
     assert world.snapshot.services[service_id].update_status.state == types.UPDATE_STATE_ROLLBACK_COMPLETED
 
 
-def test_a_stopped_job_goes_on_with_its_run_once_it_is_started() -> None:
+def test_a_stopped_job_resumes_its_run_once_it_is_started() -> None:
     world = World(6)
     service_id = world.create_service("count", job(completions=4, at_once=1))
     while len(world.completions) < 2:
@@ -245,7 +245,7 @@ def test_after_a_pause_late_runs_are_caught_up_within_the_window() -> None:
     assert seconds_of(missed) == every(1, paused_at, back)[0]
 
 
-def test_replace_stops_what_goes_on_and_skips_to_the_latest() -> None:
+def test_replace_stops_the_active_run_and_skips_to_the_latest() -> None:
     world = World(6)
     world.job_seconds = (1000.0, 1000.0)
     service_id = world.create_service("tick", job(cron="* * * * *", policy=REPLACE))
@@ -297,7 +297,7 @@ def break_placement(spec: types.ServiceSpec) -> None:
 
 
 @pytest.mark.parametrize("mistake", [break_image, break_placement])
-def test_a_corrected_job_goes_on_with_its_schedule(mistake: Callable[[types.ServiceSpec], None]) -> None:
+def test_a_corrected_job_resumes_its_schedule(mistake: Callable[[types.ServiceSpec], None]) -> None:
     """The first run never ended, because it kept the wrong spec, and each further run waited for its end."""
     world = World(7)
     right = job(cron="* * * * *", policy=FORBID)

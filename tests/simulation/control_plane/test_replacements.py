@@ -74,7 +74,7 @@ def test_a_new_version_that_crashes_after_a_moment_costs_no_old_task(action: Fai
         assert old == set(world.containers()), "the new version is not tried any more"
 
 
-def test_the_old_task_stays_for_the_monitor_period_whoever_leads() -> None:
+def test_the_old_task_stays_for_the_monitor_period_across_leader_changes() -> None:
     world = World(41)
     spec = start_first(1)
     spec.update.monitor.CopyFrom(duration(20))
@@ -276,7 +276,7 @@ def test_a_replica_without_a_place_does_not_hold_up_the_others(order: int) -> No
 
 
 def test_tasks_that_get_a_place_at_the_same_moment_take_over_in_turn() -> None:
-    """No node met the new constraint, until somebody labelled one."""
+    """No node met the new constraint, until an operator labelled one."""
     world = World(48, nodes=4)
     web = world.create_service("web", service_spec(4))
     world.run(10)

@@ -219,7 +219,7 @@ def test_a_manual_rollback_returns_to_the_revision_before() -> None:
     assert current_images(world, web) == {"good": 3}
 
 
-def test_an_update_goes_on_under_a_new_leader() -> None:
+def test_an_update_continues_under_a_new_leader() -> None:
     world = World(10)
     spec = service_spec(6)
     web = world.create_service("web", spec)
@@ -331,7 +331,7 @@ def test_what_is_set_for_the_cluster_counts_at_once() -> None:
     assert world.snapshot.networks[late].subnet == "10.1.0.0/20"
 
 
-def test_restarts_end_after_the_maximum_of_attempts_whoever_leads() -> None:
+def test_restarts_end_after_the_maximum_of_attempts_across_leader_changes() -> None:
     world = World(14)
     spec = service_spec(1)
     spec.task.restart.max_attempts = 4
@@ -570,7 +570,7 @@ def test_round_robin_services_have_no_virtual_ip() -> None:
 
 def test_what_one_service_gives_up_reaches_another_that_waits_for_it() -> None:
     """Where the addresses of a small network, or the open ports, were used up, the next service waited for ever for its virtual
-    IP ("no published port is free" for its port), also when others had long given theirs up: nobody looked at it again."""
+    IP ("no published port is free" for its port), also when others had long given theirs up: the allocator never retried it."""
     world = World(26)
     world.core.rotation.port_range = (30_000, 30_000)
     world.commit("api", [Create(Network(id="small", spec=NetworkSpec(name="small", subnet="10.99.0.0/29")))])
@@ -679,7 +679,7 @@ def test_an_update_keeps_its_limits_under_a_leader_whose_clock_is_behind(behind:
 
 @pytest.mark.parametrize("start_first", [False, True])
 @pytest.mark.parametrize("loss", ["crash", "host", "drain"])
-def test_a_slot_that_a_paused_update_tried_goes_on_with_what_it_had(loss: str, start_first: bool) -> None:
+def test_a_slot_that_a_paused_update_tried_keeps_its_old_spec(loss: str, start_first: bool) -> None:
     """A user whose update to a wrong image had paused lost a replica for good with one crash: only the wrong image was tried
     in its place."""
     world = World(30)

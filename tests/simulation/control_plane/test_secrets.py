@@ -50,7 +50,7 @@ def test_a_secret_that_stays_after_its_task_is_noticed(monkeypatch: pytest.Monke
         rotate()
 
 
-def test_old_content_that_nobody_removes_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_content_that_is_never_removed_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(core, "reap_versions", lambda snapshot: [])
     with pytest.raises(AssertionError, match="an old key is left"):
         rotate()

@@ -28,7 +28,7 @@ def waits(world: CopyingWorld) -> str:
 
 
 def decide(world: CopyingWorld, **primary: str) -> None:
-    """Writes what somebody decided, as the API does."""
+    """Writes the operator's decision, as the API does."""
     changed = copy_of(world.volume)
     for name, value in primary.items():
         setattr(changed.home, name, value)
@@ -44,7 +44,7 @@ def test_a_volume_has_one_primary_and_copies_elsewhere() -> None:
     assert all(len(world.records(node_id)) > 100 for node_id in copies)
 
 
-def test_without_a_failover_time_the_tasks_wait_until_somebody_decides() -> None:
+def test_without_a_failover_time_the_tasks_wait_until_the_operator_decides() -> None:
     world = CopyingWorld(1)
     world.run(200)
     primary = primary_of(world)
@@ -166,7 +166,7 @@ def test_a_lease_that_is_counted_wrongly_is_noticed(defect: str) -> None:
             live(seed, **{defect: True})
 
 
-def test_a_leader_that_does_not_wait_anew_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_leader_that_does_not_restart_the_wait_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     def since_written(_: object, volume: Volume, steady: float) -> float:
         """By its own clock, since the time that its predecessor wrote."""
         primary = volume.home

@@ -29,7 +29,7 @@ NAMES = ("data", "logs", "cache")
 
 
 def live(seed: int) -> None:
-    """Services move between volumes, forth and back, while people declare and remove volumes."""
+    """Services move between volumes, back and forth, while users declare and remove volumes."""
     world, rng = World(seed), random.Random(seed)
 
     def mount(spec: ServiceSpec) -> None:
@@ -159,7 +159,7 @@ def test_a_task_waits_for_its_volume_while_the_node_is_drained() -> None:
 @pytest.mark.parametrize("down_for", [60.0, 3 * 86400.0])
 def test_a_task_waits_for_a_lost_node(down_for: float) -> None:
     world, db, primary = a_database()
-    world.cut(primary)  # the container goes on there
+    world.cut(primary)  # the container keeps running there
     world.run(down_for)
     assert f"its volume data is on {primary}, which is not ready" in waits(world, db)
     world.heal(primary)
@@ -167,14 +167,14 @@ def test_a_task_waits_for_a_lost_node(down_for: float) -> None:
     assert primaries(world, db) == {1: primary}
 
 
-def test_a_task_begins_anew_if_somebody_names_another_node() -> None:
+def test_a_task_starts_empty_if_the_operator_names_another_node() -> None:
     world, db, primary = a_database()
     other = next(id_ for id_ in sorted(world.snapshot.nodes.ids()) if id_ != primary)
     world.cut(primary)
     world.run(60)
     world.update_service(db, lambda spec: spec.task.placement.constraints.append("node.labels.disk == ssd"))
     world.run(60)
-    assert waits(world, db)  # nobody has said that the data may stay behind
+    assert waits(world, db)  # the operator has not said that the data may stay behind
 
     def name_node(spec: ServiceSpec) -> None:
         spec.task.placement.constraints[:] = [f"node.id == {other}"]
@@ -203,7 +203,7 @@ def test_the_way_out_for_one_slot_leaves_the_others_with_their_data() -> None:
     assert after[1] != before[1] and (after[2], after[3]) == (before[2], before[3])
 
 
-def test_a_task_begins_anew_if_its_node_was_removed() -> None:
+def test_a_task_starts_empty_if_its_node_was_removed() -> None:
     world, db, primary = a_database()
     world.cut(primary)
     world.run(60)
@@ -261,7 +261,7 @@ def test_a_task_waits_while_its_node_misses_its_volume() -> None:
     assert f"its volume data is missing on {primary}; to start empty: swarmctl volume rm --node {primary}" in waits(
         world, db
     )
-    report_missing(world, primary)  # the files are back, or somebody gave them up
+    report_missing(world, primary)  # the files are back, or the operator gave them up
     world.run(60)
     assert primaries(world, db) == {1: primary}
 

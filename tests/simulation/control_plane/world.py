@@ -96,7 +96,7 @@ class Agent:
     node_id: str
     reachable: bool = True
     tasks: dict[str, TaskStatus] = field(default_factory=dict)  # what the agent knows of its tasks
-    running: set[str] = field(default_factory=set)  # containers that exist, whoever knows of them
+    running: set[str] = field(default_factory=set)  # containers that exist, known or not
     busy: set[str] = field(default_factory=set)  # tasks with a step in the queue
     desired: dict[str, int] = field(default_factory=dict)  # as the agent last heard
     back_at: float = float("-inf")
@@ -186,7 +186,7 @@ class World:
         self.round()
 
     def decide(self) -> Decision:
-        """A round of the core. It must decide the same as a core that looks at all slots and counts all nodes anew."""
+        """A round of the core. It must decide the same as a core that looks at all slots and counts all nodes from scratch."""
         drawn = self.rng.getstate()
         twin = ControlCore(**{name: copy.copy(part) for name, part in vars(self.core).items()})
         twin.rotation, twin.volume_primaries = pickle.loads(pickle.dumps((twin.rotation, twin.volume_primaries)))
@@ -272,7 +272,7 @@ class World:
         self.commit("api", [Update(changed)])
 
     def cut(self, node_id: str) -> None:
-        """The managers cannot reach the host; its containers go on."""
+        """The managers cannot reach the host; its containers keep running."""
         agent = self.agents[node_id]
         agent.reachable = False
         self.after(DOWN_AFTER, lambda: None if agent.reachable else self.set_node_state(node_id, NODE_STATE_DOWN))
@@ -309,13 +309,13 @@ class World:
     # -------------------------------------------------------------------------------------------------------- agents
 
     def agent_sees(self, node_id: str, task_id: str) -> None:
-        """The agent's mirror of one task is up to date: it goes on with it."""
+        """The agent's mirror of one task is up to date: the agent acts on it."""
         agent = self.agents.get(node_id)
         if agent is None or not agent.reachable:
             return
         task = self.snapshot.tasks.get(task_id)
         if task is not None and task.status.state < TASK_STATE_ASSIGNED:
-            return  # a global service's, whose node is not told of it yet
+            return  # a global service's, whose node has not received it yet
         if task is None or task.node_id != node_id:
             agent.running.discard(task_id)
             agent.tasks.pop(task_id, None)

@@ -1,4 +1,4 @@
-"""An event loop with a virtual clock, on which several processes run. Each can lose the processor for a while."""
+"""An event loop with a virtual clock, on which several processes run. Each can be starved of CPU for a while."""
 
 from __future__ import annotations
 

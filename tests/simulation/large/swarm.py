@@ -110,8 +110,8 @@ class HostProbe:
     began: float
     refused = False
 
-    def lives(self, patience):
-        return self.host.reachable or (None if self.host.swarm.loop.time() < self.began + patience else False)
+    def lives(self, grace_period):
+        return self.host.reachable or (None if self.host.swarm.loop.time() < self.began + grace_period else False)
 
     def close(self): ...
 
@@ -138,7 +138,7 @@ class Host:
         self.swarm.loop.call_later(NOTICED_AFTER, self.session.cancel)
 
     async def converse(self, hub):
-        """Runs in the manager's process, which reads nothing while it has no processor."""
+        """Runs in the manager's process, which reads nothing while it is starved of CPU."""
         description = types.NodeDescription(hostname=self.name, os="linux")
         session = hub.begin(self.name, dispatcher.SessionHello(boot_id="boot", description=description))
         beating = asyncio.create_task(self.beat(hub, session))

@@ -65,7 +65,7 @@ class Clients:
         self._send(host, Proposal(command, world.now + _REQUEST_TIMEOUT, answer), note)
 
     def _write_nonsense(self, leader: Host) -> None:
-        """A command that no member can apply: its proposer is told, and the log goes on."""
+        """A command that no member can apply: its proposer gets the error, and the log continues."""
         self._values += 1
 
         def note(outcome: Outcome) -> None:

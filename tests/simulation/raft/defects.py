@@ -224,7 +224,7 @@ def reads_without_proof() -> Iterator[None]:
 
 @contextmanager
 def wrong_answers() -> Iterator[None]:
-    """M: whoever loses leadership tells its clients that nothing was written."""
+    """M: a leader that is deposed reports to its clients that nothing was written."""
     original = Core._lost_leadership
 
     def lost(self: Core) -> None:
@@ -259,7 +259,7 @@ DEFECTS: dict[str, Callable[[], AbstractContextManager[None]]] = {
     "O, pieces": more.last_piece_by_another_length,
     "O, tick thread": more.snapshots_on_the_tick_thread,
     "O, fork": more.snapshots_by_fork,
-    "O, install": more.snapshots_sent_anew,
+    "O, install": more.snapshots_sent_again,
     "P, wire": more.pickle_on_the_wire,
     "P, disk": more.pickle_on_the_disk,
 }

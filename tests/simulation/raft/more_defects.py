@@ -24,7 +24,7 @@ from orchestrator.raft.snapshots import IncomingSnapshot
 
 @contextmanager
 def applied_after_the_callbacks() -> Iterator[None]:
-    """I: the applied index moves once everybody has been told, so that a callback that raises applies an entry again."""
+    """I: the applied index moves after all callbacks have run, so that a callback that raises applies an entry again."""
 
     def apply(self: Core) -> bool:
         while not self.is_installing() and self.applied_index() < self.commit_index:
@@ -55,7 +55,7 @@ def machine_stops_the_log() -> Iterator[None]:
 
 @contextmanager
 def no_prevote() -> Iterator[None]:
-    """N: whoever has not heard of a leader raises the term, at once."""
+    """N: a member that has not heard of a leader raises the term, at once."""
     with mock.patch.object(Elections, "_ask_prevotes", Elections._allow_election):
         yield
 
@@ -134,7 +134,7 @@ def batches_reset_one_another() -> Iterator[None]:
 
 @contextmanager
 def last_piece_by_another_length() -> Iterator[None]:
-    """O: the pieces are made of the encoded message, and which is the last one is told by the length of its command."""
+    """O: the pieces are made of the encoded message, and the length of its command identifies the last one."""
 
     def frames(messages: list[pb.RaftMessage]) -> Iterator[pb.RaftFrame]:
         data = pb.RaftBatch(messages=messages).SerializeToString()
@@ -173,8 +173,8 @@ def snapshots_by_fork() -> Iterator[None]:
 
 
 @contextmanager
-def snapshots_sent_anew() -> Iterator[None]:
-    """O: nobody notes that a snapshot is on its way or being installed, so that each heartbeat starts it over."""
+def snapshots_sent_again() -> Iterator[None]:
+    """O: nothing records that a snapshot is on its way or being installed, so that each heartbeat starts it over."""
 
     def offer(self: Replication, node: MemberNode, progress: PeerProgress, now: float) -> None:
         if self.snapshot is not None:

@@ -43,7 +43,7 @@ def draw(seed: int) -> tuple[Size, list[Operation]]:
         operations.append((kind, name, wait))
         unplugged = [other for other in names if rooms[other] == "unplug"]
         if kind == "promote" and not rooms[name] and unplugged and rng.random() < 0.4:
-            # A manager that has just begun anew is alone with those that have been away.
+            # A manager that has just started over is alone with those that have been away.
             operations[-1] = (kind, name, rng.randint(5, 40))
             rooms.update(dict.fromkeys([name, *unplugged], "room b"))
             operations.append(("room b", "+".join([name, *unplugged]), wait))

@@ -33,17 +33,17 @@ class Rules:
         self.acknowledged: dict[bytes, int] = {}
         self.refused: set[bytes] = set()
 
-    # ---- told by the members
+    # ---- reported by the members
 
     def logged(self, name: str, index: int, term: int, command: bytes, previous_term: int) -> bool:
-        """True where nobody had this entry before."""
+        """True if no member had this entry before."""
         known = self._log_matching.setdefault((index, term), (command, previous_term))
         if known != (command, previous_term):
             self._world.violated(f"log matching: {name} has another entry ({index}, term {term}) than others had")
         return known[0] is command
 
     def change_begun(self, name: str, index: int, configuration: pb.RaftConfiguration) -> None:
-        """A leader begins a change: nobody gets a vote before it holds the log, or it could take the quorum away."""
+        """A leader begins a change: no member gets a vote before it holds the log, or it could take the quorum away."""
         before = self._world.hosts[name].core.history.current
         for voter in sorted(membership.voters(configuration) - membership.voters(before)):
             host = self._world.hosts.get(voter)

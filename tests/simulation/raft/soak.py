@@ -1,6 +1,6 @@
-"""Runs seed after seed, on all processors: `./dev soak [--seeds COUNT] [--first SEED] [--processes COUNT]`.
+"""Runs seed after seed, on all CPUs: `./dev soak [--seeds COUNT] [--first SEED] [--processes COUNT]`.
 
-Tells how far it is and, at the end, which faults were met. Ends with exit code 1 at the first violation, which names the seed
+Prints its progress and, at the end, which faults were met. Ends with exit code 1 at the first violation, which names the seed
 that replays it (`--first SEED --seeds 1`).
 """
 
@@ -25,7 +25,7 @@ from tests.simulation.raft.hosts import Violation
 from tests.simulation.raft.test_simulation import run_kind
 
 GROUP = 5  # seeds that a process takes at a time
-TOLD_EVERY = 30.0  # seconds
+REPORT_INTERVAL = 30.0  # seconds
 
 
 def run_group(seeds: range) -> tuple[Counter[str], str]:
@@ -63,8 +63,8 @@ def soak(
 ) -> None:
     """Simulates Raft clusters under faults, seed after seed, and checks every promise."""
     met: Counter[str] = Counter()
-    begun = told = time.monotonic()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # as Ctrl-C: else the other processes would go on
+    begun = reported_at = time.monotonic()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # as Ctrl-C: else the other processes would keep running
     pool = ProcessPoolExecutor(processes, multiprocessing.get_context("spawn"), _start_process)
     try:
         for done in as_completed([pool.submit(run_group, group) for group in _groups(first, seeds)]):
@@ -74,8 +74,8 @@ def soak(
                 print(violation)
                 raise typer.Exit(1)
             now = time.monotonic()
-            if now - told >= TOLD_EVERY:
-                told = now
+            if now - reported_at >= REPORT_INTERVAL:
+                reported_at = now
                 print(
                     f"{met['seeds']:,} of {seeds:,} seeds, {met['seeds'] / (now - begun) * 60:.0f} a minute",
                     flush=True,

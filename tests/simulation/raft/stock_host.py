@@ -50,16 +50,21 @@ class Registers(SyncObj):  # type: ignore[misc]
     """Keys and values."""
 
     def __init__(
-        self, told: Callable[[int, bytes], None], own: MemberNode, others: list[MemberNode], conf: Any, transport: Any
+        self,
+        on_applied: Callable[[int, bytes], None],
+        own: MemberNode,
+        others: list[MemberNode],
+        conf: Any,
+        transport: Any,
     ) -> None:
-        self._told = told  # set before the library's own attributes: not part of the replicated state
+        self._on_applied = on_applied  # set before the library's own attributes: not part of the replicated state
         super().__init__(own, others, conf, nodeClass=MemberNode, transport=transport)
         self.registers: dict[str, str] = {}
 
     @replicated
     def put(self, command: bytes) -> int:
         index = int(self.raftLastApplied) + 1
-        self._told(index, command)
+        self._on_applied(index, command)
         if command.startswith(b"!"):
             raise ValueError("this cannot be applied")
         key, _, rest = command.decode().partition(" ")
@@ -104,7 +109,7 @@ class StockCore:
         self._host = host
         self._asked = 0
         self._last_time = 0.0
-        self._told_last: tuple[int, int] = (0, 0)
+        self._last_reported: tuple[int, int] = (0, 0)
         self._transport = _VirtualTransport(host)
         self.conf = SyncObjConf(
             autoTick=False,
@@ -120,7 +125,11 @@ class StockCore:
         )
         with ticking(self.clock):
             self.member = Registers(
-                self._told, MemberNode(host.name), [MemberNode(name) for name in others], self.conf, self._transport
+                self._on_applied,
+                MemberNode(host.name),
+                [MemberNode(name) for name in others],
+                self.conf,
+                self._transport,
             )
         for name in others:
             host.links.connect(MemberNode(name))
@@ -131,14 +140,14 @@ class StockCore:
         self._last_time = max(self._last_time, now)
         return self._last_time
 
-    def _told(self, index: int, command: bytes) -> None:
+    def _on_applied(self, index: int, command: bytes) -> None:
         world, name = self._host.world, self._host.name
         state = id(
             self.member.registers
         )  # another one where a dump was loaded: what follows that is applied again, rightly
-        if self._told_last[0] == state and index <= self._told_last[1]:
-            world.violated(f"{name} applied entry {index} after entry {self._told_last[1]}")
-        self._told_last = state, index
+        if self._last_reported[0] == state and index <= self._last_reported[1]:
+            world.violated(f"{name} applied entry {index} after entry {self._last_reported[1]}")
+        self._last_reported = state, index
         world.rules.applied(index, command, name)
 
     # ---- what the simulation does
@@ -164,7 +173,7 @@ class StockCore:
         self.member.put(proposal.command, callback=_answers(proposal))
 
     def read(self, done: Callable[[int | None], None]) -> None:
-        """All that the library offers: whoever believes to lead answers from its own state."""
+        """All that the library offers: a member that believes it leads answers from its own state."""
         done(self.applied_index() if self._is_ready() else None)
 
     def transfer_leadership(self, target: str | None, _: float, done: Callable[[SwarmError | None], None]) -> None:

@@ -10,7 +10,7 @@ from tests.simulation.raft.test_simulation import run_kind
 from tests.support.linearizability import Operation, violations
 
 SEEDS = 150
-# Where each was found last: begin there, for speed. When the core changes another seed may find it, and the search goes on.
+# Where each was found last: begin there, for speed. When the core changes another seed may find it, and the search continues.
 HINTS = {"C": 61, "D": 4, "F": 10, "G": 25, "K": 11, "L": 3, "O, install": 10}
 
 

@@ -116,7 +116,7 @@ async def test_clients_see_one_register_through_kills_and_pauses(processes: list
             else:
                 victim.pause()
                 await asyncio.sleep(rng.uniform(0.1, 1.2))
-                victim.go_on()
+                victim.resume()
         await asyncio.sleep(3)
         await clients.until(201)
         clients.over = True

@@ -1,4 +1,4 @@
-"""What the simulation has found once, set up by hand: each of these failed before it was mended."""
+"""Scripted versions of failures that the simulation found. Each failed before its fix."""
 
 from __future__ import annotations
 
@@ -178,8 +178,8 @@ def test_a_slow_link_is_not_fed_the_same_entries_again_and_again(monkeypatch: py
 
 def test_writes_do_not_wait_long_for_a_successor_that_stopped() -> None:
     made, leader, *_ = settled()
-    told: list[SwarmError | None] = []
-    leader.links.post(leader.core.transfer_leadership, None, 20.0, told.append)
+    outcomes: list[SwarmError | None] = []
+    leader.links.post(leader.core.transfer_leadership, None, 20.0, outcomes.append)
     made.step(faults=False, clients=False)
     transfer = leader.core._transfer
     assert transfer is not None
@@ -189,7 +189,7 @@ def test_writes_do_not_wait_long_for_a_successor_that_stopped() -> None:
         made.step(faults=False, clients=False)
         assert made.now - began < 2.0
     assert isinstance(answers[0], Committed)
-    assert isinstance(told[0], Unavailable)
+    assert isinstance(outcomes[0], Unavailable)
 
 
 @pytest.mark.slow

@@ -1,6 +1,6 @@
 """Many seeds through the simulated cluster; each must keep every promise. A failure names the seed that replays it.
 
-`SWARM_RAFT_SEEDS` sets the number of seeds (150 where CI is set), pytest's summary tells which faults they met, and
+`SWARM_RAFT_SEEDS` sets the number of seeds (150 where CI is set), pytest's summary shows which faults they met, and
 `./dev soak` runs on.
 """
 
@@ -37,7 +37,7 @@ KINDS = {
 
 
 def run_kind(seed: int, steps: int = STEPS) -> Counter[str]:
-    """Three members, five members, and changing members take turns."""
+    """Seeds alternate between three members, five members, and changing members."""
     kind = seed % 3
     return world.run(seed, members=5 if kind == 1 else 3, steps=steps, change_members=kind == 2).counts
 
@@ -52,8 +52,8 @@ def test_every_promise_holds_under_faults(first: int, record_property: Callable[
 
 
 @pytest.mark.parametrize("seed", [6071, 11569])
-def test_seeds_that_found_a_defect_in_the_soak(seed: int) -> None:
-    """6071: the entry that removed the last other voter was committed before it was synced, told to a learner, and lost.
+def test_seeds_that_failed_in_the_soak(seed: int) -> None:
+    """6071: the entry that removed the last other voter was committed before it was synced, sent to a learner, and lost.
     11569: the log was shortened again and again while a member installed a snapshot, which then needed the next one."""
     run_kind(seed)
 

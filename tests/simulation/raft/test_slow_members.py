@@ -79,7 +79,7 @@ def test_slow_members_keep_their_leader(who: str) -> None:
 
 
 @pytest.mark.parametrize("who", ["leader", "all"])
-def test_a_leader_stays_if_members_lose_the_processor_now_and_then(who: str) -> None:
+def test_a_leader_stays_if_members_are_starved_of_cpu_now_and_then(who: str) -> None:
     made, leader, *_ = settled()
     for host in [leader] if who == "leader" else made.hosts.values():
         host.preempted = 0.001
@@ -123,7 +123,7 @@ def test_one_slow_follower_does_not_delay_the_election_by_the_others() -> None:
 
 
 def test_healthy_members_keep_the_usual_timings_when_leadership_moves() -> None:
-    """A request that nobody answered was once taken for one that the next answer, much later, was for."""
+    """An unanswered request was once taken for one that the next answer, much later, was for."""
     made, *_ = settled()
     for _ in range(6):
         made.faults.transfer()

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 SEEDS = 30
 STEPS = 1500
-# Links as TCP's, disks that lose nothing, callers that behave, nobody hostile: partitions, pauses, slow and full disks, and
+# Links as TCP's, disks that lose nothing, callers that behave, no attackers: partitions, pauses, slow and full disks, and
 # members that are killed are left.
 FRIENDLY = {"rough_links": False, "power_loss": False, "rude_callers": False, "hostile_bytes": False}
 SORTS = {

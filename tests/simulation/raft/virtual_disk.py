@@ -3,7 +3,7 @@
 `crash(power=True)` is a power loss: of the writes since the last sync each survives, or not, or in part (whole sectors of
 512 bytes), in any order; of the changes of names since the directory's last sync a prefix survives. `crash(power=False)` is a
 killed process: the kernel keeps everything. `fail_after` makes the n-th operation from now raise `Crashed`, so that a member
-dies between any two operations. `spend` is told how long each operation takes, where the disk is slow.
+dies between any two operations. `spend` receives the duration of each operation, if the disk is slow.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Draws histories of commands and mishaps, and follows the advice of `status` as an operator would."""
+"""Draws histories of commands and failures, and follows the advice of `status` as an operator would."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Operator:
         return self.rng.choice(sorted(node_ids) or [None])
 
     def _target(self):
-        """Mostly a node with contents, because mishaps matter there. The manager n1 always stays."""
+        """Mostly a node with contents, because failures matter there. The manager n1 always stays."""
         world = self.world
         up = set(world.up()) - {"n1"}
         having = {id_ for id_ in up if world.hosts[id_].disk.volumes or world.hosts[id_].disk.copies}
@@ -138,7 +138,7 @@ class Operator:
             self.world.hosts[node_id].is_old = False
             self.world.hosts[node_id].restart()
 
-    # ------------------------------------------------------------------------------------------------------- mishaps
+    # ------------------------------------------------------------------------------------------------------ failures
 
     def partition(self):
         if node_id := self._target():

@@ -1,4 +1,4 @@
-"""Long histories of mishaps, and the short ones that once lost data. Planted defects show that the model sees them."""
+"""Long histories of failures, and the short ones that once lost data. Planted defects show that the model sees them."""
 
 from __future__ import annotations
 
@@ -150,7 +150,7 @@ def test_a_restore_after_a_move_waits_also_if_the_newer_node_is_down() -> None:
         partition_heals,
     ],
 )
-def test_a_second_mishap_loses_nothing(story) -> None:
+def test_a_second_failure_loses_nothing(story) -> None:
     story()
 
 

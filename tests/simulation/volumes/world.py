@@ -2,7 +2,7 @@
 
 The model knows nothing of versions. It checks these rules:
 
-* A task starts only with contents that have every write which the managers know to exist, and which nobody gave up.
+* A task starts only with contents that have every write which the managers know to exist, and which were not discarded.
 * No copy, backup or removal destroys such a write, and no finding advises that.
 * Two containers never use one directory at once.
 """
@@ -134,7 +134,7 @@ class VolumeWorld(World):
         return self.hosts[node_id].disk.volumes.get(name, frozenset())
 
     def needed(self, name: str, but: str = "") -> set[int]:
-        """The writes that the latest backup has or the managers know to exist, and that nobody gave up."""
+        """The writes that the latest backup has or the managers know to exist, and that were not discarded."""
         places = [*self.snapshot.nodes.ids(), "removed"]
         found = (self.known.get((place, name), ()) for place in places if place != but)
         return set(self.latest.get(name, (None, ()))[1]).union(*found) - self.given_up[name]
@@ -156,7 +156,7 @@ class VolumeWorld(World):
         return result
 
     def _primary_changed(self, old: Volume, new: Volume, *, by_operator: bool) -> None:
-        """The operator may give up anything. A failover gives up only what nobody but the lost primary node has."""
+        """The operator may give up anything. A failover gives up only what no node but the lost primary node has."""
         name, primary = new.spec.name, new.home
         is_chosen = bool(old.home.promoted_node_id) or by_operator
         if (
@@ -267,7 +267,7 @@ class VolumeWorld(World):
     def _advance(self, agent, task, following) -> None:
         if following == TASK_STATE_STARTING:
             if not agent.reachable or agent is not self.agents.get(agent.node_id):
-                return  # it goes on when the host is back
+                return  # it resumes when the host is back
             try:
                 self._provide(agent, task)
             except FailedPrecondition as error:
