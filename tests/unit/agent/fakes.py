@@ -174,7 +174,7 @@ class FakeImages:
     def __init__(self) -> None:
         self.image = IMAGE
         self.error: SwarmError | None = None
-        self.troubles: list[str] = []  # what `ensure` tells
+        self.troubles: list[str] = []  # what `ensure` reports
         self.pulling: asyncio.Event | None = None  # what `ensure` waits for
         self.rootfs: set[str] = set()
         self.logins = Logins()

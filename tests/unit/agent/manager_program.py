@@ -1,4 +1,4 @@
-"""A program that stands for the manager's: it takes the lock, tells that it is ready, and waits."""
+"""A program that stands for the manager's: it takes the lock, reports that it is ready, and waits."""
 
 from __future__ import annotations
 

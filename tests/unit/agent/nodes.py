@@ -103,7 +103,7 @@ class Node:
         async with asyncio.timeout(10):
             await session.begun.wait()
             member.tasks.apply(mirror_of(make_revision(), *(make_task(task_id) for task_id in task_ids)))
-            while member.tasks.by_state()["running"] < len(task_ids):  # noqa: ASYNC110 – bounded; nothing tells
+            while member.tasks.by_state()["running"] < len(task_ids):  # noqa: ASYNC110 – bounded; no event to wait for
                 await asyncio.sleep(0.01)
         return member, session
 

@@ -38,7 +38,7 @@ async def until_removed(daemon: Daemon, *paths: Path) -> None:
     running = asyncio.create_task(daemon.run())
     try:
         async with asyncio.timeout(10):
-            while any(path.exists() for path in paths):  # noqa: ASYNC110 – bounded; nothing tells
+            while any(path.exists() for path in paths):  # noqa: ASYNC110 – bounded; no event to wait for
                 await asyncio.sleep(0.01)
     finally:
         daemon.stop()

@@ -1,4 +1,4 @@
-"""What an agent tells Prometheus."""
+"""The Prometheus metrics of an agent."""
 
 from __future__ import annotations
 

@@ -26,6 +26,7 @@ def limits_of_swarmd(state: Path, soft: int, hard: int) -> list[int]:
 
 
 def test_swarmd_may_open_as_many_files_as_the_host_allows(tmp_path: Path) -> None:
-    """Started by hand it had 1024 files: with some hundreds of containers it had none left, and containers were lost."""
+    """Started from a shell, it had a limit of 1024 files: with some hundreds of containers it had none left, and
+    containers were lost."""
     hard = min(resource.getrlimit(resource.RLIMIT_NOFILE)[1], 8192)
     assert limits_of_swarmd(tmp_path, 1024, hard) == [hard, hard]

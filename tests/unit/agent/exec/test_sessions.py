@@ -35,7 +35,7 @@ class Client:
         return self
 
     async def again(self) -> None:
-        """As after a restart of the agent: nobody remembers the session."""
+        """As after a restart of the agent: the session is no longer known."""
         self.writer.close()
         found = await Sessions(self.sessions._directory.parent, lambda _: None).connect(ID)
         assert found is not None

@@ -41,7 +41,7 @@ def monitor(tmp_path: Path, bundle: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 
 @pytest.mark.parametrize("file", ["", "monitor.pid", "stat", "cmdline"])
-async def test_a_container_goes_on_while_its_monitor_cannot_be_looked_at(
+async def test_a_container_keeps_running_while_its_monitor_cannot_be_inspected(
     file: str, tmp_path: Path, bundle: Path, monitor: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """swarmd had as many files open as it may, as on a host with hundreds of containers: containers that ran were killed, and
@@ -66,7 +66,7 @@ async def test_a_container_goes_on_while_its_monitor_cannot_be_looked_at(
     assert sorted(path.name for path in bundle.iterdir()) == ["config.json"]
 
 
-async def test_an_end_that_cannot_be_read_is_told_in_a_sentence(
+async def test_an_unreadable_exit_status_gives_a_clear_error(
     tmp_path: Path, bundle: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """swarmd had as many files open as it may: its task failed because "the node daemon failed unexpectedly"."""
@@ -81,7 +81,7 @@ async def test_an_end_that_cannot_be_read_is_told_in_a_sentence(
     assert state is not None and state.exit_code == 3
 
 
-async def test_a_container_that_cannot_be_let_go_on_is_told_in_a_sentence(
+async def test_a_container_that_cannot_be_resumed_gives_a_clear_error(
     tmp_path: Path, bundle: Path, monitor: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The same, as it was about to be started."""

@@ -120,7 +120,7 @@ def test_sentences_that_were_run_together_are_separated() -> None:
         ("", InternalError, "without an error message"),
     ],
 )
-def test_a_failed_build_names_its_step_and_the_last_words(
+def test_a_failed_build_names_its_step_and_its_last_output(
     complaint: str, kind: type[SwarmError], sentence: str
 ) -> None:
     error = explain_build("building w", complaint)

@@ -17,18 +17,18 @@ NOT_YET = "image registry.test:5000/web:1: the registry registry.test:5000 has n
 
 
 class Buildah:
-    """Says what it is given; a `None` is silence until the test lets it go on."""
+    """Prints the given output. At a `None` it is silent until the test resumes it."""
 
     def __init__(self, *words: str | None) -> None:
         self.words = words
-        self.go_on = asyncio.Event()
+        self.resume = asyncio.Event()
         self.ended = False
 
     async def lines(self) -> AsyncGenerator[str, None]:
         try:
             for word in self.words:
                 if word is None:
-                    await self.go_on.wait()
+                    await self.resume.wait()
                 else:
                     yield word
         finally:
@@ -55,7 +55,7 @@ async def steps(output: AsyncIterator[Step], buildah: Buildah, *, until: str = "
     async for step in output:
         heard.append(step.line if step.problem is None else f"!{step.problem}")
         if until and heard[-1].startswith(until):
-            buildah.go_on.set()
+            buildah.resume.set()
     return heard
 
 
@@ -63,12 +63,12 @@ async def test_a_registry_that_answers_is_neither_tried_nor_complained_about() -
     buildah, registry = Buildah("Trying to pull", "Getting image source signatures", None, "Copying blob"), Registry()
     heard = steps(watched(buildah.lines(), WANTED, registry, stall_timeout=0), buildah)
     listening = asyncio.ensure_future(heard)
-    buildah.go_on.set()
+    buildah.resume.set()
     assert await listening == ["Trying to pull", "Getting image source signatures", "Copying blob"]
     assert registry.tried == 0
 
 
-async def test_silence_is_told_and_over_once_the_registry_answers() -> None:
+async def test_a_stall_is_reported_until_the_registry_responds() -> None:
     buildah, registry = Buildah("Trying to pull", None, "Getting image source signatures"), Registry()
     heard = await steps(watched(buildah.lines(), WANTED, registry, stall_timeout=0.01), buildah, until="!")
     assert heard == ["Trying to pull", f"!{NOT_YET}", "Getting image source signatures", "!"]
@@ -89,12 +89,12 @@ async def test_a_slow_registry_is_tried_once_and_then_waited_for() -> None:
     for _ in range(20):
         await asyncio.sleep(0)
     assert not listening.done()
-    buildah.go_on.set()
+    buildah.resume.set()
     assert (await listening)[-2:] == ["Copying blob", "!"]
     assert registry.tried == 1
 
 
-async def test_the_reason_of_each_attempt_is_told_while_the_next_is_made() -> None:
+async def test_the_reason_of_each_attempt_is_reported_while_the_next_is_made() -> None:
     line = "Failed, retrying in 500ms ... (1/2). Error: initializing source docker://r: connect: connection refused"
     buildah, registry = Buildah(line, "Copying blob"), Registry()
     heard = await steps(watched(buildah.lines(), WANTED, registry), buildah)
@@ -103,7 +103,7 @@ async def test_the_reason_of_each_attempt_is_told_while_the_next_is_made() -> No
     assert heard[2:] == ["Copying blob", "!"]
 
 
-async def test_whoever_leaves_ends_buildah() -> None:
+async def test_a_caller_that_leaves_stops_buildah() -> None:
     buildah = Buildah("Trying to pull", None)
     output = watched(buildah.lines(), WANTED, Registry(), stall_timeout=60)
     assert (await anext(output)).line == "Trying to pull"
@@ -135,7 +135,7 @@ async def test_all_who_wait_for_one_pull_hear_its_trouble_also_those_who_came_la
     assert (pulls, first, second) == (1, ["slow", ""], ["slow", ""])
 
 
-async def test_a_pull_ends_with_the_last_who_waits_and_the_next_begins_anew() -> None:
+async def test_a_pull_stops_with_its_last_waiter_and_the_next_starts_over() -> None:
     ended = 0
 
     async def pull(wanted: object, auth: str, tell: OnStall) -> None:
@@ -182,7 +182,7 @@ def test_where_a_registry_is(registry: str, address: tuple[str, int]) -> None:
     assert address_of(registry) == address
 
 
-async def test_a_name_that_no_host_can_have_is_told_in_a_sentence() -> None:
+async def test_an_invalid_host_name_gives_a_clear_error() -> None:
     """A task whose image is of such a registry failed because "the node daemon failed unexpectedly"."""
     name = f"{'a' * 64}.example.com"
     assert await unreachable(name) == f"{name} port 443 is not the address of a host"

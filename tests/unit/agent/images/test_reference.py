@@ -1,4 +1,4 @@
-"""References as people write them."""
+"""References as users write them."""
 
 from __future__ import annotations
 

@@ -138,7 +138,7 @@ async def test_the_tail_before_a_time_that_lies_many_chunks_back(tmp_path: Path)
     assert found == ["x" * 300 + f" early {number}" for number in (497, 498, 499)]
 
 
-async def test_the_tail_until_a_time_goes_on_over_a_new_file(tmp_path: Path) -> None:
+async def test_the_tail_until_a_time_continues_in_a_new_file(tmp_path: Path) -> None:
     """As the monitor does it at its limit: what was before is gone, what comes is counted as written after the tail."""
     path, exited = tmp_path / "log", asyncio.Event()
     path.write_text(record(1, "one") + record(2, "two"))
@@ -151,7 +151,7 @@ async def test_the_tail_until_a_time_goes_on_over_a_new_file(tmp_path: Path) -> 
     assert await collect(path, tail=5, until_ns=BASE + 4 * SECOND) == ["three"]
 
 
-async def test_following_goes_on_over_a_new_file_and_ends_with_the_container(tmp_path: Path) -> None:
+async def test_following_continues_in_a_new_file_and_ends_with_the_container(tmp_path: Path) -> None:
     path, exited = tmp_path / "log", asyncio.Event()
     path.write_text(record(1, "old") + record(1, "first"))
     lines = read(path, tail=1, follow=True, exited=exited)

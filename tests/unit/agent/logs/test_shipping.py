@@ -189,7 +189,7 @@ async def test_lines_wait_for_a_server_that_is_away_and_come_in_order(log: Path)
     assert numbers == list(range(500))
 
 
-async def test_an_agent_that_restarts_goes_on_where_it_was(log: Path) -> None:
+async def test_an_agent_that_restarts_resumes_where_it_was(log: Path) -> None:
     server = Server()
     async with server.listening() as port:
         options = {"syslog-address": f"tcp://127.0.0.1:{port}"}

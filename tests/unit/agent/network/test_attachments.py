@@ -14,17 +14,17 @@ from agent.network.wiring import Interface, Wiring
 
 
 class Membership:
-    """Answers each request that it is told of."""
+    """Answers each request that it is notified of."""
 
     def __init__(self, asking: SwarmAttachments, *, error: str = "") -> None:
         self.asking = asking
         self.error = error
-        self.told: list[list[str]] = []
+        self.received: list[list[str]] = []
         self.held: list[frozenset[str]] = []
-        asking.begin(self.tell, self.holds)
+        asking.begin(self.on_request, self.holds)
 
-    def tell(self) -> None:
-        self.told.append([request.container_id for request in self.asking.requests()])
+    def on_request(self) -> None:
+        self.received.append([request.container_id for request in self.asking.requests()])
         given = types.NetworkAttachment(network_id="n1", address="10.0.0.9/20")
         self.asking.answered(
             types.ContainerAttachment(request=request, error=self.error, attachment=None if self.error else given)
@@ -41,9 +41,9 @@ async def test_a_container_gets_its_place_once_the_network_is_set_up() -> None:
     assert (await asking.obtain("c1", "front", ["web"])).address == "10.0.0.9/20"
     assert managers.held == [frozenset({"n1"})]
     asking.release("c1", "back")
-    assert managers.told == [["c1"]]
+    assert managers.received == [["c1"]]
     asking.release("c1")
-    assert managers.told == [["c1"], []]
+    assert managers.received == [["c1"], []]
 
 
 async def test_a_refusal_takes_the_request_back() -> None:
@@ -63,7 +63,7 @@ async def test_what_managers_would_refuse_is_not_asked() -> None:
         await asking.obtain("c1", "front", ["web", "a\x07"])
     with pytest.raises(ResourceExhausted, match="too many containers"):
         await asking.obtain("c1", "front", ["w" * attachments.MAX_BYTES])
-    assert not managers.told and not asking.requests()
+    assert not managers.received and not asking.requests()
 
 
 async def test_without_an_answer_the_container_does_not_wait_for_ever() -> None:

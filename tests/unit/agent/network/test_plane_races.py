@@ -152,7 +152,7 @@ async def test_a_resolver_that_does_not_stay_is_not_started_without_pause(
 @pytest.mark.root
 async def test_what_cannot_be_removed_does_not_keep_the_rest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node left the swarm while its resolver could not be ended, or nftables refused: the bridges and the containers'
-    namespaces stayed, and nobody removed them any more."""
+    namespaces stayed, and were never removed."""
     plane = plane_on(Kernel(), tmp_path, monkeypatch)
     removed: list[str] = []
     (tmp_path / "run" / "netns").mkdir()

@@ -30,5 +30,5 @@ def test_a_firewall_that_drops_forwarded_packets_needs_a_rule_for_our_bridges(ru
 
 
 @pytest.mark.parametrize(("release", "count"), [("5.10.0-28-amd64", 1), ("5.16.0", 0), ("6.1.0-18-cloud-amd64", 0)])
-def test_an_old_kernel_is_told(release: str, count: int) -> None:
+def test_an_old_kernel_is_reported(release: str, count: int) -> None:
     assert len(list(old_kernel(release))) == count

@@ -1,4 +1,4 @@
-"""Docker's clients find this host, also while the process that answers them or `swarmd` begins anew."""
+"""Docker's clients find this host, also while the process that answers them or `swarmd` restarts."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ async def node(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[
 
 async def test_a_node_that_is_removed_while_it_leaves_has_left(node: Node) -> None:
     """`swarmctl swarm leave` on a worker, and `swarmctl node rm` of it meanwhile (it is down as soon as it leaves): the command
-    hung for two minutes, and then said that tasks have not ended, which nobody was ending any more."""
+    hung for two minutes, and then said that tasks have not ended, although nothing was stopping them any more."""
     node.host.runtime.obeys = False
     _, session = await node.running("t1")
     leaving = asyncio.create_task(node.membership.leave(False))
@@ -61,7 +61,7 @@ async def test_a_container_that_cannot_be_removed_does_not_keep_the_others(node:
     node.host.runtime.delete_errors = [DeadlineExceeded("a process hangs in the kernel")]
     session.removed.set()
     async with asyncio.timeout(20):
-        while node.membership.member is not None:  # noqa: ASYNC110 – bounded; nothing tells
+        while node.membership.member is not None:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     assert len(node.host.runtime.held) == 1
 
@@ -70,7 +70,7 @@ async def test_a_node_that_is_removed_while_nothing_can_be_opened_is_tidied_up_a
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """swarmd had no descriptor left when the managers removed the node: its containers and its manager went on, and the node
-    said that it is removed, until somebody made it leave."""
+    said that it is removed, until an operator made it leave."""
     failures = [OSError(errno.EMFILE, os.strerror(errno.EMFILE))]
     containers = node.host.runtime.containers
 
@@ -83,7 +83,7 @@ async def test_a_node_that_is_removed_while_nothing_can_be_opened_is_tidied_up_a
     monkeypatch.setattr(node.host.runtime, "containers", refused)
     session.removed.set()
     async with asyncio.timeout(20):
-        while node.membership.member is not None:  # noqa: ASYNC110 – bounded; nothing tells
+        while node.membership.member is not None:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     assert not failures and not node.host.runtime.held
     assert node.membership.local_state().message == "node n1 was removed from the swarm"
@@ -93,12 +93,12 @@ async def test_a_command_that_is_interrupted_does_not_leave_a_node_half_way(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ctrl-C at `swarmctl swarm leave`, once the tasks had ended: the node stayed a member that was down and took no tasks, a
-    manager without its manager process, until somebody made it leave again."""
-    ending, go_on = asyncio.Event(), asyncio.Event()
+    manager without its manager process, until an operator made it leave again."""
+    ending, resume = asyncio.Event(), asyncio.Event()
 
     async def clear() -> None:
         ending.set()
-        await go_on.wait()
+        await resume.wait()
 
     monkeypatch.setattr(node.host.data_plane, "clear", clear)
     await node.running("t1")
@@ -107,7 +107,7 @@ async def test_a_command_that_is_interrupted_does_not_leave_a_node_half_way(
         await ending.wait()
         leaving.cancel()
         await asyncio.sleep(0.01)
-        go_on.set()
+        resume.set()
         await asyncio.gather(leaving, return_exceptions=True)
     assert leaving.cancelled()
     assert node.membership.member is None and not (node.options.state / "node.json").exists()
@@ -133,7 +133,7 @@ async def test_a_manager_that_its_daemon_has_not_taken_up_yet_is_not_left_behind
     node: Node, manager: processes.Handle, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """swarmd had been restarted on a full disk, where it waits for room. `swarmctl swarm leave` did not ask whether the swarm
-    can go on without this manager, removed what the last one held, and the process went on with the ports: the next membership
+    can continue without this manager, removed what the last one held, and the process kept the ports: the next membership
     of the host took it for its own."""
 
     def full(*_: object) -> None:
@@ -143,7 +143,7 @@ async def test_a_manager_that_its_daemon_has_not_taken_up_yet_is_not_left_behind
     monkeypatch.setattr(NodeFile, "write", full)
     member, _ = node.begin()
     async with asyncio.timeout(10):
-        while not member.problem:  # noqa: ASYNC110 – bounded; nothing tells
+        while not member.problem:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
         with pytest.raises(FailedPrecondition, match="has not adopted its manager yet"):
             await node.membership.leave(False)
@@ -168,11 +168,11 @@ async def test_no_secret_stays_on_a_node_that_was_removed(node: Node) -> None:
     (left / "0").write_text("sesame")
     session.removed.set()
     async with asyncio.timeout(20):
-        while left.exists():  # noqa: ASYNC110 – bounded; nothing tells
+        while left.exists():  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
 
 
-async def test_a_node_with_a_damaged_certificate_goes_on_until_it_leaves_by_force(node: Node) -> None:
+async def test_a_node_with_a_damaged_certificate_keeps_running_until_it_leaves_by_force(node: Node) -> None:
     """The file system may have lost the end of the certificate."""
     node.tls.write(b"", b"-----BEGIN CERT", b"")
     _, session = node.begin()
@@ -212,7 +212,7 @@ async def test_a_node_that_waits_for_room_says_so(node: Node, monkeypatch: pytes
     monkeypatch.setattr(NodeFile, "write", refused)
     _, session = node.begin()
     async with asyncio.timeout(10):
-        while node.membership.local_state().message != "the disk is full":  # noqa: ASYNC110 – bounded; nothing tells
+        while node.membership.local_state().message != "the disk is full":  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
         assert not session.begun.is_set()
         assert node.registries, "short names of images must not lead to Docker Hub meanwhile"

@@ -1,4 +1,4 @@
-"""What an agent tells the managers about its host."""
+"""What an agent reports to the managers about its host."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_a_disk_at_the_limit_does_not_go_to_and_fro(tmp_path: Path, monkeypatch:
 
 def test_programs_that_wait_for_memory_are_a_problem(tmp_path: Path) -> None:
     pressure = tmp_path / "memory"
-    assert not list(memory_problems(pressure))  # the kernel does not tell
+    assert not list(memory_problems(pressure))  # the kernel does not report it
     some = "some avg10=80.00 avg60=70.00 avg300=9.00 total=1\n"
     pressure.write_text(some + "full avg10=60.00 avg60=4.00 avg300=2.00 total=1\n")
     assert not list(memory_problems(pressure))
@@ -107,7 +107,7 @@ def test_a_problem_keeps_the_time_when_it_began() -> None:
     assert problems.replace([], 30.0)
 
 
-async def test_a_new_session_tells_of_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_new_session_reports_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = Node(tmp_path)
     try:
         disk(monkeypatch, 100, 50)
@@ -116,7 +116,7 @@ async def test_a_new_session_tells_of_a_full_disk(tmp_path: Path, monkeypatch: p
         assert not member.hello().description.problems
         disk(monkeypatch, 100, 0)
         async with asyncio.timeout(10):
-            while not session.reopened:  # noqa: ASYNC110 – bounded; nothing tells
+            while not session.reopened:  # noqa: ASYNC110 – bounded; no event to wait for
                 await asyncio.sleep(0.01)
         assert [problem.kind for problem in member.hello().description.problems] == ["disk-full"]
     finally:

@@ -50,25 +50,25 @@ class Receiver:
 
 
 class SlowDisk:
-    """Holds calls up until `go_on` is set; `busy` once there is one."""
+    """Blocks calls until `resume` is set; `busy` once there is one."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
         self._loop = asyncio.get_running_loop()
-        self.busy, self.go_on = asyncio.Event(), threading.Event()
+        self.busy, self.resume = asyncio.Event(), threading.Event()
         self.calls: list[Any] = []
 
     def __call__(self, *arguments: Any) -> Any:
         self.calls.append(arguments)
         self._loop.call_soon_threadsafe(self.busy.set)
-        self.go_on.wait(10)
+        self.resume.wait(10)
         return self._function(*arguments)
 
 
 async def test_assignments_that_are_written_while_the_node_leaves_bring_no_new_tasks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All tasks were told to end before: nobody would end the new ones."""
+    """The node has already begun to stop all tasks, so nothing would stop the new ones."""
     receiver, disk = Receiver(tmp_path), SlowDisk(MirrorFile.write)
     monkeypatch.setattr(MirrorFile, "write", partialmethod(disk))
     receiving = asyncio.create_task(
@@ -76,7 +76,7 @@ async def test_assignments_that_are_written_while_the_node_leaves_bring_no_new_t
     )
     await disk.busy.wait()
     receiver.assigned.refusing = True
-    disk.go_on.set()
+    disk.resume.set()
     await receiving
     assert not receiver.applied and receiver.assigned.mirror.index == 1
 
@@ -89,17 +89,17 @@ async def test_assignments_that_are_read_from_the_disk_while_the_node_leaves_bri
     loading = asyncio.create_task(receiver.assigned.load())
     await disk.busy.wait()
     receiver.assigned.refusing = True
-    disk.go_on.set()
+    disk.resume.set()
     await loading
     assert not receiver.applied and receiver.assigned.mirror.index == 1
 
 
-async def test_a_leaving_node_takes_no_tasks_once_all_were_told_to_end(node: Node) -> None:
+async def test_a_leaving_node_takes_no_tasks_once_it_began_to_stop_them(node: Node) -> None:
     node.host.runtime.obeys = False
     member, session = await node.running("t1")
     leaving = asyncio.create_task(node.membership.leave(False))
     async with asyncio.timeout(10):
-        while not node.host.runtime.held["t1"].signals:  # noqa: ASYNC110 – bounded; nothing tells
+        while not node.host.runtime.held["t1"].signals:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
         await member.assignments(assignments(1, make_revision(), make_task("t2"), complete=True))
         node.host.runtime.end("t1", 0)
@@ -126,7 +126,7 @@ async def test_tasks_drain_also_while_the_session_goes_to_another_manager(node: 
 async def test_sets_of_assignments_are_written_one_after_the_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also if a session ends meanwhile. And whoever ends the membership waits: the file would come back."""
+    """Also if a session ends meanwhile. And the caller that ends the membership waits: the file would come back."""
     receiver, disk = Receiver(tmp_path), SlowDisk(MirrorFile.write)
     monkeypatch.setattr(MirrorFile, "write", partialmethod(disk))
 
@@ -143,7 +143,7 @@ async def test_sets_of_assignments_are_written_one_after_the_other(
     ending = asyncio.create_task(receiver.assigned.written())
     await asyncio.wait({receiving, ending}, timeout=0.1)
     assert written() == [1] and not ending.done()
-    disk.go_on.set()
+    disk.resume.set()
     await asyncio.gather(receiving, ending)
     assert written() == [1, 2]
     loaded = MirrorFile(receiver.path).load()
@@ -155,11 +155,11 @@ async def test_what_a_session_writes_down_is_not_changed_by_the_next_one(
 ) -> None:
     """Another thread serialises the mirror while a new session fills it."""
     receiver, written = Receiver(tmp_path), list[bytes]()
-    go_on = asyncio.Event()
+    resume = asyncio.Event()
     in_thread = asyncio.to_thread
 
     async def later(function: Callable[..., Any], *arguments: Any) -> Any:
-        await go_on.wait()
+        await resume.wait()
         return await in_thread(function, *arguments)
 
     monkeypatch.setattr(asyncio, "to_thread", later)
@@ -169,7 +169,7 @@ async def test_what_a_session_writes_down_is_not_changed_by_the_next_one(
     await asyncio.sleep(0)
     receiving.append(asyncio.create_task(receiver.assigned.receive(assignments(2, complete=True))))
     await asyncio.sleep(0)
-    go_on.set()
+    resume.set()
     await asyncio.gather(*receiving)
     held = []
     for number, data in enumerate(written):
@@ -184,7 +184,7 @@ async def test_a_node_that_stays_after_all_takes_tasks_again(node: Node) -> None
     """Ctrl-C at `swarmctl swarm leave` while the managers have not confirmed how the tasks ended."""
     member, session = await node.running()
     session.connected_to = "10.0.0.1:2378"
-    session.status("t1", types.TaskStatus(), urgent=True)  # nobody confirms it
+    session.status("t1", types.TaskStatus(), urgent=True)  # it is never confirmed
     leaving = asyncio.create_task(node.membership.leave(False))
     await asyncio.wait({leaving}, timeout=0.2)
     leaving.cancel()
@@ -192,11 +192,11 @@ async def test_a_node_that_stays_after_all_takes_tasks_again(node: Node) -> None
     assert session.said == [True, False]
     await member.assignments(assignments(1, make_revision(), make_task("t2"), complete=True))
     async with asyncio.timeout(10):
-        while not member.tasks.by_state()["running"]:  # noqa: ASYNC110 – bounded; nothing tells
+        while not member.tasks.by_state()["running"]:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
 
 
-def test_whoever_asks_a_node_to_leave_waits_until_it_has_or_says_why_not() -> None:
+def test_a_request_to_leave_waits_until_the_node_has_left_or_says_why_not() -> None:
     """`swarmctl swarm leave --force` must not give up a moment before swarmd leaves without waiting any more."""
     demotion = 3 * CALL_TIMEOUT + DEMOTION_TIMEOUT
     tasks = DRAIN_TIMEOUT + LeaveTimeouts().all_stopped + REPORT_TIMEOUT

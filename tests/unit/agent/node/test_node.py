@@ -235,7 +235,7 @@ def test_a_node_describes_its_host() -> None:
     ("managers", "others", "refused"),
     [(1, 0, True), (2, 1, False), (2, 0, True), (3, 2, False), (3, 1, True), (5, 3, False), (5, 2, True)],
 )
-def test_a_manager_may_leave_where_the_others_can_go_on(managers: int, others: int, refused: bool) -> None:
+def test_a_manager_may_leave_if_the_others_can_continue(managers: int, others: int, refused: bool) -> None:
     assert bool(refusal(managers, others)) is refused
 
 
@@ -258,7 +258,7 @@ def test_a_state_directory_has_one_daemon(tmp_path: Path) -> None:
     children.lock_state(tmp_path).close()
 
 
-def test_only_zombies_that_nobody_waits_for_are_reaped() -> None:
+def test_only_zombies_without_a_waiter_are_reaped() -> None:
     with subprocess.Popen(["true"]) as child:
         reaper = children.OrphanReaper()
         while not children._is_zombie(child.pid):
@@ -291,7 +291,7 @@ async def test_the_manager_is_watched_restarted_adopted_and_stopped(
         await first.ready.wait()
         before = first.pid
         os.kill(before, 9)
-        while first.pid in (0, before) or not first.ready.is_set():  # noqa: ASYNC110 – bounded; nothing tells
+        while first.pid in (0, before) or not first.ready.is_set():  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.02)
     assert "killed by SIGKILL" in caplog.text
     survivor = first.pid
@@ -313,7 +313,7 @@ async def test_a_manager_that_cannot_start_says_why(tmp_path: Path) -> None:
     manager = managed.make()
     running = asyncio.create_task(manager.run())
     async with asyncio.timeout(30):
-        while not manager.restarts:  # noqa: ASYNC110 – bounded; nothing tells
+        while not manager.restarts:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     assert "the port 2378 is taken" in manager.problem
     await manager.stop()

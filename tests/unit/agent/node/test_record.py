@@ -16,7 +16,7 @@ from agent.node.record import NodeFile, NodeRecord, is_unknown_manager
     [
         (Role.MANAGER, {"m1", "m2"}, False),
         (Role.MANAGER, {"m2"}, True),
-        (Role.MANAGER, set(), True),  # before the first session nobody has said who the managers are
+        (Role.MANAGER, set(), True),  # before the first session the managers are not known
         (Role.ADMIN, {"m2"}, False),  # the table of roles says what others may
     ],
 )

@@ -25,7 +25,7 @@ async def test_a_node_does_not_leave_while_its_manager_is_looked_at(
     node.certify(MANAGER)
     member, _ = node.begin()
     async with asyncio.timeout(30):
-        while member.role.manager is None:  # noqa: ASYNC110 – bounded; nothing tells
+        while member.role.manager is None:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
 
     async def look(_: object) -> None:

@@ -34,19 +34,19 @@ def renewals(monkeypatch: pytest.MonkeyPatch, node: Node, role: int) -> Renewals
 
 async def manager_of(member: Member) -> ManagerProcess:
     async with asyncio.timeout(30):
-        while member.role.manager is None:  # noqa: ASYNC110 – bounded; nothing tells
+        while member.role.manager is None:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
         await member.role.manager.ready.wait()
     return member.role.manager
 
 
-async def test_a_new_session_tells_which_published_ports_programs_of_the_host_use(node: Node) -> None:
+async def test_a_new_session_reports_published_ports_that_host_processes_use(node: Node) -> None:
     member, session = node.begin()
     await session.begun.wait()
     assert not member.hello().description.port_conflicts
     node.host.data_plane.programs = {("udp", 53): "dnsmasq (pid 9)"}
     async with asyncio.timeout(10):
-        while not session.reopened:  # noqa: ASYNC110 – bounded; nothing tells
+        while not session.reopened:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     (conflict,) = member.hello().description.port_conflicts
     assert (conflict.port, conflict.program) == (53, "dnsmasq (pid 9)")
@@ -70,13 +70,13 @@ async def test_a_demoted_manager_is_stopped_once_there_are_descriptors(
     await manager_of(member)
     member.settings(wanted(WORKER))
     async with asyncio.timeout(30):
-        while member.role.manager is not None:  # noqa: ASYNC110 – bounded; nothing tells
+        while member.role.manager is not None:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     assert not failures and "the manager cannot be stopped" in caplog.text
     assert member.role.current is Role.WORKER and node.membership.state != "error"
 
 
-async def test_a_new_session_tells_that_the_host_knows_its_new_role(
+async def test_a_new_session_reports_that_the_host_knows_its_new_role(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.certify(MANAGER)
@@ -87,7 +87,7 @@ async def test_a_new_session_tells_that_the_host_knows_its_new_role(
     reopened = session.reopened
     member.settings(wanted(WORKER))
     async with asyncio.timeout(30):
-        while session.reopened == reopened:  # noqa: ASYNC110 – bounded; nothing tells
+        while session.reopened == reopened:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     assert member.hello().description.role == WORKER
 
@@ -107,12 +107,12 @@ async def test_a_demoted_manager_asks_for_no_certificate_before_it_has_left_the_
     assert not made.asked and member.role.manager is not None
     member.settings(wanted(WORKER))
     async with asyncio.timeout(30):
-        while member.role.manager is not None:  # noqa: ASYNC110 – bounded; nothing tells
+        while member.role.manager is not None:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     assert made.asked == 1
 
 
-async def test_a_manager_goes_on_while_its_certificate_cannot_be_read(
+async def test_a_manager_keeps_running_while_its_certificate_cannot_be_read(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     node.certify(MANAGER)
@@ -128,7 +128,7 @@ async def test_a_manager_goes_on_while_its_certificate_cannot_be_read(
     monkeypatch.setattr(TlsFiles, "read", refused)
     member.role.hold_manager(False)  # it looks at the certificate again
     async with asyncio.timeout(10):
-        while failures:  # noqa: ASYNC110 – bounded; nothing tells
+        while failures:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     await asyncio.sleep(0.01)
     assert member.role.manager is manager and manager.pid == pid
@@ -160,7 +160,7 @@ async def test_a_node_that_leaves_becomes_no_manager_meanwhile(node: Node, monke
     await asyncio.wait({leaving}, timeout=0.1)
     made.allowed.set()
     async with asyncio.timeout(10):
-        while member.role.current is not Role.MANAGER:  # noqa: ASYNC110 – bounded; nothing tells
+        while member.role.current is not Role.MANAGER:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     await asyncio.wait({leaving}, timeout=0.3)
     assert member.role.manager is None
@@ -175,7 +175,7 @@ async def test_a_node_that_leaves_asks_for_no_managers_certificate(node: Node, m
     member, session = await node.running("t1")
     leaving = asyncio.create_task(node.membership.leave(False))
     async with asyncio.timeout(20):
-        while not session.said:  # noqa: ASYNC110 – bounded; nothing tells
+        while not session.said:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
     member.settings(wanted(MANAGER))
     await asyncio.wait({leaving}, timeout=0.1)

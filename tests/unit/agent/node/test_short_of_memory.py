@@ -73,7 +73,7 @@ async def test_a_manager_that_was_killed_is_started_once_there_is_memory(
 
 
 async def test_a_node_takes_up_its_tasks_once_there_is_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And its state goes on to say that managers cannot reach its logs, if the agent port is taken."""
+    """And its state still says that managers cannot reach its logs, if the agent port is taken."""
     node = Node(tmp_path)
     node.tls.write(b"", b"", b"")  # no agent port without a certificate
     start, containers = Short(1, node.host.data_plane.start), Short(1, node.host.runtime.containers)
@@ -141,7 +141,7 @@ async def test_a_data_plane_that_is_started_again_watches_its_resolver_once(
 async def test_a_manager_that_cannot_be_looked_at_does_not_count_as_stopped(
     owner: Any, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else it would go on without its state, and the node's next promotion would take it up again."""
+    """Else it would keep running without its state, and the node's next promotion would take it up again."""
     earlier = locked_manager(tmp_path)
     running = asyncio.create_task(earlier.run())
     async with asyncio.timeout(30):

@@ -50,12 +50,12 @@ async def test_a_manager_that_is_stopped_while_it_starts_does_not_stay(manager: 
     anybody to stop it, held the cluster port, and the next membership took it for its own."""
     running = asyncio.create_task(manager.run())
     async with asyncio.timeout(30):
-        while not (born.exists() and born.read_text()):  # noqa: ASYNC110 – bounded; nothing tells
+        while not (born.exists() and born.read_text()):  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.01)
         process = process_of(int(born.read_text()))
         try:
             await manager.stop()
-            running.cancel()  # as whoever stopped it does
+            running.cancel()  # as the caller that stopped it does
             await asyncio.gather(running, return_exceptions=True)
             assert processes.is_zombie(process.pid)
         finally:
@@ -68,7 +68,8 @@ async def test_a_manager_that_is_stopped_while_it_starts_does_not_stay(manager: 
 async def test_a_manager_whose_files_are_worked_on_is_not_started_after_a_stop(
     manager: ManagerProcess, born: Path
 ) -> None:
-    """A swarm was being restored on a manager, and the node was told to leave: its manager was started once more after that."""
+    """A swarm was being restored on a manager, and the node was asked to leave: its manager was started once more after
+    that."""
 
     async with asyncio.timeout(30):
         async with manager.stopped():

@@ -1,4 +1,4 @@
-"""Control groups in the three layouts, on directories that look like the kernel's."""
+"""Cgroups in the three layouts, on directories that look like the kernel's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What containers use, as the kernel tells it."""
+"""What containers use, as the kernel reports it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_traffic_counts_all_interfaces_but_the_loopback() -> None:
     assert usage.traffic("") == (0, 0)
 
 
-def test_disks_are_summed_in_both_versions_of_control_groups() -> None:
+def test_disks_are_summed_in_both_cgroup_versions() -> None:
     assert usage.disk_traffic("8:0 Read 10\n8:0 Write 4\n8:0 Total 14\n8:16 Read 1\nTotal 15\n") == (11, 4)
     assert usage.disk_traffic("8:0 rbytes=10 wbytes=4 rios=1 wios=1 dbytes=0 dios=0\n8:16 rbytes=1 wbytes=0\n") == (
         11,

@@ -58,7 +58,7 @@ def service(tmp_path: Path) -> tuple[ImagesService, FakeImages]:
     return ImagesService(images, tmp_path, lambda image: 2 if image.digest else 0), images
 
 
-async def test_pruning_tells_what_went_and_how_much_that_was(tmp_path: Path) -> None:
+async def test_pruning_reports_what_it_removed_and_the_size(tmp_path: Path) -> None:
     serve, images = service(tmp_path)
     answer = await serve.Prune(node.PruneImagesRequest(all=True), None)
     assert images.calls == ["prune every=True"]

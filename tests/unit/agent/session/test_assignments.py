@@ -139,7 +139,7 @@ def test_the_file_gives_back_what_was_written(tmp_path: Path) -> None:
     assert (loaded.epoch, loaded.index) == (1, 3)
 
 
-def test_a_torn_entry_is_cut_off_and_writing_goes_on(tmp_path: Path) -> None:
+def test_a_torn_entry_is_cut_off_and_writing_continues(tmp_path: Path) -> None:
     path = tmp_path / "assignments"
     fill(path)
     whole = path.read_bytes()
@@ -241,12 +241,12 @@ async def test_after_a_cut_of_history_lower_indexes_are_applied_again() -> None:
 
 
 async def test_a_view_of_the_history_before_does_not_count_in_the_new_one() -> None:
-    began, go_on = asyncio.Event(), asyncio.Event()
+    began, resume = asyncio.Event(), asyncio.Event()
 
     class Plane(FakeDataPlane):
         async def apply(self, view: NetworkView) -> None:
             began.set()
-            await go_on.wait()
+            await resume.wait()
 
     applied = asyncio.Queue[int]()
     applier = NetworkApplier(Plane(), random.Random(1), applied.put_nowait)
@@ -255,7 +255,7 @@ async def test_a_view_of_the_history_before_does_not_count_in_the_new_one() -> N
     await began.wait()
     applier.restart()
     applier.submit(2, 7, lambda: NetworkView(7, "n1", 3, "10.9.0.1", (), ()))
-    go_on.set()
+    resume.set()
     assert await applied.get() == 7
     running.cancel()
 

@@ -23,7 +23,7 @@ def test_an_urgent_status_goes_at_once_and_takes_the_rest_along() -> None:
     assert {update.task_id for update in batch.updates} == {"a", "b"}
 
 
-def test_what_nobody_waits_for_may_be_overtaken() -> None:
+def test_an_update_without_a_waiter_may_be_overtaken() -> None:
     outbox = Outbox()
     outbox.put("a", status(PREPARING), 0.0, urgent=False)
     outbox.put("a", status(RUNNING), 0.1, urgent=True)

@@ -74,7 +74,7 @@ class Handler:
         self.received: list[dispatcher.Assignments] = []
         self.watermarks: list[int] = []
         self.stale = False
-        self.news = asyncio.Event()
+        self.updated = asyncio.Event()
 
     def hello(self) -> dispatcher.SessionHello:
         return dispatcher.SessionHello(boot_id="boot", boot_counter=4, seen_epoch=1, seen_index=9)
@@ -86,11 +86,11 @@ class Handler:
         if self.stale:
             raise StaleAssignments("older")
         self.received.append(message)
-        self.news.set()
+        self.updated.set()
 
     def watermark(self, index: int) -> None:
         self.watermarks.append(index)
-        self.news.set()
+        self.updated.set()
 
     def lease_request(self) -> int:
         return 0
@@ -189,8 +189,8 @@ async def test_assignments_and_watermarks_arrive(tmp_path: Path) -> None:
     async with session(tmp_path, [script]) as (connected, handler, (manager,)):
         async with asyncio.timeout(10):
             while not handler.watermarks:
-                handler.news.clear()
-                await handler.news.wait()
+                handler.updated.clear()
+                await handler.updated.wait()
         assert [message.index for message in handler.received] == [10]
         connected.networks_applied(10)
         await finished(manager)
@@ -215,7 +215,7 @@ async def test_statuses_are_sent_again_with_the_next_session_until_acknowledged(
         assert connected.unacknowledged == 0
 
 
-async def test_the_applied_index_is_told_to_each_new_manager(tmp_path: Path) -> None:
+async def test_the_applied_index_is_sent_to_each_new_manager(tmp_path: Path) -> None:
     async def script(talk: Conversation) -> None:
         await talk.start()
         assert (await talk.read("network_ack")).index == 7
@@ -249,7 +249,7 @@ async def test_a_manager_that_lags_behind_is_left(tmp_path: Path) -> None:
     async with session(tmp_path, [behind] * 50) as (connected, handler, _):
         handler.stale = True
         async with asyncio.timeout(10):
-            while connected.started < 2:  # noqa: ASYNC110 – bounded; nothing tells
+            while connected.started < 2:  # noqa: ASYNC110 – bounded; no event to wait for
                 await asyncio.sleep(0.01)
         assert connected.problem == "" or "older" in connected.problem
 
@@ -275,7 +275,7 @@ async def test_a_node_id_that_another_host_uses_is_reported_and_not_fought_over(
     async with session(tmp_path, [cloned], conflict_delay=3600) as (connected, _, (manager,)):
         await finished(manager)
         async with asyncio.timeout(10):
-            while not connected.problem:  # noqa: ASYNC110 – bounded; nothing tells
+            while not connected.problem:  # noqa: ASYNC110 – bounded; no event to wait for
                 await asyncio.sleep(0.01)
         assert connected.problem == "two hosts have this identity"
         assert connected.connected_to == ""
@@ -295,7 +295,7 @@ async def test_one_manager_that_does_not_know_the_node_may_just_lag_behind(tmp_p
 
     async with session(tmp_path, [stranger] * 50, [accept], [accept]) as (connected, handler, managers):
         async with asyncio.timeout(10):
-            while managers[1].done.empty() and managers[2].done.empty():  # noqa: ASYNC110 – bounded; nothing tells
+            while managers[1].done.empty() and managers[2].done.empty():  # noqa: ASYNC110 – bounded; no event to wait for
                 await asyncio.sleep(0.01)
         assert connected.started
         assert not handler.task.done()  # type: ignore[attr-defined]

@@ -129,7 +129,7 @@ async def test_a_stopped_container_stays_stopped_whatever_its_policy(host: Host)
     assert controller.record.exit_code == 137
 
 
-async def test_a_removed_container_still_tells_its_exit_code(host: Host) -> None:
+async def test_a_removed_container_still_reports_its_exit_code(host: Host) -> None:
     agent = await host.agent()
     container_id = (await agent.create(request("job", auto_remove=True))).id
     controller = agent.find("job")
@@ -297,7 +297,7 @@ async def test_reboots_use_up_no_restart_attempts(host: Host) -> None:
     assert controller.record.restart_count == 1
 
 
-async def test_a_half_made_container_goes_and_a_removal_goes_on(host: Host) -> None:
+async def test_a_half_created_container_is_removed_and_a_removal_resumes(host: Host) -> None:
     before = await host.agent()
     await before.create(request("web"))
     controller = before.find("web")

@@ -90,7 +90,7 @@ def test_a_process_that_ends_while_it_drains_was_shut_down() -> None:
     assert kinds(play(machine, e.CleanedUp())) == ["SHUTDOWN", "ReleaseRootfs"]
 
 
-def test_a_task_that_nobody_was_sent_to_is_not_drained() -> None:
+def test_a_task_that_got_no_traffic_is_not_drained() -> None:
     machine = TaskMachine()
     play(machine, e.Assigned(RUNNING), e.Prepared("", True), e.Started(7))
     assert kinds(play(machine, e.DesiredChanged(SHUTDOWN))) == ["Stop"]

@@ -168,7 +168,7 @@ async def test_a_stop_ends_although_the_wait_for_the_containers_end_failed(
     agents: Agents, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     """The stopped task stayed RUNNING for ever, its addresses and its place in the update with it: the container had ended, and
-    nobody was left to see it, while the log said every ten seconds that it had not ended after SIGKILL."""
+    nothing was watching it any more, while the log said every ten seconds that it had not ended after SIGKILL."""
     host, tasks = agents.host, await agents.start()
     wait, fails = host.runtime.wait, asyncio.Event()
     errors = [error]
@@ -191,7 +191,9 @@ async def test_a_stop_ends_although_the_wait_for_the_containers_end_failed(
     assert host.runtime.held == {}
 
 
-async def test_a_crash_is_told_although_the_log_cannot_be_read(agents: Agents, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_crash_is_reported_although_the_log_cannot_be_read(
+    agents: Agents, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The exit code was lost with the last line: "exit code -1: the node daemon failed unexpectedly (OSError …)"."""
     host = agents.host
 
@@ -380,7 +382,7 @@ async def test_a_health_check_that_cannot_be_forked_once_ends_no_container(
     container = types.ContainerSpec(image="web", health=types.HealthConfig(test=["CMD", "check"], retries=3))
     tasks.apply(world(make_task(), container=container))
     async with asyncio.timeout(10):
-        while probes < 4 and "FAILED" not in host.sink.states("t1"):  # noqa: ASYNC110 – bounded; nothing tells
+        while probes < 4 and "FAILED" not in host.sink.states("t1"):  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.001)
     assert host.sink.states("t1")[-1] == "RUNNING"
     assert "t1" in host.runtime.held
@@ -397,7 +399,7 @@ async def test_the_agents_end_leaves_containers_alone_and_a_new_one_adopts_them(
     assert host.runtime.held["t1"].signals == []
     host.sink.reported.clear()
     tasks.apply(world(make_task()))
-    await host.sink.until("t1", RUNNING)  # told again: the managers may not have heard it
+    await host.sink.until("t1", RUNNING)  # reported again: the managers may not have received it
     host.runtime.end("t1", 1)
     await host.sink.until("t1", types.TASK_STATE_FAILED)
     assert host.runtime.log.count("create t1") == 1
@@ -439,7 +441,7 @@ async def test_a_task_that_exits_when_its_host_shuts_down_has_not_finished(agent
     assert (await host.sink.until("t1", types.TASK_STATE_SHUTDOWN)).error == "the host restarted"
 
 
-async def test_a_preparation_that_was_interrupted_goes_on(agents: Agents) -> None:
+async def test_an_interrupted_preparation_resumes(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     host.images.pulling = asyncio.Event()
     tasks.apply(world(make_task()))
@@ -450,7 +452,7 @@ async def test_a_preparation_that_was_interrupted_goes_on(agents: Agents) -> Non
     await host.sink.until("t1", RUNNING)
 
 
-async def test_a_container_whose_network_was_not_there_yet_is_made_anew_by_the_next_agent(agents: Agents) -> None:
+async def test_a_container_whose_network_was_not_there_yet_is_recreated_by_the_next_agent(agents: Agents) -> None:
     host, tasks = agents.host, await agents.start()
     host.data_plane.attaching = asyncio.Event()
     tasks.apply(world(make_task()))
@@ -470,7 +472,7 @@ async def test_a_container_whose_network_was_not_there_yet_is_made_anew_by_the_n
 
 
 @pytest.mark.parametrize("desired", [RUNNING, types.TASK_STATE_READY])
-async def test_a_container_that_a_reboot_kept_from_starting_is_made_anew(
+async def test_a_container_that_a_reboot_kept_from_starting_is_recreated(
     agents: Agents, desired: types.TaskState.ValueType
 ) -> None:
     """`service ps` showed a task that had never run as RUNNING and then as FAILED with exit code 137, also one that was only to
@@ -517,7 +519,7 @@ async def test_a_task_whose_files_cannot_be_removed_is_forgotten_all_the_same(
     monkeypatch.setattr(host.volumes, "release", refused)
     tasks.apply(world())
     async with asyncio.timeout(10):
-        while tasks.workers.get("t1") is not None:  # noqa: ASYNC110 – bounded; nothing tells
+        while tasks.workers.get("t1") is not None:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.001)
 
 
@@ -532,7 +534,7 @@ async def test_an_anonymous_volume_of_directories_however_deep_goes_with_its_tas
     nest(volume, 1500)
     tasks.apply(world())
     async with asyncio.timeout(10):
-        while tasks.workers.get("t1") is not None:  # noqa: ASYNC110 – bounded; nothing tells
+        while tasks.workers.get("t1") is not None:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.001)
     assert not volume.exists()
 
@@ -547,7 +549,7 @@ async def test_leftovers_that_belong_to_no_task_are_removed(agents: Agents) -> N
     tasks = await agents.start()
     tasks.apply(world(make_task()))
     async with asyncio.timeout(10):
-        while "old" in host.images.rootfs or "old" in host.data_plane.namespaces:  # noqa: ASYNC110 – bounded; nothing tells
+        while "old" in host.images.rootfs or "old" in host.data_plane.namespaces:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0)
     assert "t1" in host.runtime.held and "t1" in host.data_plane.namespaces and "t1" in host.images.rootfs
 
@@ -576,7 +578,7 @@ async def test_leftovers_are_removed_once_there_are_descriptors(
     tasks.apply(world())
     await settle()
     async with asyncio.timeout(10):
-        while "old" in host.images.rootfs or "old" in host.data_plane.namespaces:  # noqa: ASYNC110 – bounded; nothing tells
+        while "old" in host.images.rootfs or "old" in host.data_plane.namespaces:  # noqa: ASYNC110 – bounded; no event to wait for
             await asyncio.sleep(0.001)
     assert sorted(short) == ["attached", "detach", "discard"]
 

@@ -87,7 +87,7 @@ async def test_a_container_stays_listed_until_it_is_gone_or_needs_no_lease(node:
 
 
 async def test_the_guard_ends_a_container_when_its_lease_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Here the container is a process of the test, in a control group that does not exist."""
+    """Here the container is a process of the test, in a cgroup that does not exist."""
     process = subprocess.Popen(["sleep", "60"])  # noqa: ASYNC220
     running = {"c1": {process.pid}, "c2": {process.pid}}
     monkeypatch.setattr(cgroups, "processes", lambda host, parent, id_: running[id_])

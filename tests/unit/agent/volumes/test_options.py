@@ -1,4 +1,4 @@
-"""Volumes with options: what `mount` gets, and that nobody else sees passwords in it."""
+"""Volumes with options: what `mount` gets, and that passwords in them appear nowhere else."""
 
 from __future__ import annotations
 

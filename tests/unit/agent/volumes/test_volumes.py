@@ -62,9 +62,9 @@ async def test_replicas_that_share_a_new_volume_both_find_it_complete(
     host: FakeHost, tasks: TaskSupervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second replica removed what was being copied for the first; the first then ran, and so did all after it, with a
-    volume in which files of the image were missing, and nobody was told."""
+    volume in which files of the image were missing, and no error was reported."""
     copies: list[object] = []
-    copied, go_on, never = asyncio.Event(), asyncio.Event(), asyncio.Event()
+    copied, resume, never = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def copy(words: list[str | Path], *, timeout: float) -> Completed:
         copies.append(words)
@@ -72,7 +72,7 @@ async def test_replicas_that_share_a_new_volume_both_find_it_complete(
             await never.wait()
         done = await run(words, timeout=timeout)
         copied.set()
-        await go_on.wait()
+        await resume.wait()
         return done
 
     monkeypatch.setattr(store, "run", copy)
@@ -80,7 +80,7 @@ async def test_replicas_that_share_a_new_volume_both_find_it_complete(
     await copied.wait()
     tasks.apply(mirror_of(with_volume(), make_task("t1"), make_task("t2"), index=2))
     await asyncio.sleep(0.1)  # t2 comes as far as it can
-    go_on.set()
+    resume.set()
     await host.sink.until("t1", RUNNING)
     assert files_of(host.state / "volumes" / "data") == FILES
     await host.sink.until("t2", RUNNING)
@@ -114,7 +114,7 @@ async def test_a_task_without_volumes_starts_while_a_large_volume_is_filled(
     await tasks.close()
 
 
-async def test_a_copy_that_was_interrupted_begins_anew(
+async def test_an_interrupted_copy_starts_over(
     host: FakeHost, tasks: TaskSupervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def interrupted(words: list[str | Path], *, timeout: float) -> Completed:
@@ -204,7 +204,7 @@ async def test_a_volume_with_options_is_mounted_while_tasks_use_it(
     assert not mounted(host)
 
 
-async def test_a_volume_that_cannot_be_mounted_is_told_in_a_sentence(host: FakeHost, tasks: TaskSupervisor) -> None:
+async def test_a_volume_that_cannot_be_mounted_gives_a_clear_error(host: FakeHost, tasks: TaskSupervisor) -> None:
     revision = with_volume()
     options = {"type": "nosuch", "device": ":/export", "o": "addr=localhost"}
     revision.spec.task.container.mounts[0].volume.spec.options.update(options)
@@ -233,7 +233,7 @@ async def test_a_volume_that_a_task_uses_is_not_removed_not_even_after_a_restart
 
 @pytest.mark.root
 def test_a_directory_in_a_volume_is_mounted_and_a_link_is_not(tmp_path: Path) -> None:
-    """Whoever has the whole volume could put a link to a directory of the host there."""
+    """A container that mounts the whole volume could put a link to a directory of the host there."""
     (tmp_path / "data" / "own" / "deep").mkdir(parents=True)
     (tmp_path / "data" / "link").symlink_to("/etc")
     whole, inner = BindMount(tmp_path / "data", "/a"), BindMount(tmp_path / "data" / "own" / "deep", "/b")
@@ -258,7 +258,7 @@ def bound(source: str) -> types.ContainerSpec:
 
 @pytest.fixture
 def lose(host: FakeHost, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[Path], None]]:
-    """Loses the file server of a path: whoever looks at it hangs, here until the test is over."""
+    """Loses the file server of a path: every access hangs, here until the test is over."""
     found, exists, back = set[Path](), Path.exists, threading.Event()
     monkeypatch.setattr(Path, "exists", lambda path: back.wait(30) if path in found else exists(path))
 
@@ -267,7 +267,7 @@ def lose(host: FakeHost, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[
     back.set()
 
 
-async def test_a_bind_mount_whose_file_server_is_gone_holds_nobody_up(
+async def test_a_bind_mount_whose_file_server_is_gone_blocks_nothing(
     lose: Callable[[Path], None], host: FakeHost, tasks: TaskSupervisor
 ) -> None:
     """One service with a bind mount of an NFS directory, and its server gone: swarmd hung, the node was down, and so was the
@@ -279,7 +279,7 @@ async def test_a_bind_mount_whose_file_server_is_gone_holds_nobody_up(
     assert "the bind mount /nfs/data could not be checked within 1 s" in status.error
 
 
-async def test_a_mounted_volume_whose_file_server_is_gone_holds_nobody_up(
+async def test_a_mounted_volume_whose_file_server_is_gone_blocks_nothing(
     lose: Callable[[Path], None], host: FakeHost, tasks: TaskSupervisor
 ) -> None:
     tasks.apply(mirror_of(with_volume(), make_task("t1")))
@@ -292,7 +292,7 @@ async def test_a_mounted_volume_whose_file_server_is_gone_holds_nobody_up(
 
 
 @pytest.mark.root
-async def test_a_volume_that_cannot_be_unmounted_holds_nobody_up(
+async def test_a_volume_that_cannot_be_unmounted_blocks_nothing(
     host: FakeHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     options = {"type": "tmpfs", "device": "tmpfs"}
@@ -312,7 +312,7 @@ async def test_a_volume_that_cannot_be_unmounted_holds_nobody_up(
     assert not mounted(host)
 
 
-async def test_a_bind_mount_with_a_name_that_nothing_can_have_is_told_in_a_sentence(
+async def test_a_bind_mount_with_an_invalid_path_gives_a_clear_error(
     host: FakeHost, tasks: TaskSupervisor, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The task said that the node daemon failed unexpectedly, and swarmd's log had a traceback for each attempt."""
@@ -321,7 +321,7 @@ async def test_a_bind_mount_with_a_name_that_nothing_can_have_is_told_in_a_sente
     assert status.error.endswith("cannot be used on this node: File name too long") and "Traceback" not in caplog.text
 
 
-async def test_use_by_hand_does_not_count_as_use_by_a_task(host: FakeHost) -> None:
+async def test_standalone_use_does_not_count_as_use_by_a_task(host: FakeHost) -> None:
     async def use(container_id: str) -> types.UsedVolume:
         await host.volumes.provide(container_id, types.VolumeSpec(name="data"), None)
         await host.volumes.release(container_id)

@@ -91,7 +91,7 @@ async def test_a_client_can_give_instructions_secrets_and_logins(parts: tuple[Bu
 async def test_a_build_that_follows_an_interrupted_one_keeps_its_own_container(
     parts: tuple[Builds, Builder], tmp_path: Path
 ) -> None:
-    """Somebody interrupted a build and began it again at once: it failed, "container not known"."""
+    """A user interrupted a build and started it again at once: it failed, "container not known"."""
     builds, builder = parts
     (tmp_path / "Containerfile").write_text("FROM scratch")
 

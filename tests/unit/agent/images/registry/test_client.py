@@ -124,7 +124,7 @@ async def test_refusals_name_the_registry(registry: str) -> None:
         await ask(f"{registry}/broken")
 
 
-async def test_what_is_no_address_is_told_in_a_sentence(registry: str) -> None:
+async def test_an_invalid_address_gives_a_clear_error(registry: str) -> None:
     """`service create --image` with a registry whose name or port is too long, or one that names an odd token service: "the
     node daemon failed unexpectedly"."""
     for text in (f"{'a' * 64}.example.com/web:1", f"127.0.0.1:{'9' * 20}/web:1", f"{registry}/odd:1"):
@@ -132,7 +132,7 @@ async def test_what_is_no_address_is_told_in_a_sentence(registry: str) -> None:
             await ask(text)
 
 
-async def test_a_token_service_without_tls_is_told_in_a_sentence(registry: str) -> None:
+async def test_a_token_service_without_tls_gives_a_clear_error(registry: str) -> None:
     """`service create --image` where a registry names its token service by https, which speaks http only: "the node daemon
     failed unexpectedly"."""
     with pytest.raises(Unavailable, match=f"token service does not speak TLS: https://{registry}/token"):

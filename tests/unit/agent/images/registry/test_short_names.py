@@ -1,4 +1,4 @@
-"""What buildah is told of short names in build instructions."""
+"""How buildah is configured for short names in build instructions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_one_registry_serves_short_names_and_the_hosts_aliases_are_taken_back() 
     }
 
 
-def test_the_home_of_builds_has_what_the_user_configured_and_our_file_last(tmp_path: Path) -> None:
+def test_the_home_directory_of_builds_has_the_users_configuration_and_our_file_last(tmp_path: Path) -> None:
     user, home = tmp_path / "user", tmp_path / "home"
     (user / ".docker").mkdir(parents=True)
     (user / ".docker/config.json").write_text("{}")
@@ -47,7 +47,7 @@ def test_the_home_of_builds_has_what_the_user_configured_and_our_file_last(tmp_p
     assert [path.name for path in (home / OURS).parent.iterdir()] == ["zzz-swarm.conf"], "buildah fails at a dead link"
 
 
-def test_a_user_without_a_home_has_nothing_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_user_without_a_home_directory_has_nothing_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def unknown(_: str) -> None:
         raise RuntimeError("Could not determine home directory.")
 

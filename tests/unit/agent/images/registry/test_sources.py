@@ -85,7 +85,7 @@ def test_later_files_override_earlier_ones() -> None:
         ('[[registry]]\nprefix = "bad.lan"\nlocation = "mirror/path"', "'mirror/path' does not begin with the address"),
     ],
 )
-def test_what_cannot_be_used_is_told(text: str, reason: str) -> None:
+def test_what_cannot_be_used_is_reported(text: str, reason: str) -> None:
     with pytest.raises(FailedPrecondition, match=f"image bad.lan/web:1: this host's configuration .*{reason}"):
         sources.sources_of(parse("bad.lan/web:1"), [text])
 

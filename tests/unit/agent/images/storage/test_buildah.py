@@ -34,7 +34,7 @@ def buildah(tmp_path: Path) -> Buildah:
 
 
 @pytest.mark.parametrize(("number", "kind"), [(errno.ENOSPC, ResourceExhausted), (errno.EMFILE, InternalError)])
-def test_a_file_for_buildah_that_cannot_be_written_is_told_in_a_sentence(
+def test_a_file_for_buildah_that_cannot_be_written_gives_a_clear_error(
     number: int, kind: type[SwarmError], buildah: Buildah, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """/run was full, or swarmd lacked descriptors: `image pull` and tasks failed as "the node daemon failed unexpectedly"."""
@@ -83,7 +83,7 @@ def _ends(pid: int) -> bool:
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EAGAIN, "no more processes"), RuntimeError("can't start new thread")])
-async def test_a_buildah_that_cannot_be_started_is_told_in_a_sentence_and_leaves_nothing(
+async def test_a_buildah_that_cannot_be_started_gives_a_clear_error_and_leaves_nothing(
     error: Exception, buildah: Buildah, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The host could start no more processes: each attempt to pull an image left a directory, and the reason named that instead
@@ -98,7 +98,7 @@ async def test_a_buildah_that_cannot_be_started_is_told_in_a_sentence_and_leaves
     assert list(buildah.temporary.iterdir()) == []
 
 
-async def test_what_would_fill_the_disk_ends_and_what_frees_it_goes_on(
+async def test_work_that_would_fill_the_disk_stops_and_work_that_frees_it_continues(
     tmp_path: Path, buildah: Buildah, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An archive of a few MiB could unpack to more than the disk had, which every daemon of the host needs."""

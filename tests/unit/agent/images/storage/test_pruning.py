@@ -156,7 +156,7 @@ async def test_pruning_waits_for_what_moves_and_what_would_move_waits_for_prunin
         await settle()
         group.create_task(prune())
         await settle()
-        group.create_task(move("second", arrived))  # pruning that waits holds nobody up
+        group.create_task(move("second", arrived))  # pruning that waits blocks nothing
         await settle()
         assert order == ["first moves", "second moves", "second arrived"]
         arrive.set()
@@ -180,7 +180,7 @@ async def test_pruning_gives_up_where_images_keep_moving_and_can_be_repeated() -
         pass
 
 
-async def test_whoever_is_interrupted_holds_nothing_up() -> None:
+async def test_an_interrupted_caller_blocks_nothing() -> None:
     prune_lock = PruneLock()
     for held in (prune_lock.shared(), prune_lock.exclusive()):
         with pytest.raises(OSError, match="broken"):

@@ -141,7 +141,7 @@ def images_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[BuildahI
 
 
 async def test_the_name_that_keeps_a_removed_image_is_not_seen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An image was removed by force under a container, and pulled again: `image ls` showed a name that nobody had given it, for
+    """An image was removed by force under a container, and pulled again: `image ls` showed a name that it was never given, for
     ever, and `image rm ID` refused to remove an image of "several names"."""
     kept = f"{KEPT}{IMAGE}:latest"
     fill(tmp_path, ["reg/web:1", kept])
@@ -197,7 +197,7 @@ async def test_a_digest_that_is_no_name_removes_no_image_under_a_container(
     assert ran == [["rmi", "reg.test/web:2"], ["rmi", "reg.test/web:1", "reg.test/web:2"]]
 
 
-def test_damage_is_told(tmp_path: Path) -> None:
+def test_damage_is_reported(tmp_path: Path) -> None:
     fill(tmp_path, ["a"])
     layers = Layers(tmp_path, "overlay")
     (tmp_path / "overlay/top/link").unlink()
@@ -209,7 +209,7 @@ def test_damage_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("config", ['"x"', '{"Env": 5}', '{"Labels": ["a"]}', '{"Volumes": [{}, {}]}'])
-def test_an_odd_configuration_is_told_in_a_sentence(config: str, tmp_path: Path) -> None:
+def test_an_odd_configuration_gives_a_clear_error(config: str, tmp_path: Path) -> None:
     """A task of an image that an odd program made failed because "the node daemon failed unexpectedly"."""
     fill(tmp_path, ["docker.io/library/web:1"])
     layers = Layers(tmp_path, "overlay")
@@ -220,7 +220,7 @@ def test_an_odd_configuration_is_told_in_a_sentence(config: str, tmp_path: Path)
         layers.image(record, "web:1")
 
 
-def test_a_store_that_cannot_be_read_is_told_in_a_sentence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_store_that_cannot_be_read_gives_a_clear_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The same, where swarmd lacked descriptors."""
     fill(tmp_path, ["docker.io/library/web:1"])
     layers = Layers(tmp_path, "overlay")
@@ -349,13 +349,13 @@ def test_archives_of_strangers_do_not_fill_the_memory(tmp_path: Path) -> None:
         (gzip.compress(b"x" * 10_000, mtime=0)[:-20], "it is "),
     ],
 )
-def test_what_is_no_archive_of_images_is_told(tmp_path: Path, data: bytes, reason: str) -> None:
+def test_a_file_that_is_no_image_archive_is_reported(tmp_path: Path, data: bytes, reason: str) -> None:
     (tmp_path / "file").write_bytes(data)
     with pytest.raises(InvalidArgument, match=rf"not an image archive: {reason}.*image save"):
         archives.names(opened(tmp_path / "file"))
 
 
-def test_cut_off_and_foreign_tar_files_are_told(tmp_path: Path) -> None:
+def test_truncated_and_foreign_tar_files_are_reported(tmp_path: Path) -> None:
     path = tmp_path / "tar"
     write_archive(path, {"layer.tar": os.urandom(30_000), "manifest.json": b"[]"})
     whole = path.read_bytes()
@@ -372,7 +372,7 @@ def test_cut_off_and_foreign_tar_files_are_told(tmp_path: Path) -> None:
         archives.names(opened(path))
 
 
-def test_a_list_of_lists_of_lists_is_told(tmp_path: Path) -> None:
+def test_a_list_of_lists_of_lists_is_reported(tmp_path: Path) -> None:
     """`image load` of such an archive: "the node daemon failed unexpectedly"."""
     write_archive(tmp_path / "tar", {"manifest.json": b"[" * 100_000})
     with pytest.raises(InvalidArgument, match="is not a list of images"):

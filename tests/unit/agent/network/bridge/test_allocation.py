@@ -21,7 +21,7 @@ from agent.network.wiring import OpenPort
 SPEC = containers.LocalNetworkSpec(name="shop", subnet="172.18.0.0/16", gateway="172.18.0.1")
 
 
-def test_a_subnet_is_one_that_nobody_uses() -> None:
+def test_a_chosen_subnet_is_unused() -> None:
     assert str(choose_subnet("", (), ())) == "172.17.0.0/16"
     assert str(choose_subnet("", ["192.0.2.7/24", "172.17.3.0/24"], ["172.18.0.0/16"])) == "172.19.0.0/16"
     assert str(choose_subnet("", ["172.16.0.0/12"], ())) == "192.168.0.0/20"
@@ -97,7 +97,7 @@ def test_a_port_is_taken_at_its_address() -> None:
     assert str(refuse_port(local)) == "Bind for 127.0.0.1:80 failed: port is already allocated"
 
 
-def test_ports_that_nobody_can_open_are_refused() -> None:
+def test_ports_that_cannot_be_opened_are_refused() -> None:
     given = containers.LocalPort(container_port=53, protocol="udp", host_port=5353, host_ip="0.0.0.0")
     assert list(check_ports([given])) == [OpenPort("udp", 5353, 53)]
     for port in ({"protocol": "sctp", "container_port": 1}, {}, {"container_port": 1, "host_ip": "::1"}):

@@ -64,7 +64,7 @@ def test_what_another_version_of_the_resolver_kept_does_not_keep_it_from_startin
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENOMEM])
-async def test_a_resolver_that_swarmd_cannot_talk_to_for_lack_of_descriptors_goes_on(
+async def test_a_resolver_that_swarmd_cannot_talk_to_for_lack_of_descriptors_keeps_running(
     number: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """swarmd started without a descriptor left for its connection: it took the resolver for dead and ended it, and could start
@@ -116,7 +116,7 @@ async def test_a_container_that_the_resolver_cannot_serve_is_not_begun(
 
 
 class SlowResolver:
-    """Stands for the connection: takes over what it is told, and answers when it is `released`."""
+    """Stands for the connection: applies the updates that it receives, and answers when it is `released`."""
 
     def __init__(self, client: ResolverClient, monkeypatch: pytest.MonkeyPatch) -> None:
         self.networks: dict[str, Any] = {}
@@ -147,8 +147,9 @@ class SlowResolver:
 async def test_what_changes_during_an_update_reaches_the_resolver_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The resolver had died and was being told everything as a task began: the task resolved no name as long as it ran. And one
-    that ended while its own beginning was told stayed in the resolver, whose sockets kept its network namespace alive."""
+    """The resolver had died and was receiving the full state as a task started: the task resolved no name as long as it
+    ran. And one that exited while its own start was being sent stayed in the resolver, whose sockets kept its network
+    namespace alive."""
     client = ResolverClient(tmp_path, tmp_path / "log", tmp_path / "resolv.conf")
     resolver = SlowResolver(client, monkeypatch)
     resolver.dead = True
@@ -171,7 +172,7 @@ async def test_what_changes_during_an_update_reaches_the_resolver_too(
 
 
 async def test_questions_are_no_way_out_of_internal_networks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A program on an internal network could tell anybody outside what it liked, in the names that it asked for: the host's
+    """A program on an internal network could leak data, in the names that it asked for: the host's
     resolvers passed them on."""
     asked: list[tuple[str, ...]] = []
 

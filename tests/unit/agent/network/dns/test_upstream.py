@@ -50,7 +50,7 @@ async def servers(*rcodes: int) -> AsyncIterator[tuple[tuple[str, ...], int]]:
         ((RCODE.SERVFAIL, RCODE.NOERROR), RCODE.NOERROR),
         ((RCODE.REFUSED, RCODE.SERVFAIL, RCODE.NOERROR), RCODE.NOERROR),
         ((RCODE.NXDOMAIN, RCODE.NOERROR), RCODE.NXDOMAIN),  # this is an answer
-        ((RCODE.REFUSED, RCODE.SERVFAIL), RCODE.REFUSED),  # if nobody can answer, the first reason counts
+        ((RCODE.REFUSED, RCODE.SERVFAIL), RCODE.REFUSED),  # if no server can answer, the first reason counts
     ],
 )
 async def test_the_next_server_is_asked_if_one_fails(rcodes: tuple[int, ...], expected: int) -> None:

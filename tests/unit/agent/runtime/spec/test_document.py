@@ -67,7 +67,7 @@ def test_labels_of_users_are_no_orders_to_the_runtime() -> None:
     assert found["annotations"] == {"swarm.task": "t"}
 
 
-def test_version_2_has_a_namespace_for_control_groups() -> None:
+def test_version_2_has_a_cgroup_namespace() -> None:
     assert {"type": "cgroup"} in document(replace(HOST, cgroup_version_2=True))["linux"]["namespaces"]
 
 

@@ -319,8 +319,8 @@ def times(root: Path) -> dict[Path, int]:
     return {path.relative_to(root): path.lstat().st_mtime_ns for path in (root, *root.rglob("*"))}
 
 
-@pytest.mark.parametrize("mishap", ["missing", "other"])
-async def test_a_partial_pass_never_completes_a_wrong_copy(copying: Copying, disk: Path, mishap: str) -> None:
+@pytest.mark.parametrize("fault", ["missing", "other"])
+async def test_a_partial_pass_never_completes_a_wrong_copy(copying: Copying, disk: Path, fault: str) -> None:
     """rsync can miss a file that has not changed, if its directory is moved away and back."""
     copying.write("file", "right")
     await asyncio.sleep(2 * TICK)
@@ -328,7 +328,7 @@ async def test_a_partial_pass_never_completes_a_wrong_copy(copying: Copying, dis
 
     def still() -> nullcontext[None]:
         if not freezes:
-            arrived.unlink() if mishap == "missing" else arrived.write_text("wrong")
+            arrived.unlink() if fault == "missing" else arrived.write_text("wrong")
         freezes.append(True)
         return nullcontext()
 

@@ -182,7 +182,7 @@ async def test_an_interrupted_copy_leaves_the_complete_one_as_it_was(copying: Co
     assert (copying.copied / "a").read_text() == "old"
 
 
-async def test_only_the_home_of_a_volume_may_send_a_copy_and_only_where_one_is_wanted(copying: Copying) -> None:
+async def test_only_the_primary_node_of_a_volume_may_send_a_copy_and_only_where_one_is_wanted(copying: Copying) -> None:
     copying.write("a", "x")
     with pytest.raises(PermissionDenied, match="n3 is not where the volume data is used"):
         await copying.send(sender="n3")
@@ -218,7 +218,7 @@ async def test_a_round_keeps_the_files_still_only_while_it_reads_the_last_differ
     ]
 
 
-async def test_frozen_containers_go_on_also_after_a_failure_and_after_the_agent_was_killed(tmp_path: Path) -> None:
+async def test_frozen_containers_are_thawed_also_after_a_failure_and_after_the_agent_was_killed(tmp_path: Path) -> None:
     runtime = PausableRuntime({"one", "two", "paused"})
     runtime.paused.add("paused")
     freezer = Freezer(runtime, tmp_path / "frozen")  # type: ignore[arg-type, return-value]

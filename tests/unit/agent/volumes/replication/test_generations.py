@@ -22,11 +22,11 @@ CLOCK = ManualClock()
 COPIED_AT = timestamp(500_000.0)
 
 
-def volume(generation: int, **home: object) -> types.Volume:
+def volume(generation: int, **fields: object) -> types.Volume:
     return types.Volume(
         id="v1",
         spec=types.VolumeSpec(name="data", copies=types.VolumeCopies(count=1)),
-        home=types.VolumeHome(node_id="n2", generation=generation, **home),  # type: ignore[arg-type]
+        home=types.VolumeHome(node_id="n2", generation=generation, **fields),  # type: ignore[arg-type]
         copies=[types.VolumeCopy(node_id="n1")],
     )
 
@@ -61,7 +61,7 @@ def node(tmp_path: Path) -> Node:
     return Node(tmp_path)
 
 
-async def test_the_first_home_keeps_what_it_has(node: Node) -> None:
+async def test_the_first_primary_node_keeps_what_it_has(node: Node) -> None:
     node.write("mine")
     assert await node.activate(volume(1)) == "mine"
     assert [about.generation for about in node.store.own()] == [1]
@@ -85,12 +85,12 @@ async def test_an_interrupted_change_is_completed(node: Node) -> None:
     assert [about.generation for about in node.store.own()] == [2]
 
 
-async def test_who_begins_anew_gets_an_empty_volume(node: Node) -> None:
+async def test_a_node_that_starts_over_gets_an_empty_volume(node: Node) -> None:
     node.write("older")
     assert await node.activate(volume(2, contents_at=timestamp(0.0))) == ""
 
 
-async def test_a_home_that_lost_its_disk_may_begin_anew(node: Node) -> None:
+async def test_a_primary_node_that_lost_its_disk_may_start_empty(node: Node) -> None:
     node.store.expected.add("data")
     await node.activate(volume(2, contents_at=timestamp(0.0)))
     await node.store.provide("t1", types.VolumeSpec(name="data"), None)
@@ -118,7 +118,7 @@ def test_when_the_next_copy_is_due() -> None:
     assert ReplicationState(reached=frozenset({"n1", "n3"}), settled=COPIED_AT).due(wanted) == NEVER
 
 
-def test_a_newer_copy_alone_is_told_rarely() -> None:
+def test_a_newer_copy_alone_is_reported_rarely() -> None:
     before, after = (types.HeldVolume(name="data", contents_at=timestamp(at)) for at in (1.0, 2.0))
     assert not differs([before], [after], 60.0)
     assert differs([before], [after], 120.0)
@@ -126,13 +126,13 @@ def test_a_newer_copy_alone_is_told_rarely() -> None:
     assert differs([before], [types.HeldVolume(name="data", problem="disk full")], 0.0)
 
 
-def test_the_first_freeze_is_told_at_once() -> None:
+def test_the_first_freeze_is_reported_at_once() -> None:
     first, second = (types.HeldVolume(name="data", froze=duration(seconds)) for seconds in (0.2, 0.3))
     assert differs([types.HeldVolume(name="data")], [first], 0.0)
     assert not differs([first], [second], 60.0)
 
 
-def test_the_last_copy_of_a_lost_home_is_told_at_once() -> None:
+def test_the_last_copy_of_a_lost_primary_node_is_reported_at_once() -> None:
     held, data = types.HeldVolume(contents_at=timestamp(100.0)), types.Volume()
     data.spec.copies.every.seconds = 10
     assert not is_last_copy(held, data, 111.0) and is_last_copy(held, data, 120.0)
@@ -160,7 +160,7 @@ async def test_a_copy_without_a_version_that_was_passed_over_is_superseded_volum
 
 
 @pytest.mark.parametrize("left", ["nothing", "the note", "an empty directory", "an older generation"])
-async def test_a_home_that_has_lost_the_contents_makes_no_empty_volume(node: Node, left: str) -> None:
+async def test_a_primary_node_that_lost_the_contents_creates_no_empty_volume(node: Node, left: str) -> None:
     if left == "an empty directory":
         node.place.mkdir(parents=True)
     elif left != "nothing":
@@ -189,7 +189,7 @@ STANDALONE, OTHER = "a" * 64, "b" * 64
 
 
 async def in_use(node: Node) -> About:
-    """A task writes to the volume on its first home. Returns the note of a copy that is made now."""
+    """A task writes to the volume on its first primary node. Returns the note of a copy that is made now."""
     await node.activate(volume(1))
     await node.store.provide("t1", DATA, None)
     (node.place / "note").write_text("written")
@@ -203,11 +203,11 @@ def give_copy(node: Node, label: About) -> None:
 
 
 async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_path: Path) -> None:
-    home, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
-    await in_use(home)
+    primary_node, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
+    await in_use(primary_node)
     shutil.copytree(tmp_path / "home", tmp_path / "image")
-    give_copy(keeper, home.store.history.before_copy("data", in_use=True))
-    await protect_copy(keeper.store, volume(1), home.store.history.before_copy("data", in_use=True), CLOCK)
+    give_copy(keeper, primary_node.store.history.before_copy("data", in_use=True))
+    await protect_copy(keeper.store, volume(1), primary_node.store.history.before_copy("data", in_use=True), CLOCK)
     returned = Node(tmp_path / "image")
     for _ in range(5):  # more rounds than the copy is ahead
         with pytest.raises(Conflict, match="has writes that the volume lacks"):
@@ -216,10 +216,10 @@ async def test_a_disk_from_an_older_image_never_overwrites_the_newer_copy(tmp_pa
 
 
 async def test_a_newer_copy_that_the_operator_passed_over_is_superseded_volume(tmp_path: Path) -> None:
-    home, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
-    await in_use(home)
+    primary_node, keeper = Node(tmp_path / "home"), Node(tmp_path / "keeper")
+    await in_use(primary_node)
     shutil.copytree(tmp_path / "home", tmp_path / "image")
-    give_copy(keeper, home.store.history.before_copy("data", in_use=True))
+    give_copy(keeper, primary_node.store.history.before_copy("data", in_use=True))
     returned, chosen = Node(tmp_path / "image"), volume(2, keeps_own=True)
     await returned.activate(chosen)
     await protect_copy(keeper.store, chosen, returned.store.history.before_copy("data", in_use=False), CLOCK)
