@@ -97,7 +97,7 @@ async def test_widgets_survive_a_snapshot() -> None:
     assert restored.written_by("r1") == ((WIDGET, "w1"),)
 
 
-async def test_a_watch_tells_of_widgets() -> None:
+async def test_a_watch_reports_widgets() -> None:
     bench = await Bench().start()
     _, watch = bench.store.watch()
     await bench.commit([Create(wheel())])

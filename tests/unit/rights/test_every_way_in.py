@@ -29,7 +29,7 @@ from orchestrator.store import Update, copy_of
 from tests import ROOT
 from tests.unit.orchestrator.api.support import CONTEXT
 from tests.unit.orchestrator.identity.certificates import TestAuthority
-from tests.unit.rights.world import FOR_ADMINS, FOR_NOBODY, METHODS, NAME, World, running_world, types_within
+from tests.unit.rights.world import FOR_ADMINS, FOR_NO_ROLE, METHODS, NAME, World, running_world, types_within
 
 STRANGERS = (Role.WORKER, Role.SERVER)
 CERTIFIED = (*STRANGERS, Role.VIEWER, Role.ADMIN, Role.MANAGER)
@@ -122,7 +122,7 @@ async def test_grpc(world: World, role: Role) -> None:
                     assert (code is grpc.StatusCode.PERMISSION_DENIED) != (role in ALLOWED[method]), (method, answer)
                     if method in FOR_VIEWERS and role in ALLOWED[method]:
                         assert code is grpc.StatusCode.OK, (method, answer)
-                    assert FOR_NOBODY.encode() not in answer and b"PRIVATE KEY" not in answer, method
+                    assert FOR_NO_ROLE.encode() not in answer and b"PRIVATE KEY" not in answer, method
                     if FOR_ADMINS.encode() in answer:
                         marked.add(method.removeprefix("/swarm.v1."))
     assert served >= FOR_VIEWERS
@@ -174,7 +174,7 @@ async def test_dockers_port(world: World, role: Role) -> None:
             assert status == 400  # not a WebSocket's request; the next test sends one
         else:
             assert status == 403, (request, text)
-        assert FOR_NOBODY not in text and "PRIVATE KEY" not in text, request
+        assert FOR_NO_ROLE not in text and "PRIVATE KEY" not in text, request
         if FOR_ADMINS in text:
             marked.add(route)
     if role is Role.ADMIN:
@@ -262,4 +262,4 @@ async def test_the_dashboard_of_a_viewer(world: World) -> None:
             return repr([page_at(path, {"name": NAME}, Managers.of(session), shared, 1.7e9) for path in paths])
 
     shown = await asyncio.to_thread(pages)
-    assert "Read-only: this dashboard" in shown and FOR_ADMINS not in shown and FOR_NOBODY not in shown
+    assert "Read-only: this dashboard" in shown and FOR_ADMINS not in shown and FOR_NO_ROLE not in shown

@@ -44,7 +44,7 @@ from tests.unit.orchestrator.identity.certificates import MANAGER, WORKER, TestA
 
 NAME = "xx"
 FOR_ADMINS = "ONLY-ADMINS"  # the marker of what viewers must not see
-FOR_NOBODY = "NOT-EVEN-ADMINS"
+FOR_NO_ROLE = "NOT-EVEN-ADMINS"
 OPTIONS = {"type": "cifs", "device": "//127.0.0.1/share", "o": f"username=ann,password={FOR_ADMINS}"}
 COMMAND = f"psql --password {FOR_ADMINS}"
 _MOUNT = {"Type": "volume", "Source": NAME, "Target": "/x", "VolumeOptions": {"DriverConfig": {"Options": OPTIONS}}}
@@ -152,16 +152,16 @@ class World:
 
 async def _plant(api: Api) -> None:
     cluster, node = copy_of(api.snapshot.cluster), copy_of(api.snapshot.nodes["m1"])
-    cluster.notifications.url = f"https://127.0.0.1/{FOR_NOBODY}"
+    cluster.notifications.url = f"https://127.0.0.1/{FOR_NO_ROLE}"
     cluster.join_secrets.worker = cluster.join_secrets.manager = FOR_ADMINS
-    cluster.unlock_key = FOR_NOBODY.encode().ljust(32)
+    cluster.unlock_key = FOR_NO_ROLE.encode().ljust(32)
     cluster.lists_all_certificates = False  # so any name can be revoked
     node.spec.name, node.status.state = NAME, types.NODE_STATE_READY
-    hidden = types.FileSpec(name=NAME, data=FOR_NOBODY.encode())
+    hidden = types.FileSpec(name=NAME, data=FOR_NO_ROLE.encode())
     objects = (
         types.Secret(id="s1", number=1, spec=hidden),
         types.Config(id="c1", number=1, spec=types.FileSpec(name=NAME)),
-        types.Login(id="l1", spec=types.LoginSpec(name=NAME, username="ann", password=FOR_NOBODY)),
+        types.Login(id="l1", spec=types.LoginSpec(name=NAME, username="ann", password=FOR_NO_ROLE)),
         types.Volume(id="v1", spec=types.VolumeSpec(name=NAME, options=OPTIONS)),
         types.Network(id="n1", spec=types.NetworkSpec(name=NAME, driver="overlay")),
     )
@@ -170,7 +170,7 @@ async def _plant(api: Api) -> None:
     spec = web(NAME)
     mount = spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="share", target="/x")
     mount.volume.spec.options.update(OPTIONS)
-    login = types.LoginSpec(name="docker.io", username="ann", password=FOR_NOBODY)
+    login = types.LoginSpec(name="docker.io", username="ann", password=FOR_NO_ROLE)
     service = (await api.service.CreateService(control.CreateServiceRequest(spec=spec, login=login), CONTEXT)).service
     task = types.Task(id=NAME, service_id=service.id, revision_id=service.revision_id, service_name=NAME, slot=1)
     task.node_id, task.desired_state, task.status.state = "m1", types.TASK_STATE_RUNNING, types.TASK_STATE_RUNNING

@@ -34,7 +34,7 @@ def fields_of(release: Path) -> dict[str, set[str]]:
 
 
 def requests() -> Iterator[Any]:
-    """The messages that people send to managers, with all messages in them."""
+    """The messages that users send to managers, with all messages in them."""
     seen: set[str] = set()
     services = [
         service
@@ -90,7 +90,7 @@ def test_a_dry_run_is_not_sent_to_managers_that_would_make_the_change() -> None:
     assert needed_level(control_pb2.UpdateServiceRequest(dry_run=True)).level == 3
 
 
-def test_nodes_of_each_release_are_told_apart() -> None:
+def test_nodes_of_each_release_are_distinguished() -> None:
     described = types_pb2.NodeDescription()
     assert level_of_node(described) == 1
     described.certificate_authority = "key"

@@ -1,4 +1,4 @@
-"""Lines survive the way through messages, in order, whoever reads them."""
+"""Lines survive the way through messages, in order, for any reader."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ def test_the_relation_of_two_versions_is_that_of_their_writes(seed: int) -> None
     rng, numbers = random.Random(seed), count(1)
     disks = [
         (volume_versions.advanced(FIRST, next(numbers)), frozenset({0}), True)
-    ]  # version, writes, whether it may go on
+    ]  # version, writes, whether it may continue
     for _ in range(volume_versions.MAX_BRANCHES - 1):
         index = rng.randrange(len(disks))
         version, writes, is_live = disks[index]

@@ -1,4 +1,4 @@
-"""A node that has lost the files of a volume makes no empty one, until somebody says so."""
+"""A node that has lost the files of a volume creates no empty one until the operator says so."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_the_agent_names_a_command_that_can_be_pasted(swarm: Swarm, node: str, c
 
 
 @pytest.mark.parametrize("words", ["rm --node w1 data", "rm data", "prune --all --force"])
-def test_a_missing_volume_begins_anew_after_it_was_removed(swarm: Swarm, words: str) -> None:
+def test_a_missing_volume_starts_empty_after_it_was_removed(swarm: Swarm, words: str) -> None:
     lose_the_disk(swarm)
     assert swarm.run("volume", *words.split()).code == 0
     assert not swarm.nodes["w1"].missing()
@@ -73,7 +73,7 @@ def test_a_missing_volume_can_be_restored(swarm: Swarm) -> None:
     assert (swarm.make("w1", "data") / "rows").read_text() == "602"
 
 
-def test_nobody_misses_a_removed_volume_a_cache_or_a_volume_that_no_task_used(swarm: Swarm) -> None:
+def test_removed_volumes_caches_and_unused_volumes_are_not_reported_missing(swarm: Swarm) -> None:
     node = swarm.nodes["w1"]
     swarm.make("w1", "removed")
     assert swarm.run("volume", "rm", "removed").code == 0
@@ -83,7 +83,7 @@ def test_nobody_misses_a_removed_volume_a_cache_or_a_volume_that_no_task_used(sw
     assert not node.missing()
 
 
-def test_a_missing_volume_that_has_become_a_cache_begins_anew(swarm: Swarm) -> None:
+def test_a_missing_volume_that_has_become_a_cache_starts_empty(swarm: Swarm) -> None:
     lose_the_disk(swarm)
     swarm.api.run(swarm.nodes["w1"].provide("t1", types.VolumeSpec(name="data", labels={FRESH_LABEL: "true"}), None))
     assert not swarm.nodes["w1"].missing()

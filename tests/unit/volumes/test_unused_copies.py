@@ -1,4 +1,4 @@
-"""Copies of volumes that nobody needs are listed and pruned, unless they may be all that is left."""
+"""Unused copies of volumes are listed and pruned, unless they may be all that is left."""
 
 from __future__ import annotations
 

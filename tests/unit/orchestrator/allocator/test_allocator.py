@@ -175,7 +175,7 @@ def test_a_target_port_that_is_published_twice_keeps_its_numbers(
     asked: list[int], chosen: list[int], mode: PublishMode.ValueType
 ) -> None:
     """`service create --publish 80`, then `--publish-add 8080:80`: the leader chose another number for the first one in each
-    round, and each round's entry was the event that began the next. The log grew without end; nobody could use the port."""
+    round, and each round's entry was the event that began the next. The log grew without end; the port was unusable."""
     wanted = [PortConfig(target_port=80, published_port=number, mode=mode) for number in asked]
     rotation = Rotation()
     snap, _ = allocate(snapshot(*BASE, *service("web", *wanted)), rotation)

@@ -1,4 +1,4 @@
-"""Addresses of the swarm's networks for containers that people run by hand."""
+"""Addresses of the swarm's networks for standalone containers."""
 
 from __future__ import annotations
 
@@ -76,6 +76,6 @@ def test_a_request_that_cannot_be_met_is_answered_with_the_reason() -> None:
     ]
 
 
-def test_nobody_is_answered_while_a_manager_is_older() -> None:
+def test_no_request_is_answered_while_a_manager_is_older() -> None:
     """As a leader, it would give the address to a task."""
     assert not allocate(cluster(request("web"), level=features.ATTACHMENTS - 1))[0].nodes["n1"].attachments

@@ -36,7 +36,7 @@ def lines_of(work):
 
 
 def obeyed(leader):
-    """What the agents report when they have done as they were told."""
+    """What the agents report when they have reached the desired state."""
     tasks = [
         task for task in leader.snapshot.tasks if task.status.state < min(task.desired_state, types.TASK_STATE_COMPLETE)
     ]

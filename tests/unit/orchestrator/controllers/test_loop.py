@@ -1,4 +1,4 @@
-"""The leader's loop over a log of one member: few entries, no polling, conflicts decided anew, an end with the leadership."""
+"""The leader's loop over a log of one member: few entries, no polling, conflicts decided again, an end with the leadership."""
 
 from __future__ import annotations
 
@@ -97,13 +97,13 @@ async def test_one_entry_from_the_created_service_to_assigned_tasks() -> None:
         assert bench.rounds[-1] == 31, "30 tasks and the service's virtual IP"
 
 
-async def test_a_conflict_is_decided_anew() -> None:
+async def test_a_conflict_is_decided_again() -> None:
     bench = Bench()
     propose = bench.log.propose
     met: list[str] = []
 
     async def meddle(command: bytes, *, timeout: float) -> Committed:
-        """Somebody changes the service between the loop's decision and its entry."""
+        """A user changes the service between the loop's decision and its entry."""
         if not met and any(action.create.HasField("task") for action in Command.FromString(command).actions):
             met.append("conflict")
             changed = copy_of(bench.store.snapshot().services["web"])
@@ -118,8 +118,8 @@ async def test_a_conflict_is_decided_anew() -> None:
         assert len(snapshot.tasks) == 5 and met
 
 
-async def test_a_chosen_port_that_somebody_asked_for_by_number_is_chosen_anew() -> None:
-    """The leader's whole work began anew, with a traceback in its log."""
+async def test_a_chosen_port_is_chosen_again_if_a_user_asks_for_its_number() -> None:
+    """The leader's whole work restarted, with a traceback in its log."""
     bench = Bench()
     propose = bench.log.propose
     taken: list[int] = []

@@ -222,7 +222,7 @@ def test_a_rollback_that_was_asked_for_is_success() -> None:
 
 
 def test_ports_that_changed_reach_the_tasks_first() -> None:
-    """Between the change and the start of its update, nothing else tells that tasks must be replaced."""
+    """Between the change and the start of its update, nothing else shows that tasks must be replaced."""
     subject = service(1)
     subject.spec.ports.add(target_port=80, published_port=80, mode=types.PUBLISH_MODE_HOST)
     assert measured(subject, task(1)).outcome == UNDER_WAY

@@ -53,7 +53,7 @@ def test_the_backoff_doubles_to_a_minute(failures: int, seconds: float) -> None:
     assert backoff(failures) == seconds
 
 
-def test_a_task_that_ran_for_long_starts_the_backoff_anew() -> None:
+def test_a_task_that_ran_for_long_resets_the_backoff() -> None:
     assert failures_up_to(ended(failures=6, ran=61)) == 0
     assert failures_up_to(ended(failures=6, ran=59)) == 7
     assert failures_up_to(ended(failures=6)) == 7, "it never ran"

@@ -58,7 +58,7 @@ def test_each_step_that_takes_long_has_its_sentence(second: types.Task, reason: 
 @pytest.mark.parametrize(
     ("state", "age", "reason"), [(STARTING, 0, "exit code 3"), (RUNNING, 1, "exit code 3"), (RUNNING, 9, "")]
 )
-def test_a_crash_loop_is_told_in_all_its_phases(state: int, age: float, reason: str) -> None:
+def test_a_crash_loop_is_reported_in_all_its_phases(state: int, age: float, reason: str) -> None:
     before = task(2, FAILED, desired=SHUTDOWN, id_="a")
     again = task(2, state, id_="b", failures=3, age=age)
     assert found(task(1), before, again).removeprefix("web.2: ") == reason
@@ -69,7 +69,7 @@ def test_a_prepared_task_names_what_it_waits_for() -> None:
     assert found(old, new) == "web.1: is ready, and waits for the old task on n1 to stop"
 
 
-def test_what_should_not_go_on_has_no_obstacle() -> None:
+def test_what_should_not_proceed_has_no_obstacle() -> None:
     failed = task(1, FAILED)
     assert found(failed)
     assert not found(failed, stopped=True)

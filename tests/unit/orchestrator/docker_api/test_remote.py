@@ -48,7 +48,7 @@ async def test_a_host_without_a_manager_says_so(tmp_path: Path) -> None:
         await ManagersHere(tmp_path / "control.sock", node).control.GetInfo(control.GetInfoRequest())
 
 
-async def test_a_broken_stream_goes_on_where_it_was() -> None:
+async def test_a_broken_stream_resumes_where_it_was() -> None:
     async def count(request: list[int]) -> AsyncIterator[int]:
         yield len(request)
         if len(request) < 3:

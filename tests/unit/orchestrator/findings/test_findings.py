@@ -150,7 +150,7 @@ def test_versions_that_differ_are_a_note() -> None:
     assert found.note and found.problem.endswith("1.0 on m1, m2, m3; 1.1 on 4 nodes")
 
 
-def test_a_network_without_free_addresses_is_told_before_tasks_wait() -> None:
+def test_a_network_without_free_addresses_is_reported_before_tasks_wait() -> None:
     network = types.Network(id="n1", spec=types.NetworkSpec(name="small"), subnet="10.1.0.0/29")
     held = [task(f"t{n}", types.TASK_STATE_RUNNING, ran=90) for n in range(5)]
     for number, each in enumerate(held):
@@ -160,8 +160,8 @@ def test_a_network_without_free_addresses_is_told_before_tasks_wait() -> None:
     assert not all_findings(swarm(*three(), network, *held[:4]), observed, NOW)
 
 
-def test_pools_without_room_for_another_network_are_told() -> None:
-    def told(pool: str, used: int) -> list[str]:
+def test_pools_without_room_for_another_network_are_reported() -> None:
+    def reported(pool: str, used: int) -> list[str]:
         cluster = types.Cluster(id="c1", spec=types.ClusterSpec(address_pools=[pool], subnet_prefix_length=24))
         networks = (
             types.Network(id=f"n{n}", spec=types.NetworkSpec(name=f"n{n}"), subnet=f"10.1.{n}.0/24")
@@ -169,9 +169,9 @@ def test_pools_without_room_for_another_network_are_told() -> None:
         )
         return kinds(all_findings(swarm(cluster, *three(), *networks), managers("m1", "m2", "m3"), NOW))
 
-    assert told("10.1.0.0/20", 14) == []
-    assert told("10.1.0.0/20", 15) == ["warning  pools-exhausted"]
-    assert told("10.1.0.0/23", 2) == ["note  pools-exhausted"]
+    assert reported("10.1.0.0/20", 14) == []
+    assert reported("10.1.0.0/20", 15) == ["warning  pools-exhausted"]
+    assert reported("10.1.0.0/23", 2) == ["note  pools-exhausted"]
 
 
 # ------------------------------------------------------------------------------------------------------ services

@@ -38,7 +38,7 @@ def found(*objects: types.Node | types.Volume) -> list[Finding]:
     return list(volume_findings(Snapshot().with_changes([Create(each) for each in objects]), NOW))
 
 
-def test_a_volume_with_a_recent_copy_is_well() -> None:
+def test_a_volume_with_a_recent_copy_is_healthy() -> None:
     assert not found(node("w1"), node("w2", copied=90), volume())
 
 
@@ -97,6 +97,6 @@ def test_the_advice_knows_whether_the_lost_node_is_back() -> None:
         assert "backup --node w3 rows" in copy.advice and ("when it is back" in copy.advice) == down
 
 
-def test_a_failed_copy_is_told_before_copies_are_late() -> None:
+def test_a_failed_copy_is_reported_before_copies_are_late() -> None:
     (failed,) = found(node("w1", problem="the command ended with 3"), node("w2", copied=20), volume())
     assert failed.severity == "warning" and failed.problem == "was not copied: the command ended with 3"

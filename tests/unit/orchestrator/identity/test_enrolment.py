@@ -457,7 +457,7 @@ def test_renewal_is_due_around_half_of_the_life() -> None:
 
 
 class _Calls:
-    """Stands for the managers: refuses as told, then signs."""
+    """Stands for the managers: refuses as scripted, then signs."""
 
     def __init__(self, authority: RootAuthority, *failures: SwarmError) -> None:
         self.authority = authority

@@ -142,7 +142,7 @@ def test_a_removed_node_is_never_believed_again(snapshot: Snapshot) -> None:
     assert is_revoked(snapshot.with_changes([Update(cluster)]), peer("w9", age=0), NOW)
 
 
-def test_who_was_left_behind_by_a_recovery_is_told_the_epoch_and_others_are_not(snapshot: Snapshot) -> None:
+def test_only_a_node_left_behind_by_a_recovery_gets_the_epoch(snapshot: Snapshot) -> None:
     assert snapshot.cluster is not None
     cluster = copy_of(snapshot.cluster)
     revoke(cluster, "m8", NOW, epoch=7)

@@ -198,7 +198,7 @@ def test_join_tokens_name_the_ca_that_all_members_trust(begun: Snapshot, former:
 
 
 def test_open_connections_of_the_former_ca_end_with_it(begun: Snapshot, former: RootAuthority) -> None:
-    """Whoever stole the former CA's key could keep a connection open for ever."""
+    """An attacker who stole the former CA's key could keep a connection open for ever."""
     old = node_of(former).peer
     later = old.issued_at + 3600
     check_authority(begun.cluster, old, later)

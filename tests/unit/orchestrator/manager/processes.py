@@ -1,4 +1,4 @@
-"""Managers as processes of their own, each on a host of its own as far as it can tell."""
+"""Managers as processes of their own, each on what looks like its own host."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def free_port() -> int:
 
 
 class Host:
-    """A host of its own, as far as a manager can tell: directories and ports."""
+    """What a manager sees of its host: directories and ports."""
 
     def __init__(self, directory: Path, name: str) -> None:
         self.name = name
@@ -58,7 +58,7 @@ class Host:
         return made
 
     async def start(self, joins: str = "", *, abandoned: bool = False) -> bytes:
-        """Returns what it wrote to its ready descriptor; `abandoned`: whoever started it is gone before it is ready."""
+        """Returns what it wrote to its ready descriptor; `abandoned`: its parent process is gone before it is ready."""
         reader, writer = os.pipe()
         with self.stderr.open("ab") as output:
             self.process = await asyncio.create_subprocess_exec(

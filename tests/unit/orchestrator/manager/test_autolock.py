@@ -77,7 +77,7 @@ async def unlock(host: Host, key: str) -> None:
 
 
 async def serves(host: Host) -> control_pb2.GetInfoResponse:
-    """Once it does: its socket is opened anew after it was unlocked."""
+    """Once it does: its socket is reopened after it was unlocked."""
     async with asyncio.timeout(DEADLINE):
         while True:
             with contextlib.suppress(grpc.aio.AioRpcError):

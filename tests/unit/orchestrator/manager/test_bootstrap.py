@@ -49,7 +49,7 @@ async def test_a_new_cluster_begins_once(tmp_path: Path) -> None:
     assert world.store.snapshot().index == snapshot.index
 
 
-async def test_a_crash_before_the_file_was_forgotten_begins_nothing_anew(tmp_path: Path) -> None:
+async def test_a_crash_before_the_file_was_forgotten_starts_nothing_over(tmp_path: Path) -> None:
     paths, _ = init(tmp_path)
     first = paths.bootstrap.read_bytes()
     world = World()

@@ -80,7 +80,7 @@ async def test_work_follows_the_leadership() -> None:
     assert recorder.events[-1] == "end"
 
 
-async def test_another_term_of_the_same_leader_begins_anew() -> None:
+async def test_another_term_of_the_same_leader_starts_over() -> None:
     world, recorder = World(), Recorder()
     running = asyncio.create_task(work_of(world, recorder).run())
     await recorder.until(lambda: recorder.events == ["prepare", "begin"])

@@ -128,7 +128,7 @@ async def test_a_recovery_that_did_not_happen_cuts_nothing(tmp_path: Path) -> No
     assert world.store.snapshot().index == 0
 
 
-def test_a_damaged_note_is_told(tmp_path: Path) -> None:
+def test_a_damaged_note_is_reported(tmp_path: Path) -> None:
     (tmp_path / "recovery").write_text("{")
     with pytest.raises(InternalError, match="recovery"):
         read_cut(tmp_path / "recovery")

@@ -36,7 +36,7 @@ def manager_of(authority: RootAuthority, node_id: str, age: float) -> TlsMateria
 
 
 async def test_a_manager_that_was_away_listens_to_managers_that_it_does_not_know(hosts: Callable[[str], Host]) -> None:
-    """It refused them as strangers. If one of them led, it never heard what had happened, and its agents were told that they
+    """It refused them as strangers. If one of them led, it never heard what had happened, and its agents heard that they
     had been removed."""
     first, second = hosts("h1"), hosts("h2")
     made = first.init()

@@ -169,7 +169,7 @@ def test_wrong_options_end_with_usage(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 def test_a_manager_that_history_went_on_without_stops_also_on_a_full_disk(tmp_path: Path) -> None:
-    """It could not write down why, and went on for ever as a process that served nobody."""
+    """It could not write down why, and kept running for ever without serving anything."""
     stop = asyncio.Event()
     paths = SimpleNamespace(superseded=tmp_path / "nowhere" / "superseded")  # as little to be written as on a full disk
     manager: Any = SimpleNamespace(_options=SimpleNamespace(paths=paths), _stop=stop, _failure=None)

@@ -29,7 +29,7 @@ async def test_a_manager_serves_although_its_agent_was_killed_while_it_started(t
     await host.start(abandoned=True)
     try:
         async with asyncio.timeout(DEADLINE):
-            while "started this manager has exited" not in host.stderr.read_text():  # noqa: ASYNC110 – nothing else tells
+            while "started this manager has exited" not in host.stderr.read_text():  # noqa: ASYNC110 – no event to wait for
                 await asyncio.sleep(0.05)
         assert host.process is not None and host.process.returncode is None
     finally:
@@ -98,7 +98,7 @@ async def test_three_managers_outlive_their_leader_and_let_one_go(hosts: Callabl
                     break
                 await asyncio.sleep(0.05)
         assert not demoted.HasField("manager")
-        # Nobody ends its process here. It hears of no leader and asks to be a member again, which is refused.
+        # Nothing stops its process here. It hears of no leader and asks to be a member again, which is refused.
         async with asyncio.timeout(DEADLINE):
             while "cannot join the Raft cluster" not in first.stderr.read_text():  # noqa: ASYNC110 – another process's log
                 await asyncio.sleep(0.2)

@@ -70,7 +70,7 @@ async def test_the_last_manager_stays() -> None:
     assert "last one" in step.sentence
 
 
-async def test_nobody_leaves_where_the_others_would_be_no_majority() -> None:
+async def test_no_manager_leaves_if_the_others_would_be_no_majority() -> None:
     world = await managers(3)
     step = next_step(await demote(world, "n2"), log_of("n1", "n2", "n3", unreachable=("n3",)), "n1")
     assert isinstance(step, Blocked)

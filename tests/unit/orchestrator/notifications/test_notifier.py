@@ -52,7 +52,7 @@ async def run_for(api: Api, seconds: float, work: Callable[[], Awaitable[None]] 
     return [json.loads(body) for _, body in api.sent[before:]]
 
 
-async def test_a_problem_is_told_once_and_again_when_it_is_over(api: Api) -> None:
+async def test_a_problem_is_notified_once_and_again_when_it_is_resolved(api: Api) -> None:
     assert await run_for(api, 200) == []
     await set_state(api, types.NODE_STATE_DOWN)
     (message,) = await run_for(api, 500)
@@ -85,7 +85,7 @@ def another_leader(api: Api) -> Notifier:
     )
 
 
-async def test_a_moment_is_no_news(api: Api) -> None:
+async def test_a_brief_problem_sends_no_notification(api: Api) -> None:
     for _ in range(5):
         await set_state(api, types.NODE_STATE_DOWN)
         assert await run_for(api, DEBOUNCE_DELAY / 2) == []

@@ -61,7 +61,7 @@ def full_once(monkeypatch: pytest.MonkeyPatch) -> FullOnce:
 @pytest.mark.parametrize(
     ("name", "meets"), [("open", creates_a_file), ("fdatasync", is_a_new_segment), ("fsync", always)]
 )
-def test_the_journal_goes_on_where_there_is_no_room_for_another_segment(
+def test_the_journal_continues_if_there_is_no_room_for_another_segment(
     tmp_path: Path, full_once: FullOnce, name: str, meets: Callable[..., bool], number: int
 ) -> None:
     """A file system without a free inode ended the manager at its next segment, "the replicated log stopped: No space left on

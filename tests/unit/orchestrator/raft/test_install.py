@@ -33,7 +33,7 @@ class SlowFile(LocalFile):
     def write(self, offset: int, data: bytes) -> None:
         self._writing = True
         self._disk.writing.set()
-        assert self._disk.goes_on.wait(10)
+        assert self._disk.resume.wait(10)
         super().write(offset, data)
         self._writing = False
 
@@ -45,7 +45,7 @@ class SlowFile(LocalFile):
 class SlowDirectory(LocalDirectory):
     def __init__(self, path: Path) -> None:
         super().__init__(path)
-        self.writing, self.goes_on = threading.Event(), threading.Event()
+        self.writing, self.resume = threading.Event(), threading.Event()
         self.opening, self.opens = threading.Event(), threading.Event()
         self.opens.set()
         self.files: list[SlowFile] = []
@@ -76,7 +76,7 @@ async def parts(path: Path) -> AsyncIterator[pb.RaftSnapshotPart]:
         yield pb.RaftSnapshotPart(offer=offer, data=piece)
 
 
-async def test_a_transfer_that_is_given_up_closes_its_file_when_nobody_writes_to_it(
+async def test_an_abandoned_transfer_closes_its_file_when_no_write_is_in_progress(
     served: tuple[RaftService, SlowDirectory], tmp_path: Path
 ) -> None:
     """The leader's connection broke while this manager wrote a piece of the snapshot to a slow disk. Another file could be
@@ -89,7 +89,7 @@ async def test_a_transfer_that_is_given_up_closes_its_file_when_nobody_writes_to
         call.cancel()
         await asyncio.wait({call}, timeout=0.05)
     assert not call.done()
-    disk.goes_on.set()
+    disk.resume.set()
     with pytest.raises(asyncio.CancelledError):
         await call
     assert not disk.closed_while_writing
@@ -101,7 +101,7 @@ async def test_a_transfer_that_is_given_up_at_its_beginning_leaves_no_file_open(
 ) -> None:
     """Each such transfer cost the manager a descriptor, and the disk a file until the next start."""
     serving, disk = served
-    disk.goes_on.set()
+    disk.resume.set()
     disk.opens.clear()
     context: Any = None
     call = asyncio.create_task(serving.InstallSnapshot(parts(tmp_path / "leader"), context))

@@ -100,7 +100,7 @@ class Model:
 
 
 def workload(journal: Journal, rng: random.Random, model: Model) -> None:
-    """Appends, truncates, votes, compacts and resets at random; tells the model before and after each sync."""
+    """Appends, truncates, votes, compacts and resets at random; updates the model before and after each sync."""
     for _ in range(40):
         kind = rng.random()
         last = journal[-1][1]
@@ -229,7 +229,7 @@ def test_a_record_of_a_newer_version_is_refused(monkeypatch: pytest.MonkeyPatch)
         Journal(disk, INITIAL)
 
 
-def test_a_full_disk_is_told_before_anything_changes() -> None:
+def test_a_full_disk_is_reported_before_anything_changes() -> None:
     disk = VirtualDirectory(random.Random(1))
     journal = filled(disk)
     disk.capacity = disk.used()

@@ -30,7 +30,7 @@ def eventually(condition: Callable[[], bool], seconds: float = 20.0) -> None:
 
 
 class Call:
-    """A stream whose end the test decides, whoever cancels it."""
+    """A stream whose end the test decides, even if it is cancelled."""
 
     def __init__(self) -> None:
         self.ends = threading.Event()
@@ -90,13 +90,13 @@ class Stub:
 
 
 class Receiver:
-    """Remembers what the core would be told."""
+    """Records the calls that the core would receive."""
 
     def __init__(self) -> None:
-        self.told: list[tuple[object, ...]] = []
+        self.received_calls: list[tuple[object, ...]] = []
 
     def __getattr__(self, name: str) -> Callable[..., None]:
-        return lambda *arguments: self.told.append((name, *arguments))
+        return lambda *arguments: self.received_calls.append((name, *arguments))
 
 
 @pytest.fixture
@@ -119,7 +119,7 @@ def made_links(tls: Callable[[], TlsMaterial] = no_tls) -> tuple[GrpcLinks, Rece
 
 def test_the_end_of_a_link_that_was_given_up_is_not_the_end_of_its_successor(peers: Peers) -> None:
     """A manager moved to another address while the leader's host was busy. From then on the leader took it for unreachable,
-    although their link was up: `node ls` said so, and it never got its vote, until either of them was started anew."""
+    although their link was up: `node ls` said so, and it never got its vote, until either of them was restarted."""
     links, receiver = made_links()
     peers.held["old:1"] = threading.Event()
     links.connect(MemberNode("b", "old:1"))
@@ -135,17 +135,17 @@ def test_the_end_of_a_link_that_was_given_up_is_not_the_end_of_its_successor(pee
     late.ends.set()
     eventually(lambda: not old._thread.is_alive())
     links.deliver(0)
-    assert receiver.told == [("link_up", "b")]
+    assert receiver.received_calls == [("link_up", "b")]
     peers.calls["new:1"][0].ends.set()
     eventually(lambda: not new.up)
     links.deliver(0)
-    assert ("link_down", "b") in receiver.told
+    assert ("link_down", "b") in receiver.received_calls
     links.disconnect("b")
 
 
 def test_a_link_outlives_a_host_that_has_no_file_descriptor_left() -> None:
     """One "too many open files" while the certificate was read, and the manager never asked that other one for anything again:
-    as the leader it sent it no entry, until it was started anew."""
+    as the leader it sent it no entry, until it was restarted."""
     attempts = []
 
     def tls() -> TlsMaterial:
@@ -207,13 +207,13 @@ def test_a_snapshot_whose_sending_failed_for_whatever_reason_may_be_sent_again(p
     links, receiver = made_links()
     links.snapshots = SnapshotStore(LocalDirectory(tmp_path))
     snapshot = links.snapshots.write(5, 1, pb.RaftConfiguration(), [b"state"])
-    peers.held["b:1"] = threading.Event()  # the link itself tells nothing meanwhile
+    peers.held["b:1"] = threading.Event()  # the link itself reports nothing meanwhile
     links.connect(MemberNode("b", "b:1"))
     assert links.transmit_snapshot("b", snapshot, 1)
     for thread in [thread for thread in threading.enumerate() if thread.name == "raft-snapshot-b"]:
         thread.join(20)
     links.deliver(0)
-    assert receiver.told == [("snapshot_transfer_ended", "b", 1, 5, False)]
+    assert receiver.received_calls == [("snapshot_transfer_ended", "b", 1, 5, False)]
     links.disconnect("b")
     peers.held["b:1"].set()
 

@@ -33,7 +33,7 @@ def test_a_node_with_another_log_is_another_member() -> None:
     assert again.members[1] == pb.RaftMember(node_id="b", address="b:1", log_id="a new log", learner=True)
 
 
-def test_a_member_without_a_log_id_has_any_log_and_gets_the_id_when_it_tells_it() -> None:
+def test_a_member_without_a_log_id_has_any_log_and_gets_the_id_when_it_reports_it() -> None:
     """An older manager added it."""
     older = pb.RaftConfiguration(members=[pb.RaftMember(node_id="a", address="a:1")])
     assert membership.names(older, "a", "log-a")

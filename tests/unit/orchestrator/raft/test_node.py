@@ -112,7 +112,7 @@ async def test_who_was_away_long_gets_a_snapshot(lab: Lab) -> None:
     assert len(again.machine.commands) == 80
 
 
-async def test_the_next_leader_goes_on_when_one_stops(lab: Lab) -> None:
+async def test_the_next_leader_takes_over_when_one_stops(lab: Lab) -> None:
     first, second, third = await lab.grow(3)
     await write(first, b"one")
     seen: list[Leadership] = []
@@ -141,7 +141,7 @@ async def test_a_leader_that_is_removed_hands_over_first(lab: Lab) -> None:
     await write(leader, b"goes on")
 
 
-async def test_a_member_that_left_and_keeps_running_deposes_nobody(lab: Lab) -> None:
+async def test_a_member_that_left_and_keeps_running_deposes_no_leader(lab: Lab) -> None:
     """The others accept its links, because their own list of members may be the outdated one."""
     first, second, third = await lab.grow(3)
     await leave_cluster([first.address], third.tls, 10)
@@ -284,7 +284,7 @@ async def test_large_and_too_large_commands(lab: Lab) -> None:
 
 
 async def write_somewhere(lab: Lab, command: bytes) -> None:
-    """As a client does: asks whoever leads, again where nothing was written (a busy host may change its leader)."""
+    """As a client does: asks the leader, and retries if nothing was written (a busy host may change its leader)."""
     async with asyncio.timeout(30):
         while True:
             await until(lambda: lab.leader() is not None)
@@ -350,7 +350,7 @@ async def test_a_leader_whose_disk_is_full_hands_over_and_takes_part_again_when_
     await until(lambda: first.machine.commands == [b"goes on"])
 
 
-async def test_a_leader_whose_disk_is_full_stays_where_nobody_else_could_write_either(
+async def test_a_leader_whose_disk_is_full_stays_if_no_other_member_could_write_either(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, _, third = await lab.grow(3)

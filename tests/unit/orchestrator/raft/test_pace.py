@@ -42,7 +42,7 @@ def _parts(operations: list[str]) -> Iterator[list[str]]:
 @pytest.mark.slow
 async def test_the_commit_index_travels_with_the_next_entries(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """Writers that follow one another cost each follower one message a write, and a heartbeat now and then; the last commit is
-    told all the same. However slow the machine: the news waits for as long as it takes."""
+    sent all the same. However slow the machine: the update waits for as long as it takes."""
     monkeypatch.setattr(replication, "_COMMIT_DELAY", 60.0)
     managers = await lab.grow(3)
     leader = lab.leader()
@@ -51,6 +51,6 @@ async def test_the_commit_index_travels_with_the_next_entries(lab: Lab, monkeypa
     before = core.sequence
     for number in range(200):
         await leader.node.propose(b"%d" % number, timeout=10.0)
-    told = (core.sequence - before) / 2 / 200  # messages to each follower, for each write
-    assert told < 1.9, f"{told:.2f} messages to each follower for each write"
+    per_write = (core.sequence - before) / 2 / 200  # messages to each follower, for each write
+    assert per_write < 1.9, f"{per_write:.2f} messages to each follower for each write"
     await until(lambda: all(len(manager.machine.commands) == 200 for manager in managers))

@@ -1,4 +1,4 @@
-"""A member that is held by its disk goes on saying that it is there, for a while."""
+"""A member that is held by its disk keeps saying that it is there, for a while."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ async def filled(lab: Lab, count: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("compaction", [CompactionPolicy(), CompactionPolicy(entries=10, keep_entries=2)])
-async def test_one_member_goes_on_alone_with_everything(lab: Lab, compaction: CompactionPolicy) -> None:
+async def test_one_member_continues_alone_with_everything(lab: Lab, compaction: CompactionPolicy) -> None:
     lab.compaction = compaction
     managers = await lab.grow(3)
     commands = await filled(lab, 30)
@@ -60,7 +60,7 @@ async def test_recovery_needs_a_member(lab: Lab) -> None:
     lab.managers.clear()
 
 
-async def test_a_saved_snapshot_founds_a_new_cluster(lab: Lab, tmp_path: Path) -> None:
+async def test_a_saved_snapshot_initializes_a_new_cluster(lab: Lab, tmp_path: Path) -> None:
     [first] = await lab.grow(1)
     commands = await filled(lab, 20)
     path = tmp_path / "backup"
@@ -91,8 +91,8 @@ async def test_a_damaged_or_missing_file_is_refused(lab: Lab, tmp_path: Path) ->
         path.write_bytes(content)
         with pytest.raises(
             InvalidArgument, match=r"backup is not the snapshot of a swarm, or it is damaged \(.+\)"
-        ) as told:
+        ) as refusal:
             recovery.inspect(path)
-        assert "this manager" not in str(told.value)
+        assert "this manager" not in str(refusal.value)
     with pytest.raises(InvalidArgument, match="there is no file"):
         recovery.inspect(tmp_path / "nothing")

@@ -29,7 +29,7 @@ THREE = membership.initial([Member(name, f"{name}:1") for name in "abc"])
 
 
 class NoLinks(Links):
-    """To nobody."""
+    """An observer that ignores everything."""
 
     def connect(self, node: MemberNode) -> None:
         pass
@@ -41,7 +41,7 @@ class NoLinks(Links):
         return False
 
 
-class Nobody:
+class NullObserver:
     """Wants to know nothing."""
 
     def disk_begins(self, peers: list[str], message: pb.RaftMessage) -> None:
@@ -70,7 +70,7 @@ def started(directory: Directory, machine: Log) -> Core:
         machine=machine,
         links=NoLinks(),
         background=nothing_in_background,
-        observer=Nobody(),
+        observer=NullObserver(),
         timings=Timings(),
         compaction=CompactionPolicy(),
         clock=time.monotonic,
@@ -142,7 +142,7 @@ def test_a_segment_that_stands_for_removed_ones_is_not_taken_for_one_that_was_be
 
 
 def test_a_snapshot_without_its_journal_is_refused() -> None:
-    """Somebody removed the journal's files, or a file system's check did: the manager went on with the snapshot as if it had
+    """A user removed the journal's files, or a file system's check did: the manager continued with the snapshot as if it had
     never voted or acknowledged anything since."""
     disk = VirtualDirectory(random.Random(1))
     disk.remove(after_an_install(disk))

@@ -86,7 +86,7 @@ async def test_a_member_that_lost_its_files_is_a_new_one(lab: Lab) -> None:
     await until(lambda: third.machine.commands == [b"acknowledged"])
 
 
-async def test_logs_of_an_older_version_go_on_and_get_their_ids(lab: Lab) -> None:
+async def test_logs_of_an_older_version_keep_working_and_get_their_ids(lab: Lab) -> None:
     """An older manager stores no id with its log, and sends none when it joins."""
     managers = await lab.grow(3)
     for manager in managers[1:]:

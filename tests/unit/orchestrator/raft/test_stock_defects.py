@@ -30,7 +30,7 @@ def put(cluster: StockCluster, name: str, key: Any, value: Any) -> Answers:
     return answers
 
 
-def test_a_snapshot_commits_a_tail_that_nobody_else_has() -> None:
+def test_a_snapshot_commits_a_tail_that_no_other_member_has() -> None:
     """A."""
     cluster = trio(logCompactionBatchSize=200)
     cluster.elect("c", "a", "b")
@@ -237,7 +237,7 @@ def test_two_changes_of_the_members_at_once() -> None:
     assert alone == others == ["SUCCESS"]  # two majorities that do not meet
 
 
-def test_a_leader_that_is_cut_off_goes_on_leading() -> None:
+def test_a_leader_that_is_cut_off_keeps_leading() -> None:
     """L."""
     cluster = trio()
     for other in "bc":

@@ -1,4 +1,4 @@
-"""What the tick thread tells the event loop, and what the event loop looks up of it."""
+"""What the tick thread passes to the event loop, and what the event loop looks up of it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ async def test_a_response_arrives_after_a_callback_that_failed() -> None:
     assert await mail.call(lambda done: done("committed"), 20, "no answer") == "committed"
 
 
-def test_members_may_come_and_go_while_somebody_asks_who_answers() -> None:
+def test_members_may_come_and_go_while_a_caller_asks_which_are_reachable() -> None:
     """`swarmctl info` failed once in a while as a manager joined: "dictionary changed size during iteration"."""
     answers: dict[MemberNode, float] = {}
 

@@ -1,4 +1,4 @@
-"""The scheduler: who goes where, and why somebody goes nowhere."""
+"""The scheduler: where tasks are placed, and why a task stays pending."""
 
 from __future__ import annotations
 
@@ -295,7 +295,7 @@ def test_constraints(constraint: str, expected: set[str]) -> None:
         (["linux/aarch64"], {"n2", "n3", "n4"}),
         (["/arm64"], {"n2", "n3", "n4"}),
         (["linux/"], {"n1", "n2", "n3", "n4"}),
-        (["linux/386"], {"n1", "n4"}),  # 64-bit processors run it, too
+        (["linux/386"], {"n1", "n4"}),  # 64-bit CPUs run it, too
         (["linux/s390x", "windows/amd64"], {"n4"}),
         ([], {"n1", "n2", "n3", "n4"}),
     ],
@@ -308,7 +308,7 @@ def test_tasks_go_to_nodes_that_can_run_the_image(image: list[str], expected: se
         node("n1"),
         node("n2", architecture="arm64"),
         node("n3", architecture="aarch64"),
-        node("n4", architecture=""),  # an agent that does not tell
+        node("n4", architecture=""),  # an agent that does not report it
     ]
     snap, _ = run(snapshot(web, *nodes, *(task(slot, web) for slot in range(1, 9))))
     assert set(places(snap).values()) == expected

@@ -52,21 +52,21 @@ def test_a_cycle_that_lived_through_many_writes_is_freed_with_its_snapshot() -> 
     assert alive() is None
 
 
-def test_the_collector_pauses_and_goes_on_also_after_an_error() -> None:
+def test_the_collector_pauses_and_resumes_also_after_an_error() -> None:
     with pytest.raises(ValueError), paused():
         assert not gc.isenabled()
         raise ValueError
     assert gc.isenabled()
 
 
-def test_what_a_restore_made_is_frozen_before_the_collector_goes_on() -> None:
+def test_what_a_restore_made_is_frozen_before_the_collector_resumes() -> None:
     with paused():
         snapshot = with_tasks(1_000)
     assert len(gc.get_objects()) < len(snapshot.tasks) / 10
 
 
 def test_a_collection_does_not_disturb_a_thread_that_fills_a_tuple() -> None:
-    """Python cannot grow a new tuple while somebody else refers to it, and raises SystemError."""
+    """Python cannot grow a new tuple while other code refers to it, and raises SystemError."""
     portions, taken = queue.SimpleQueue(), queue.SimpleQueue()
 
     def items():

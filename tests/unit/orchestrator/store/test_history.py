@@ -23,7 +23,7 @@ class Bench:
     def events(self, after: int = 0) -> list[types.Event]:
         return [types.Event.FromString(data) for data in self.store.history.after(after)]
 
-    def told(self, after: int = 0) -> list[str]:
+    def emitted(self, after: int = 0) -> list[str]:
         """`service create a` and the attributes beside the name."""
         shown = []
         for event in self.events(after):
@@ -49,7 +49,7 @@ async def test_objects_are_created_updated_and_removed(bench: Bench) -> None:
     removing.removing = True
     await bench.commit([Update(removing)])
     await bench.commit([Remove(kinds.SERVICE, "web"), Remove(kinds.NETWORK, "net")])
-    assert bench.told() == [
+    assert bench.emitted() == [
         "service create web",
         "network create net",
         "node create w1",
@@ -65,7 +65,7 @@ async def test_a_node_says_what_changed(bench: Bench) -> None:
         changed = copy_of(bench.store.snapshot().nodes["n1"])
         changed.status.state, changed.status.message = state, message
         await bench.commit([Update(changed)])
-    assert bench.told(after=1) == [
+    assert bench.emitted(after=1) == [
         "node update w1 state.new=ready state.old=unknown",
         "node update w1 reason=no heartbeat for 3 s state.new=down state.old=ready",
     ]
@@ -80,7 +80,7 @@ async def test_a_task_starts_fails_and_runs_out_of_memory(bench: Bench) -> None:
     failed.container.exit_code, failed.container.out_of_memory = 137, True
     for status in (types.TaskStatus(state=types.TASK_STATE_PREPARING), running, running, failed, failed):
         await bench.commit([SetTaskStatus("t1", status)])
-    assert bench.told(after=1) == [
+    assert bench.emitted(after=1) == [
         "task start web.2 node=w1 service=web",
         "task oom web.2 node=w1 service=web",
         "task die web.2 error=exit code 137 (out of memory) exitCode=137 node=w1 service=web",
@@ -96,7 +96,7 @@ async def test_another_member_has_the_same_history_from_a_snapshot_and_the_later
     other.restore(2, stream)
     other.apply(3, bench.log.entries[2])
     assert other.history.after(0) == bench.store.history.after(0)
-    assert bench.told() == ["service create a", "task attach a.1", "service create b"]
+    assert bench.emitted() == ["service create a", "task attach a.1", "service create b"]
     assert [event.index for event in bench.events()] == [1, 2, 3]
 
 
@@ -104,10 +104,10 @@ async def test_frequent_events_do_not_displace_rare_ones(bench: Bench) -> None:
     await bench.commit([Create(network("rare"))])
     actions = [f"exec_start: {number}" for number in range(history.MAX_EVENTS + 2)]
     await bench.commit([], events=[types.Event(type="task", action=each, attributes={"name": "x"}) for each in actions])
-    assert bench.told() == ["network create rare", *(f"task {action} x" for action in actions[2:])]
+    assert bench.emitted() == ["network create rare", *(f"task {action} x" for action in actions[2:])]
 
 
-async def test_who_waits_for_news_is_woken_by_entries_without_changes(bench: Bench) -> None:
+async def test_a_waiter_for_updates_is_woken_by_entries_without_changes(bench: Bench) -> None:
     with bench.store.history.updates() as updates:
         await bench.commit([], events=[types.Event(type="node", action="update")])
         await asyncio.wait_for(updates.wait(), 20)

@@ -88,7 +88,7 @@ async def test_an_update_of_an_old_version_fails_and_takes_its_transaction_with_
     assert bench.store.snapshot().index == 3
 
 
-async def test_an_update_is_decided_again_if_somebody_else_wrote_in_between(bench: Bench) -> None:
+async def test_an_update_is_decided_again_if_another_caller_wrote_in_between(bench: Bench) -> None:
     await bench.commit([Create(service("web"))])
     outdated = [bench.stored(kinds.SERVICE, "web")]
     await bench.commit([Update(copy_of(outdated[0]))])

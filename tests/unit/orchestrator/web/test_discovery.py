@@ -1,4 +1,4 @@
-"""What Prometheus is told to scrape."""
+"""The scrape targets that Prometheus gets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a manager tells Prometheus."""
+"""The Prometheus metrics of a manager."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ async def cluster(nodes: int) -> World:
     world = World()
     snapshot = await world.initialize(nodes)
     assert snapshot.cluster is not None
-    founded = copy_of(snapshot.cluster)
-    founded.ca.certificate_pem = RootAuthority.create("c1", time.time()).certificate_pem
-    await world.commit(Update(founded))
+    initialized = copy_of(snapshot.cluster)
+    initialized.ca.certificate_pem = RootAuthority.create("c1", time.time()).certificate_pem
+    await world.commit(Update(initialized))
     return world
 
 
@@ -145,7 +145,7 @@ async def test_what_happens_to_tasks_is_counted_once() -> None:
     assert not counters.ended
 
 
-async def test_tasks_that_the_log_tells_of_once_more_are_not_counted_again() -> None:
+async def test_tasks_that_the_log_repeats_are_not_counted_again() -> None:
     """Each restart of a manager added the tasks of its journal to the histogram, all with the time until they ran: the graph of
     how fast tasks are assigned showed a burst of slow ones that never was."""
     world = await cluster(1)

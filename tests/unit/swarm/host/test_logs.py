@@ -1,4 +1,4 @@
-"""What our programs write to their logs: nobody else's text looks like an entry."""
+"""What our programs write to their logs: untrusted text never looks like an entry."""
 
 from __future__ import annotations
 

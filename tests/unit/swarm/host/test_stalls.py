@@ -42,9 +42,9 @@ def run(seconds: float) -> str:
 
 
 def test_a_stall_is_reported_once_with_its_stack() -> None:
-    told = run(2.0)
-    assert told.count("stands still") == 1
-    assert "stand_still" in told
+    logged = run(2.0)
+    assert logged.count("stands still") == 1
+    assert "stand_still" in logged
 
 
 def test_a_loop_that_turns_is_not_reported() -> None:
@@ -106,8 +106,8 @@ asyncio.run(main())
 
 def test_sigusr1_prints_where_each_task_waits() -> None:
     words = [sys.executable, "-c", WAITING]
-    told = subprocess.run(words, capture_output=True, text=True, timeout=60, check=True).stderr
-    lines = [line.strip().split(" (")[0] for line in told.splitlines()]
+    logged = subprocess.run(words, capture_output=True, text=True, timeout=60, check=True).stderr
+    lines = [line.strip().split(" (")[0] for line in logged.splitlines()]
     begin = lines.index("the one that waits")
     assert lines[begin + 1 : begin + 4] == ["outer", "inner", "Event.wait"]
     assert "<Future pending" in lines[begin + 4]

@@ -1,4 +1,4 @@
-"""The HTTP server: kept connections, bodies that flow, answers that go on, and connections that carry raw bytes."""
+"""The HTTP server: kept connections, bodies that flow, streamed responses, and connections that carry raw bytes."""
 
 from __future__ import annotations
 

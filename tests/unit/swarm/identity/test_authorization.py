@@ -62,7 +62,7 @@ def test_viewers_only_look_and_workers_only_speak_for_themselves() -> None:
             authorize(peer, method)
 
 
-def test_a_viewer_is_told_what_would_help() -> None:
+def test_a_refused_viewer_gets_advice() -> None:
     with pytest.raises(
         PermissionDenied, match=r"'v' is a viewer, who may look .*CreateService.*cert issue --role admin"
     ):

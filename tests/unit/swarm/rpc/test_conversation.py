@@ -46,7 +46,7 @@ def test_frames_arrive_once_and_in_order_over_connections_that_break_anywhere() 
     assert heard == expected and teller.settled
 
 
-def test_nobody_says_more_than_the_other_side_deals_with() -> None:
+def test_neither_side_sends_more_than_the_other_handles() -> None:
     teller, hearer = connected()
     pass_on(hearer, teller)
     said = 0

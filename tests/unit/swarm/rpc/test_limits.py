@@ -25,7 +25,7 @@ def test_what_costs_more_than_the_burst_is_allowed_after_a_rest() -> None:
 
 
 @given(st.lists(st.tuples(st.floats(0, 10), st.floats(0.1, 5)), max_size=50))
-def test_nobody_exceeds_rate_and_burst(events: list[tuple[float, float]]) -> None:
+def test_no_caller_exceeds_rate_and_burst(events: list[tuple[float, float]]) -> None:
     limit, now, taken = RateLimit(rate=2.0, burst=5.0), 0.0, 0.0
     for pause, cost in events:
         now += pause

@@ -31,7 +31,7 @@ DEADLINE = 20.0
 
 
 def serve(certificates: list[TlsMaterial], channel: multiprocessing.connection.Connection) -> None:
-    """A server that shows each of the certificates in turn. Tells its port; ends when it is told something."""
+    """A server that shows each of the certificates in turn. Prints its port, and exits when it gets any input."""
 
     async def run() -> None:
         began = time.monotonic()

@@ -388,7 +388,7 @@ async def test_a_stranger_who_leaves_calls_unfinished_gets_few_and_not_for_long(
         assert set(refused) == {grpc.StatusCode.UNAVAILABLE}
 
 
-async def test_a_node_that_leaves_calls_unfinished_keeps_out_nobody_else(authority: TestAuthority) -> None:
+async def test_a_node_that_leaves_calls_unfinished_blocks_no_other_caller(authority: TestAuthority) -> None:
     tls = authority.node("m1")
     async with (
         serving(lambda: tls) as (address, _),
@@ -404,7 +404,7 @@ async def test_a_node_that_leaves_calls_unfinished_keeps_out_nobody_else(authori
 
 
 @pytest.mark.slow
-async def test_a_viewer_who_opens_calls_without_end_keeps_out_nobody_else(authority: TestAuthority) -> None:
+async def test_a_viewer_who_opens_calls_without_end_blocks_no_other_caller(authority: TestAuthority) -> None:
     tls = authority.node("m1")
     async with (
         serving(lambda: tls) as (address, _),

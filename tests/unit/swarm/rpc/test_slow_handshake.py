@@ -14,7 +14,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.identity.authority import RootAuthority
 
-SLOWNESS = 0.7  # seconds before the first byte goes on
+SLOWNESS = 0.7  # seconds before the first byte is forwarded
 ATTEMPT_TIMEOUT = 1.5  # an attempt may take this long; on a slow host a second one may follow
 DEADLINE = 20.0
 

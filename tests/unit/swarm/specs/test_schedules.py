@@ -80,7 +80,7 @@ def rolls(spec: types.ServiceSpec) -> None:
     spec.update.parallelism = 2
 
 
-def goes_on(spec: types.ServiceSpec) -> None:
+def long_running(spec: types.ServiceSpec) -> None:
     spec.schedule.cron = "@daily"
     spec.mode.replicated.replicas = 1
 
@@ -93,7 +93,7 @@ def goes_on(spec: types.ServiceSpec) -> None:
         (with_words(cron="@daily", time_zone="../passwd"), "is not a time zone"),
         (always_restarts, "use on-failure or none"),
         (rolls, "update: is for long-running services"),
-        (goes_on, "schedule: is for jobs"),
+        (long_running, "schedule: is for jobs"),
     ],
 )
 def test_what_a_job_cannot_be(change: Callable[[types.ServiceSpec], None], complaint: str) -> None:

@@ -307,7 +307,7 @@ async def test_one_request_changes_the_swarm_and_rotates(client: SwarmClient) ->
     assert status == 200 and third["TLSInfo"] == second["TLSInfo"] and third["JoinTokens"] != second["JoinTokens"]
 
 
-async def test_the_ingress_network_is_replaced_while_nobody_needs_it(client: SwarmClient) -> None:
+async def test_the_ingress_network_is_replaced_while_it_is_unused(client: SwarmClient) -> None:
     assert (await client.ask("DELETE", "/networks/ingress"))[0] == 204
     await client.ask("POST", "/networks/create", {"Name": "door", "Ingress": True})
     assert (await client.ask("GET", "/networks/door"))[1]["Ingress"]

@@ -16,7 +16,7 @@ from orchestrator.stacks.compose.nodes import Problems, plain
 
 
 def loaded(files: Mapping[str, str], *chosen: str, environment: Mapping[str, str] | None = None, **options: Any) -> Any:
-    """The plain model of files that are in the folder /p."""
+    """The plain model of files that are in the directory /p."""
     texts = {f"/p/{name}": textwrap.dedent(text) for name, text in files.items()}
     place = Workspace(Path("/p"), environment or {}, texts.get)
     problems: Problems = options.pop("problems", None) or Problems()
