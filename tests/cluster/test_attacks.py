@@ -56,8 +56,12 @@ def _tunnel_packet(vni: int, destination: str, port: int, text: bytes) -> bytes:
 async def test_only_nodes_reach_into_an_overlay_through_its_tunnels() -> None:
     """Strangers and containers imitate a node's packets, but only the real node's packet arrives."""
     async with laboratory(2) as lab:
-        home, other = lab.hosts
-        victim, neighbour, remote = lab.task(home, "victim", 1), lab.task(home, "evil", 1), lab.task(other, "evil", 2)
+        own_host, other = lab.hosts
+        victim, neighbour, remote = (
+            lab.task(own_host, "victim", 1),
+            lab.task(own_host, "evil", 1),
+            lab.task(other, "evil", 2),
+        )
         await lab.deploy()
         with lab.threads.inside(lab.inside(victim)):
             receiver = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -70,19 +74,19 @@ async def test_only_nodes_reach_into_an_overlay_through_its_tunnels() -> None:
         with receiver:
             receiver.bind(("0.0.0.0", 5000))
             receiver.settimeout(10)
-            send(lab.outside, home.address, b"a stranger")
-            send(lab.inside(neighbour), home.address, b"a container of this host")
+            send(lab.outside, own_host.address, b"a stranger")
+            send(lab.inside(neighbour), own_host.address, b"a container of this host")
             send(lab.inside(neighbour), BACKEND.gateway, b"a container of this host, by its gateway's address")
-            send(lab.inside(remote), home.address, b"a container of another node, with that node's address")
-            send(other.path, home.address, b"a node")
+            send(lab.inside(remote), own_host.address, b"a container of another node, with that node's address")
+            send(other.path, own_host.address, b"a node")
             assert await asyncio.to_thread(receiver.recv, 1000) == b"a node"
 
 
 async def test_who_takes_all_connections_that_it_gets_leaves_enough_for_others() -> None:
     """A stranger held the whole enrolment port. A container must not use up the connections of its host either."""
     async with laboratory(2) as lab:
-        home, manager = lab.hosts
-        container = lab.task(home, "evil", 1)
+        own_host, manager = lab.hosts
+        container = lab.task(own_host, "evil", 1)
         await lab.deploy()
         with ExitStack() as opened:
 
@@ -101,9 +105,9 @@ async def test_who_takes_all_connections_that_it_gets_leaves_enough_for_others()
             for port in (names.ENROLMENT_PORT, names.CLUSTER_PORT):
                 await lab.threads.run(listen, port)
             assert await lab.threads.run(take_all, lab.outside, names.ENROLMENT_PORT) == 100
-            (await lab.connect(home.path, manager.address, names.ENROLMENT_PORT)).close()
+            (await lab.connect(own_host.path, manager.address, names.ENROLMENT_PORT)).close()
             assert await lab.threads.run(take_all, lab.inside(container), names.CLUSTER_PORT) == 500
-            (await lab.connect(home.path, manager.address, names.CLUSTER_PORT)).close()
+            (await lab.connect(own_host.path, manager.address, names.CLUSTER_PORT)).close()
         assert await manager.call("verify", repair=False) == []
 
 

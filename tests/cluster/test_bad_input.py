@@ -80,8 +80,8 @@ add rule inet swallow out ip daddr {registry} tcp dport 5999 drop"
         for host in lab.layout.hosts:
             lab.swarmctl("lab", "exec", host.name, "--", "nft", rules)
         lab.swarmctl("service", "create", "--detach", "--no-resolve-image", "--name", "odd", f"{registry}:5999/x:1")
-        told = eventually(lambda: [t for t in lab.tasks("odd") if t.state == "preparing" and t.error])
-        assert "has not answered yet" in told[0].error
+        stalled = eventually(lambda: [t for t in lab.tasks("odd") if t.state == "preparing" and t.error])
+        assert "has not answered yet" in stalled[0].error
         given_up = eventually(lambda: [t for t in lab.tasks("odd") if t.state == "rejected"])
         assert "did not answer on port 5999 within 5 s" in given_up[0].error
     finally:
@@ -127,8 +127,8 @@ def test_of_many_that_want_the_same_name_or_port_at_once_one_gets_it(lab: TestLa
 
 def test_a_task_that_exits_at_once_does_not_count_as_converged(lab: TestLab) -> None:
     # The command exits after some failures in a row, however long a busy host needs for them.
-    patience = ("--update-monitor", "5s", "--restart-delay", "100ms", "--wait-timeout", "60s")
-    code, said = lab.refused("service", "create", "--name", "brief", *patience, "web", "/bin/false")
+    timeouts = ("--update-monitor", "5s", "--restart-delay", "100ms", "--wait-timeout", "60s")
+    code, said = lab.refused("service", "create", "--name", "brief", *timeouts, "web", "/bin/false")
     assert code == 7 and "did not converge" in said and "exit code 1" in said
 
 

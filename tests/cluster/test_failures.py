@@ -113,7 +113,7 @@ def test_every_manager_answers_every_command(lab: TestLab) -> None:
         assert all(f"made-by-{other.name}" in shown for other in lab.layout.managers)
 
 
-def test_without_a_quorum_writes_are_refused_with_a_reason_and_running_tasks_go_on(lab: TestLab) -> None:
+def test_without_a_quorum_writes_are_refused_with_a_reason_and_running_tasks_continue(lab: TestLab) -> None:
     create_web(lab, 5)
     eventually(lambda: lab.who("w1", PORT))
     others = [host.name for host in lab.layout.managers][1:]

@@ -18,14 +18,14 @@ def test_every_manager_knows_what_happened_and_what_is_unhealthy(lab: TestLab) -
         lab.swarmctl("exec", "noted", *use.split(), node=manager)
     wanted = ["create", "start", *(f"exec_start: {use}" for use in uses), "die"]
 
-    def told(manager: str) -> bool:
+    def is_reported(manager: str) -> bool:
         lines = lab.swarmctl("events", "--filter", "service=noted", "--format", "json", node=manager).splitlines()
         actions = [json.loads(line)["Action"] for line in lines]
         assert sorted(actions) == sorted(wanted), actions
         return True
 
     for manager in ("m1", "m2", "m3"):
-        eventually(lambda manager=manager: told(manager))
+        eventually(lambda manager=manager: is_reported(manager))
     status = lab.run("status", node="m2")
     assert status.returncode == 1 and "service noted lacks tasks (0 of 1 running): exit code 3" in status.stdout
     assert "yes, the next" in lab.swarmctl("service", "explain", "noted", node="m3")

@@ -156,11 +156,11 @@ def test_a_failing_command_shows_exit_code_and_last_output_and_backs_off(lab: Te
         "service", "create", "--detach", "--name", "bad", "web", "/bin/sh", "-c", "echo no such luck; exit 3",
     )  # fmt: skip
 
-    def told() -> bool:
+    def is_reported() -> bool:
         errors = [task.error for task in lab.tasks("bad")]
         return any("3" in error and "no such luck" in error for error in errors)
 
-    eventually(told)
+    eventually(is_reported)
     time.sleep(3)  # restarts must become rarer, so the test has to observe for a while
     assert len(lab.tasks("bad")) <= 6
 

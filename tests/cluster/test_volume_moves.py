@@ -48,7 +48,7 @@ def test_a_service_that_is_created_again_finds_its_volume(lab: TestLab) -> None:
     assert rows(lab)[: len(before)] == before
 
 
-def test_a_slot_moves_with_its_own_volume_and_the_others_go_on(lab: TestLab) -> None:
+def test_a_slot_moves_with_its_own_volume_and_the_others_keep_running(lab: TestLab) -> None:
     mount, program = "type=volume,source=data-{{.Task.Slot}},target=/data", "hostname >> /data/ran; exec sleep 1000"
     options = ("--name", "db", "--replicas", "2", "--init", "--update-monitor", "0s", "--mount", mount)
     lab.swarmctl("service", "create", *options, "web", "sh", "-c", program)

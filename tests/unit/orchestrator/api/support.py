@@ -188,7 +188,7 @@ class ServedApi:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(20)
 
     def commit(self, changes: Sequence[Change]) -> None:
-        """Writes what nobody asked the API for."""
+        """Writes to the store directly, without the API."""
 
         async def write() -> None:
             await self.api.transactions.commit(changes)

@@ -122,7 +122,7 @@ async def test_names_that_differ_in_case_only_are_one_name_to_dns(api: Api) -> N
         await create(api, web("abc"))
     await api.service.RemoveService(control_pb2.RemoveRequest(reference="Abc"), CONTEXT)
     await create(api, web("aBC"))
-    # From before this was refused: stored, and goes on.
+    # From before this was refused: stored, and keeps running.
     await api.transactions.commit([Create(types_pb2.Service(id="old", spec=web("ABC")))])
     assert (await scale(api, "ABC", 5)).id == "old" != upper.id
 
@@ -169,7 +169,7 @@ async def test_an_image_that_does_not_exist_is_an_error_and_leaves_nothing(api: 
     assert len(api.snapshot.services) == 0
 
 
-async def test_all_images_that_registries_do_not_have_are_told_at_once(api: Api) -> None:
+async def test_all_images_that_registries_do_not_have_are_reported_at_once(api: Api) -> None:
     api.images |= {"a:1": NotFound("404"), "b:1": NotFound("404"), "c:1": Unavailable("connection refused")}
     request = control_pb2.CheckImagesRequest(images=["a:1", "nginx:1", "b:1", "c:1", f"d@{DIGEST}"])
     first, second = (await api.service.CheckImages(request, CONTEXT)).missing
@@ -355,7 +355,7 @@ async def test_rolling_back_keeps_what_makes_no_revision(api: Api) -> None:
 
 
 async def test_there_is_no_rolling_back_to_a_removed_network(api: Api) -> None:
-    """A user who rolled back was told that it began, and saw one task wait for a network without end; scaling said to create
+    """A user who rolled back saw it start, and saw one task wait for a network without end; scaling said to create
     a network by the id of the removed one."""
     await api.service.CreateNetwork(
         control_pb2.CreateNetworkRequest(spec=types_pb2.NetworkSpec(name="backend")), CONTEXT

@@ -26,7 +26,7 @@ async def api() -> Api:
     return made
 
 
-async def told(api: Api) -> list[str]:
+async def reported(api: Api) -> list[str]:
     """Problems begin with `!`, notes with `-`. Leaves out that this swarm has a single manager."""
     answer = await api.overview.GetStatus(GetStatusRequest(), CONTEXT)
     return [
@@ -63,7 +63,7 @@ def task(slot: int, state: types.TaskState.ValueType, node_id: str = "m1", name:
 async def test_a_healthy_swarm_has_no_findings(api: Api) -> None:
     _, changes = service(api, replicas=1)
     await api.transactions.commit([*changes, Create(task(1, types.TASK_STATE_RUNNING))])
-    assert await told(api) == []
+    assert await reported(api) == []
     answer = await api.overview.GetStatus(GetStatusRequest(), CONTEXT)
     assert (answer.leader, answer.nodes, answer.services, answer.running_tasks) == ("host1", 1, 1, 1)
 
@@ -74,7 +74,7 @@ async def test_nodes_that_are_down_are_problems_and_drained_ones_are_not(api: Ap
     left.status.state, left.status.message = types.NODE_STATE_DOWN, NODE_LEFT
     drained = worker("w3", 4, availability=types.AVAILABILITY_DRAIN)
     await api.transactions.commit([Create(down), Create(left), Create(drained)])
-    assert await told(api) == [
+    assert await reported(api) == [
         "! node w1 is down: no heartbeat for 3 s",
         "- node w2 left the swarm",
         "- node w3 is drained and gets no tasks",
@@ -110,7 +110,7 @@ async def test_services_say_why_tasks_are_missing(api: Api) -> None:
     await api.transactions.commit([*starting, *lacking, *crashing, *pausing])
     await api.transactions.commit([Create(each) for each in (*tasks, failed)])
     await api.transactions.commit([Create(again)])
-    assert await told(api) == [
+    assert await reported(api) == [
         "! service b lacks tasks (1 of 2 running): no suitable node: 1 node is drained",
         "! service c keeps failing (1 of 1 running): exit code 3: no such table",
         "! service d has stopped changing: update paused: 1 failed",
@@ -123,21 +123,21 @@ async def test_services_say_why_tasks_are_missing(api: Api) -> None:
     found = all_findings(before, Observed(api.log.status()), api.clock.wall())
     assert "keeps failing (0 of 1 running): exit code 4" in [each.problem for each in found]
     api.clock.advance(120)
-    assert not any("service c" in each for each in await told(api))
+    assert not any("service c" in each for each in await reported(api))
 
 
-async def test_a_service_whose_tasks_ran_to_their_end_is_well(api: Api) -> None:
+async def test_a_service_whose_tasks_completed_is_healthy(api: Api) -> None:
     made, changes = service(api, replicas=2)
     made.spec.task.restart.condition = types.RESTART_CONDITION_ON_FAILURE
     await api.transactions.commit([*changes, *(Create(task(slot, types.TASK_STATE_COMPLETE)) for slot in (1, 2))])
-    assert await told(api) == []
+    assert await reported(api) == []
 
 
 async def test_a_job_is_a_problem_only_if_it_failed(api: Api) -> None:
     made, changes = service(api)
     made.spec.mode.replicated_job.total_completions = 5
     await api.transactions.commit(changes)
-    assert await told(api) == []  # its time has not come
+    assert await reported(api) == []  # its time has not come
 
     async def runs(run: types.JobRun, *changes: Change) -> None:
         job = copy_of(api.snapshot.services[made.id])
@@ -148,11 +148,11 @@ async def test_a_job_is_a_problem_only_if_it_failed(api: Api) -> None:
     first = task(1, types.TASK_STATE_RUNNING)
     first.run = 1
     await runs(types.JobRun(number=1), Create(first))
-    assert await told(api) == []  # it runs one task at a time
+    assert await reported(api) == []  # it runs one task at a time
     failed = types.TaskStatus(state=types.TASK_STATE_FAILED, error="exit code 2")
     ended_at = timestamp(api.clock.wall())
     await runs(types.JobRun(number=1, ended_at=ended_at, failed=True), SetTaskStatus(first.id, failed))
-    assert await told(api) == ["! service web failed in its last run: exit code 2"]
+    assert await reported(api) == ["! service web failed in its last run: exit code 2"]
 
 
 async def test_a_certificate_that_expires_soon_is_a_problem_until_there_is_a_newer_one(api: Api) -> None:
@@ -165,9 +165,9 @@ async def test_a_certificate_that_expires_soon_is_a_problem_until_there_is_a_new
         await api.transactions.commit([Update(cluster)])
 
     await issue("1", 3)
-    assert await told(api) == ["! certificate ann (admin) expires in 3 days"]
+    assert await reported(api) == ["! certificate ann (admin) expires in 3 days"]
     await issue("2", 90)
-    assert await told(api) == []
+    assert await reported(api) == []
 
 
 async def explained(api: Api) -> ExplainServiceResponse:
@@ -215,4 +215,4 @@ async def test_published_ports_that_a_program_of_the_host_uses_are_a_problem(api
     node = worker("w1", 2)
     node.description.port_conflicts.add(port=8080, program="python3 (pid 812)")
     await api.transactions.commit([Create(node)])
-    assert await told(api) == ["! node w1 does not forward the published port 8080: python3 (pid 812) uses it"]
+    assert await reported(api) == ["! node w1 does not forward the published port 8080: python3 (pid 812) uses it"]

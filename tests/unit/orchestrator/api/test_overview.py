@@ -1,4 +1,4 @@
-"""What the managers say about events: which ones, in which order, and how a client goes on after a lost connection."""
+"""What the managers say about events: which ones, in which order, and how a client resumes after a lost connection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A manager and a node daemon that answer what a test tells them to, on Unix sockets, and remember what they were asked."""
+"""A manager and a node daemon that give scripted responses on Unix sockets and record their requests."""
 
 from __future__ import annotations
 

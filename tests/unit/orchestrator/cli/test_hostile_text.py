@@ -1,4 +1,4 @@
-"""Hosts and containers choose names, labels and errors. These must not steer the terminal of whoever looks at them."""
+"""Hosts and containers choose names, labels and errors. These must not control the user's terminal."""
 
 from __future__ import annotations
 

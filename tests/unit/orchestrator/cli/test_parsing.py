@@ -238,7 +238,7 @@ def test_sizes_and_enums_as_words() -> None:
 
 
 def test_what_a_terminal_would_obey_is_written_out(capsys: pytest.CaptureFixture[str]) -> None:
-    """Hosts' names and containers' last words are strangers' text: they must not move the cursor or set a title."""
+    """Host names and containers' last output are untrusted text: they must not move the cursor or set a title."""
     evil = "\x1b]0;owned\x07\x1b[2Jweb\r\u202e\x9b1m"
     assert words.visible(evil) == "\\x1b]0;owned\\x07\\x1b[2Jweb\\r\\u202e\\x9b1m"
     assert words.visible("exit 1: naïve 日本 – …") == "exit 1: naïve 日本 – …"

@@ -193,7 +193,7 @@ def test_no_listener_in_a_lab_says_how_to_start_it(tmp_path: Path) -> None:
         create(Session(places, effects=Time().effects()).control())
 
 
-def test_a_stream_goes_on_at_another_manager(serve: Serve) -> None:
+def test_a_stream_resumes_at_another_manager(serve: Serve) -> None:
     progress = control.ServiceProgress(converged=True)
     breaking = Script({"WatchService": [control.ServiceProgress(), Unavailable("leaving")]})
     other = Script({"WatchService": [progress]})

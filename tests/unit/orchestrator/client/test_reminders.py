@@ -23,7 +23,7 @@ def test_a_long_step_is_repeated() -> None:
     assert said[1].startswith("Still waiting after 0 s: Joining m2")
 
 
-def test_a_quick_step_is_told_once() -> None:
+def test_a_quick_step_is_reported_once() -> None:
     said: list[str] = []
     with Reminders(said.append) as steps:
         steps.begin("Joining m2")

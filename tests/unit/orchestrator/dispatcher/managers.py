@@ -34,7 +34,7 @@ DEADLINE = 20.0  # seconds for anything to happen that should
 
 
 class Log(LocalConsensus):
-    """The shared log; `leader` may be any of the managers, or nobody."""
+    """The shared log; `leader` may be any of the managers, or none."""
 
     def __init__(self, store: Store) -> None:
         super().__init__(store)
@@ -93,7 +93,7 @@ class Manager:
             clock=self.clock,
             ids=id_source(),
             rng=random.Random(1),
-            probe=lambda _: Probe("127.0.0.1:1", self.clock.monotonic),  # nobody listens there
+            probe=lambda _: Probe("127.0.0.1:1", self.clock.monotonic),  # nothing listens there
             rates=rates,
         )
         self.server = RpcServer(is_demoted=lambda peer: peer.name in swarm.demoted)

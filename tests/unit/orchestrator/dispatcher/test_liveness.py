@@ -84,7 +84,7 @@ def test_time_in_which_the_judge_did_not_run_is_nobodys_silence() -> None:
     assert run(liveness, 60.0, 70.0) != []
 
 
-def test_a_longer_period_calls_nobody_down_for_the_old_one() -> None:
+def test_a_longer_period_marks_no_node_down_by_the_old_one() -> None:
     liveness = Liveness(1.0, 0.0)
     liveness.heard("n1", 10.0)
     liveness.change_period(4.0, 12.5)

@@ -245,8 +245,8 @@ async def test_sessions_end_where_no_leader_is_known_for_too_long() -> None:
 
 
 @pytest.mark.slow
-async def test_a_manager_that_is_catching_up_tells_agents_nothing() -> None:
-    """An agent that is told an old role deletes the locked keys of its manager."""
+async def test_a_manager_that_is_catching_up_sends_agents_nothing() -> None:
+    """An agent that receives an old role deletes the locked keys of its manager."""
     world = await initialized()
     async with swarm_of(world.store, "m1", "m2") as swarm:
         behind = swarm.managers["m2"]
@@ -291,7 +291,7 @@ async def test_an_agent_that_has_seen_more_is_sent_elsewhere() -> None:
 
 
 @pytest.mark.slow
-async def test_a_removed_node_is_told_so() -> None:
+async def test_a_removed_node_is_notified() -> None:
     world = await initialized()
     async with swarm_of(world.store, "m1") as swarm:
         async with Agent(swarm, "n1").connected(swarm.managers["m1"]) as agent:
@@ -437,7 +437,7 @@ async def test_an_agent_cannot_displace_what_another_one_says_of_its_task() -> N
 
 
 @pytest.mark.parametrize("manager", ["m1", "m2"])
-async def test_a_node_that_leaves_is_down_at_once_although_its_session_goes_on(manager: str) -> None:
+async def test_a_node_that_leaves_is_down_at_once_although_its_session_continues(manager: str) -> None:
     world = await initialized()
     await world.commit(Create(task("t1", "n1", BACK, state=types.TASK_STATE_RUNNING)))
     async with swarm_of(world.store, "m1", "m2") as swarm:
@@ -491,7 +491,7 @@ async def test_a_node_cannot_claim_another_nodes_address() -> None:
 
 
 async def test_a_node_that_begins_sessions_all_the_time_is_slowed_down() -> None:
-    """Each session with another host name was written to the log, and every node's data plane made anew."""
+    """Each session with another host name was written to the log, and every node's data plane rebuilt."""
     world = await initialized()
     async with swarm_of(world.store, "m1", rates=NodeRates(sessions=(0.001, 2))) as swarm:
         for number in range(3):

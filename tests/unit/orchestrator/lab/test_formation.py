@@ -66,7 +66,7 @@ def test_without_a_leader_the_managers_that_cannot_return_are_named() -> None:
     assert recovery_advice(LAYOUT, plan_formation(LAYOUT, states(*[manager()] * 3, worker(), OUTSIDE))) == ""
 
 
-def test_hosts_of_two_swarms_are_told_apart_at_once() -> None:
+def test_hosts_of_two_swarms_are_distinguished_at_once() -> None:
     with pytest.raises(FailedPrecondition, match=r"different swarms: m1 and m2, m3, w1, w2; .*--node m1 swarm leave"):
         plan_formation(LAYOUT, states(manager("b"), manager(), manager(), worker(), worker()))
 

@@ -162,7 +162,7 @@ async def test_another_service_of_that_name_is_left_alone(
 
 
 class Labs:
-    """Stands for `lab`: the first `up` fails as told."""
+    """Stands for `lab`: the first `up` fails as scripted."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, failure: SwarmError, hosts_with_state: list[str]) -> None:
         self.did: list[str] = []
@@ -204,7 +204,7 @@ async def test_remains_without_a_swarm_are_replaced(monkeypatch: pytest.MonkeyPa
 
 async def test_only_root_may_inspect_a_lab(monkeypatch: pytest.MonkeyPatch) -> None:
     """Another user's `./dev quickstart` beside a lab ended in a traceback (PermissionError), or said that the lab held no swarm
-    any more and was built anew."""
+    any more and was rebuilt."""
     labs = Labs(monkeypatch, FailedPrecondition("run this as root"), [])
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     with pytest.raises(FailedPrecondition, match="run this as root"):
@@ -263,14 +263,14 @@ def test_its_arguments_are_help_or_refused(arguments: list[str], code: int, word
 def test_what_keeps_services_from_starting_goes_with_the_installation(tmp_path: Path, how: str) -> None:
     """Ctrl-C while packages were installed left /usr/sbin/policy-rc.d behind: no service of the host was started any more when
     one was installed or updated, and the next `./dev` took the file for the host's own."""
-    policy, told = tmp_path / "policy-rc.d", tmp_path / "told"
+    policy, policy_copy = tmp_path / "policy-rc.d", tmp_path / "told"
     dev = tmp_path / "dev"
     dev.write_text((ROOT / "dev").read_text().replace("/usr/sbin/policy-rc.d", str(policy)))
     ends = {"interrupted": "sleep 60", "failed": "exit 100", "done": "exit 0"}[how]
     programs = {
         "dpkg-query": "exit 1",
         "id": "echo 0",
-        "apt-get": f'[ "$1" = install ] || exit 0; cp {policy} {told}.new; mv {told}.new {told}; {ends}',
+        "apt-get": f'[ "$1" = install ] || exit 0; cp {policy} {policy_copy}.new; mv {policy_copy}.new {policy_copy}; {ends}',
         "cut": "exit 1",  # the way ends here, where the packages are installed
     }
     (tmp_path / "bin").mkdir()
@@ -282,18 +282,18 @@ def test_what_keeps_services_from_starting_goes_with_the_installation(tmp_path: 
         ["sh", dev, "setup"], env={**os.environ, "PATH": path}, stderr=subprocess.DEVNULL, start_new_session=True
     ) as program:
         end = time.monotonic() + 50
-        while not told.exists() and time.monotonic() < end:
+        while not policy_copy.exists() and time.monotonic() < end:
             time.sleep(0.02)
         if how == "interrupted":
             os.killpg(program.pid, signal.SIGTERM)
         assert program.wait(50) != 0
-    assert told.read_text() == "#!/bin/sh\nexit 101\n"
+    assert policy_copy.read_text() == "#!/bin/sh\nexit 101\n"
     assert not policy.exists()
 
 
 @pytest.mark.parametrize("good", [True, False])
 def test_an_environment_that_was_not_finished_is_made_again(tmp_path: Path, good: bool) -> None:
-    """Ctrl-C while .venv was made left a Python without pip: each later `./dev` ended with "No module named pip" until somebody
+    """Ctrl-C while .venv was made left a Python without pip: each later `./dev` ended with "No module named pip" until the user
     removed .venv. And where no Python is good enough, "not found" followed upon the sentence that says so."""
     shutil.copy(ROOT / "dev", tmp_path)
     (tmp_path / ".venv" / "bin").mkdir(parents=True)

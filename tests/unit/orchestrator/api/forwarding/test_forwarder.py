@@ -317,7 +317,7 @@ async def _informed(stub: Any) -> Any:
     return stub.GetInfo(control_pb2.GetInfoRequest(), timeout=TIMEOUT)
 
 
-async def test_without_a_leader_the_numbers_are_told() -> None:
+async def test_without_a_leader_the_error_gives_the_numbers() -> None:
     async with three_managers("", election_timeout=0.2) as cluster, cluster.stub("m2") as stub:
         cluster.managers["m1"].up = cluster.managers["m3"].up = False
         error = await failure(node(stub))
@@ -427,7 +427,7 @@ async def test_a_call_does_not_wait_for_a_leader_that_hangs(successor: str) -> N
 
 
 @pytest.mark.slow
-async def test_a_quiet_stream_goes_on_with_the_next_leader() -> None:
+async def test_a_quiet_stream_continues_with_the_next_leader() -> None:
     async with three_managers(election_timeout=SEARCH) as cluster, cluster.stub("m2") as stub:
         watching = stub.WatchService(control_pb2.GetRequest(reference="web"))
         assert (await watching.read()).summary.service.id == "m1"
@@ -474,7 +474,7 @@ async def test_unavailable_of_something_else_is_not_a_lost_leader() -> None:
 
 async def test_a_leader_whose_address_is_dead_is_asked_for_again() -> None:
     async with three_managers(connect_timeout=0.3) as cluster, cluster.stub("m2") as stub:
-        await cluster.managers["m1"].stop()  # nobody has noticed yet
+        await cluster.managers["m1"].stop()  # not detected yet
         asking = asyncio.create_task(remove(stub, ""))
         await (await _informed(stub))
         cluster.elect("m3")
@@ -482,7 +482,7 @@ async def test_a_leader_whose_address_is_dead_is_asked_for_again() -> None:
 
 
 @pytest.mark.parametrize("asked", ["m1", "m2", "m3"])
-async def test_watching_goes_on_with_the_next_leader(asked: str) -> None:
+async def test_watching_continues_with_the_next_leader(asked: str) -> None:
     async with three_managers() as cluster, cluster.stub(asked) as stub:
         call = stub.WatchService(control_pb2.WatchServiceRequest(), timeout=TIMEOUT)
         assert (await call.read()).summary.service.id == "m1"

@@ -1,4 +1,4 @@
-"""How the calls of people reach a node, and which node builds for people outside the swarm."""
+"""How users' calls reach a node, and which node builds for users outside the swarm."""
 
 from __future__ import annotations
 

@@ -89,7 +89,7 @@ def node(tmp_path: Path) -> Node:
 
 @pytest.fixture
 def run(node: Node, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Run]:
-    """Runs a command line. Returns exit code, output and errors. Nobody answers for the manager's own node, host1."""
+    """Runs a command line. Returns exit code, output and errors. The manager's own node, host1, does not respond."""
 
     def channel(one: types.Node) -> grpc.aio.Channel:
         return open_local(tmp_path / f"{one.id}.sock")
@@ -166,7 +166,7 @@ def test_a_port_that_a_node_cannot_publish_shows(run: Run) -> None:
     assert "8080/tcp, used by nginx (pid 7)" in run("node", "inspect", "--pretty", "w1")[1]
 
 
-def test_the_doctor_tells_what_is_wrong_and_repairs_networks(
+def test_the_doctor_reports_problems_and_repairs_networks(
     run: Run, node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def check_host(*_: object) -> list[Finding]:
@@ -199,7 +199,7 @@ def test_the_doctor_tells_what_is_wrong_and_repairs_networks(
     assert '! host1: node "host1" does not answer' in run("doctor")[1]
 
 
-def test_packets_that_do_not_arrive_between_nodes_are_told() -> None:
+def test_packets_that_do_not_arrive_between_nodes_are_reported() -> None:
     names = {"a": "m1", "b": "w1", "c": "w2", "d": "w3"}
     received = [
         system.ReceivedProbes(node_id="a"),

@@ -277,7 +277,7 @@ async def test_a_broken_connection_is_taken_up_where_it_broke(tmp_path: Path) ->
 
 async def test_a_connection_that_we_replace_is_taken_up_where_it_was(tmp_path: Path) -> None:
     """Half a minute after the manager's certificate had been renewed, `service logs -f` went silent about every node that was
-    asked anything since, without a word: the old connection was closed, and its reader taken for one that was told to end."""
+    asked anything since, without a word: the old connection was closed, and its reader taken for one that was asked to stop."""
     async with hosts(tmp_path, "w1") as made:
         made.agents["w1"].lines = {"a": [b"one"]}
         await made.add_task("a", 1, "w1")

@@ -78,13 +78,13 @@ async def test_without_an_answer_only_the_same_image_keeps_its_platforms(api: Ap
     assert pinned(await change(api, service, "web:2")) == ("", [])
 
 
-async def test_a_registry_that_tells_only_the_digest_changes_nothing(api: Api) -> None:
+async def test_a_registry_that_returns_only_the_digest_changes_nothing(api: Api) -> None:
     service = await create(api, "web:1")
     api.images["web:1"] = found(DIGEST)
     assert (await change(api, service, "web:1")).revision_id == service.revision_id
 
 
-async def test_nobody_is_asked_with_no_resolve_image(api: Api) -> None:
+async def test_no_registry_is_asked_with_no_resolve_image(api: Api) -> None:
     service = await create(api, "web:1")
     asked = list(api.asked)
     assert pinned(await change(api, service, "web:2", no_resolve=True)) == ("", [])

@@ -52,7 +52,7 @@ async def test_parts_may_need_each_other(api: Api) -> None:
     assert len(missing) == 1 and "s_net" in missing[0]
 
 
-async def test_all_reasons_are_told_at_once(api: Api) -> None:
+async def test_all_reasons_are_reported_at_once(api: Api) -> None:
     await api.transactions.commit([Create(types.Service(id="old", spec=spec("old", 80)))])
     wanted = [spec("a", 80), spec("b", 81), spec("c", 81)]
     problems = (await check(api, services=wanted, files=[file("k", bytes(501 << 10))])).problems

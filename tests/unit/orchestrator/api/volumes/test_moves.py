@@ -254,12 +254,12 @@ def test_no_way_out_leads_to_a_node_that_constraints_forbid() -> None:
     assert allow in note.advice
 
 
-def test_a_missing_copy_is_told_although_copies_are_rare() -> None:
+def test_a_missing_copy_is_reported_although_copies_are_rare() -> None:
     rare = volume()
     rare.spec.copies.every.seconds = 3600
     snapshot = world(node(1), node(2), service(), rare)
-    told = [[each.severity for each in volume_findings(snapshot, now)] for now in (5, 60, 700)]
-    assert told == [[], ["note"], ["warning"]]
+    severities = [[each.severity for each in volume_findings(snapshot, now)] for now in (5, 60, 700)]
+    assert severities == [[], ["note"], ["warning"]]
 
 
 def test_the_volumes_of_a_service_are_promoted_together_or_not_at_all() -> None:

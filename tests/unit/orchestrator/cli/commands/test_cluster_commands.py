@@ -389,7 +389,7 @@ def test_how_to_use_a_certificate_names_the_managers(script: Script, swarmctl: R
     assert f"swarmctl --host 10.0.0.1:2378,10.0.0.2:2378 --tls {tmp_path}/tls service ls" in result.err
 
 
-def test_nodes_that_left_or_joined_anew_come_with_a_hint(script: Script, swarmctl: Run) -> None:
+def test_nodes_that_left_or_rejoined_come_with_a_hint(script: Script, swarmctl: Run) -> None:
     left, old, new, lost = host("w1"), host("w2"), host("w2"), host("w3")
     for number, gone in enumerate((left, old, lost), 2):
         gone.status.state = types.NODE_STATE_DOWN

@@ -116,7 +116,7 @@ def test_the_default_lab_comes_first_even_when_it_is_dead(machine: Machine) -> N
         (["lab", "status"], "--name NAME"),
     ],
 )
-def test_several_labs_are_told_and_how_to_say_which(
+def test_several_labs_are_listed_with_how_to_choose_one(
     machine: Machine, arguments: list[str], flag: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine.lab("a", "m1")
@@ -187,7 +187,7 @@ def test_no_labs_are_an_empty_list(machine: Machine, capsys: pytest.CaptureFixtu
         ["--node", "w1", "swarm", "leave"],
     ],
 )
-def test_a_host_without_power_is_told_in_one_way(
+def test_a_host_without_power_always_gives_the_same_error(
     machine: Machine, arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Found by a newcomer: exit code 3 or 10, and from `image ls` the advice to build a lab."""
@@ -201,7 +201,7 @@ def test_a_host_without_power_is_told_in_one_way(
 @pytest.mark.parametrize(
     "arguments", [["lab", "exec", "x", "true"], ["lab", "kill", "x"], ["--node", "x", "node", "ls"]]
 )
-def test_an_unknown_host_is_told_in_one_way(
+def test_an_unknown_host_always_gives_the_same_error(
     machine: Machine, arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine.lab("t-off")

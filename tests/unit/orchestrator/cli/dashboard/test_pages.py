@@ -50,7 +50,7 @@ def cluster(*tasks: NamedTask, **fields: object) -> Cluster:
 
 
 def words_in(html: str) -> str:
-    """The text that people see."""
+    """The text that users see."""
     return " ".join(re.sub(r"<[^>]*>", " ", html.replace("<wbr>", "")).split())
 
 

@@ -153,7 +153,7 @@ async def test_an_open_page_hears_of_changes(browser: Browser, guard: Guard, ser
     await events.aclose()
 
 
-async def test_lines_go_on_after_a_lost_connection(browser: Browser, guard: Guard, served: ServedApi) -> None:
+async def test_lines_resume_after_a_lost_connection(browser: Browser, guard: Guard, served: ServedApi) -> None:
     async def read_until(line: str, **query: str) -> str:
         events = (await browser.get("live/events", **query)).body
         assert not isinstance(events, bytes)

@@ -20,7 +20,7 @@ GB = 10**9
 
 
 def look(at: float, busy: float) -> inside.LookResponse:
-    """Two tasks and their node, `busy` seconds of processors later."""
+    """Two tasks and their node, `busy` CPU seconds later."""
     return inside.LookResponse(
         hosts=[
             inside.HostUsage(
@@ -63,7 +63,11 @@ def test_slow_values_are_read_once_for_all_pages_and_not_too_often() -> None:
         return next(answers)
 
     value = BackgroundCache(read, waiting.append, 30, lambda: now[0])
-    assert (value.latest(), value.latest(), len(waiting)) == (None, None, 1)  # nobody waits, and nobody asks twice
+    assert (value.latest(), value.latest(), len(waiting)) == (
+        None,
+        None,
+        1,
+    )  # no caller waits, and no request is repeated
     waiting.pop()()
     assert (value.latest(), value.version, len(waiting)) == ("first", 1, 0)
     for moment, expected in ((40, "first"), (80, "second")):  # a failure keeps the last value

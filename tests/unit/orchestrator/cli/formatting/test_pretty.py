@@ -1,4 +1,4 @@
-"""What `inspect --pretty` shows: all that somebody has set."""
+"""What `inspect --pretty` shows: every field that is set."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Go's templates, as people use them in `--format`."""
+"""Go's templates, as users write them in `--format`."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ def test_managers_that_are_all_away_are_waited_for(capsys: pytest.CaptureFixture
     assert shown.out.splitlines()[-1] == "verify: Service web converged"
 
 
-def test_managers_that_stay_away_are_given_up_and_the_service_is_said_to_go_on() -> None:
+def test_waiting_for_unreachable_managers_stops_and_says_that_the_service_continues() -> None:
     with pytest.raises(
         Unavailable, match="no manager is reachable; service web is in the swarm and continues in the back"
     ):

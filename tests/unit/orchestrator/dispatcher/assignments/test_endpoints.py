@@ -1,4 +1,4 @@
-"""What nodes are told of a service: its names on its networks, its published ports on the ingress network."""
+"""What nodes receive about a service: its names on its networks, its published ports on the ingress network."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def service(*ports: types.PortConfig) -> types.Service:
     )  # fmt: skip
 
 
-def test_published_ports_are_told_on_the_ingress_network_though_it_has_no_virtual_ip() -> None:
+def test_published_ports_are_sent_on_the_ingress_network_though_it_has_no_virtual_ip() -> None:
     found = {endpoint.network_id: endpoint for endpoint in service_endpoints_of(service(PORT), "ingress", "default")}
     assert set(found) == {"default", "ingress"}
     assert list(found["ingress"].ports) == [PORT]
@@ -30,7 +30,7 @@ def test_without_ingress_ports_a_service_is_not_on_the_ingress_network() -> None
         assert {e.network_id for e in service_endpoints_of(service(*ports), "ingress", "default")} == {"default"}
 
 
-def test_a_tasks_own_host_name_is_told_with_its_placeholders_filled_in() -> None:
+def test_a_tasks_own_host_name_is_sent_with_its_placeholders_filled_in() -> None:
     container = types.ContainerSpec(hostname="{{.Node.Hostname}}-{{.Task.Slot}}")
     revision = types.ServiceRevision(id="r", spec=types.ServiceSpec(task=types.TaskSpec(container=container)))
     node = types.Node(id="n", description=types.NodeDescription(hostname="host-a"))

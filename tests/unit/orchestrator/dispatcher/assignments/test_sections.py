@@ -53,7 +53,7 @@ async def test_an_agent_gets_only_what_differs_from_its_disk(tmp_path: Path) -> 
     assert (loaded.peers, loaded.endpoints, loaded.services) == (plain.peers, plain.endpoints, plain.services)
 
 
-async def test_nobody_hears_that_a_node_without_endpoints_is_down() -> None:
+async def test_no_node_is_notified_that_a_node_without_endpoints_is_down() -> None:
     world = World()
     await world.initialize()
     mirrors = Mirrors(await world.commit(Create(task("t1", "n1"))))

@@ -238,7 +238,7 @@ async def test_a_new_node_is_a_peer_of_all_others_and_not_of_itself() -> None:
     assert diff is not None
     assert list(diff.of("n1")) == [wire.peer_key("n4")]
     assert diff.of("n4") == {}
-    assert diff.programming() == set()  # nobody's endpoint table changes
+    assert diff.programming() == set()  # no node's endpoint table changes
 
 
 async def test_a_service_that_is_being_removed_has_no_name_any_more() -> None:
@@ -378,7 +378,7 @@ async def _random_change(world: World, rng: random.Random, step: int) -> None:
 
 
 def _without_reported(mirror: ReferenceMirror) -> dict[wire.Key, dispatcher.AssignedObject]:
-    """The objects, without what an agent is not told again: its own statuses, and versions."""
+    """The objects, without what an agent is not sent again: its own statuses, and versions."""
     result = {}
     for key, found in mirror.objects.items():
         bare = dispatcher.AssignedObject()

@@ -15,7 +15,7 @@ def claim(session_id: str, boot_id: str, counter: int, *, via: str = "", resumed
     return Claim("n1", session_id, boot_id, counter, via, resumed)
 
 
-def test_the_newer_boot_wins_and_the_older_one_is_told() -> None:
+def test_the_newer_boot_wins_and_the_older_one_is_notified() -> None:
     registry = SessionRegistry()
     old, new = claim("s1", "a", 1), claim("s2", "b", 2)
     assert registry.claim(old).accepted

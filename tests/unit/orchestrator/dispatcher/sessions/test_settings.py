@@ -1,4 +1,4 @@
-"""What the sessions are told of the cluster, and whom a change concerns."""
+"""The cluster settings that sessions receive, and whom a change concerns."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`swarmctl exec` as people use it, with real services. Commands run on this host instead of in containers."""
+"""`swarmctl exec` as users run it, with real services. Commands run on this host instead of in containers."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ class Cluster:
         await self._agent.stop(0)
         await self._managers.stop(0)
 
-    def told(self) -> list[types_pb2.Event]:
+    def emitted(self) -> list[types_pb2.Event]:
         """All events."""
         return [types_pb2.Event.FromString(data) for data in self.events.after(0)]
 
@@ -135,7 +135,7 @@ def test_variables_come_from_files_and_from_the_command_line(cluster: Cluster, t
 
 def test_the_events_say_who_was_inside(cluster: Cluster) -> None:
     assert cluster.run("exec", "web.1", "echo", "a b").returncode == 0
-    event = next(found for found in cluster.told() if "a b" in found.action)
+    event = next(found for found in cluster.emitted() if "a b" in found.action)
     assert (event.type, event.id, event.action) == ("task", "t1", "exec_start: echo 'a b'")
     assert (event.attributes["name"], event.attributes["user"]) == ("web.1", "local")
 
@@ -250,7 +250,7 @@ def test_detach_keys_are_found_across_reads_and_others_pass() -> None:
         ("-", ("", "-")),
     ],
 )
-def test_a_colon_tells_a_path_in_a_task_from_one_here(word: str, expected: tuple[str, str]) -> None:
+def test_a_colon_distinguishes_a_path_in_a_task_from_a_local_one(word: str, expected: tuple[str, str]) -> None:
     assert cp.split(word) == expected
 
 
@@ -261,7 +261,7 @@ def test_ports_have_two_ends() -> None:
             ports_of(wrong)
 
 
-def test_use_of_a_processor_is_what_was_used_between_two_looks() -> None:
+def test_cpu_usage_is_the_difference_between_two_samples() -> None:
     before = [inside.TaskUsage(task_id="a", task_name="web.1", at=10, cpu_seconds=5)]
     now = [
         inside.TaskUsage(task_id="b", task_name="web.2", at=12, cpu_seconds=50),

@@ -284,7 +284,7 @@ def test_a_build_and_an_import_push_with_the_login_of_their_registry(
     assert not script.asked("Build")[-1][0].options.registry_auth
 
 
-def test_a_pull_goes_on_without_a_login_that_cannot_be_read(
+def test_a_pull_proceeds_without_credentials_that_cannot_be_read(
     script: Script, swarmctl: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))

@@ -115,8 +115,8 @@ def test_a_dry_run_names_the_tasks_that_the_managers_would_replace(managers: Ser
 @pytest.mark.parametrize("added", [2, 1000])
 def test_a_dry_run_counts_the_new_tasks_of_all_rounds(managers: ServedApi, swarmctl: Run, added: int) -> None:
     _run_tasks(managers)
-    told = swarmctl("service", "update", "--dry-run", "--no-resolve-image", "--replicas", str(3 + added), "web")
-    assert f"Adds {added} tasks" in told
+    preview = swarmctl("service", "update", "--dry-run", "--no-resolve-image", "--replicas", str(3 + added), "web")
+    assert f"Adds {added} tasks" in preview
 
 
 @pytest.mark.usefixtures("three_revisions")
@@ -124,8 +124,8 @@ def test_a_dry_run_after_scaling_down_leaves_out_the_tasks_that_went(managers: S
     _run_tasks(managers)
     swarmctl("service", "scale", "--detach", "web=1")
     _run_tasks(managers)
-    told = swarmctl("service", "update", "--dry-run", "--no-resolve-image", "--image", "nginx:4", "web")
-    assert "Replaces 1 task: web.1\n" in told
+    preview = swarmctl("service", "update", "--dry-run", "--no-resolve-image", "--image", "nginx:4", "web")
+    assert "Replaces 1 task: web.1\n" in preview
 
 
 @pytest.mark.usefixtures("three_revisions")

@@ -93,7 +93,7 @@ def test_list_shows_replicas_and_ports(script: Script, swarmctl: Run) -> None:
     ]
 
 
-def test_list_tells_running_from_healthy(script: Script, swarmctl: Run) -> None:
+def test_list_distinguishes_running_from_healthy(script: Script, swarmctl: Run) -> None:
     script.answers["ListServices"] = control.ListServicesResponse(services=[summary(running=2, healthy=1)])
     assert "2/3 (1 healthy)" in swarmctl("service", "ls").out
     done = summary(running=1)
@@ -234,7 +234,7 @@ def test_a_paused_update_says_what_to_do(script: Script, swarmctl: Run) -> None:
     )
 
 
-def test_the_managers_are_told_what_was_known_of_earlier_updates(script: Script, swarmctl: Run) -> None:
+def test_the_managers_receive_what_was_known_of_earlier_updates(script: Script, swarmctl: Run) -> None:
     status = types.UpdateStatus(state=types.UPDATE_STATE_PAUSED)
     script.answers["UpdateService"] = control.UpdateServiceResponse(service=service(update_status=status))
     message = "service web converged: its update is still paused"
@@ -269,7 +269,7 @@ def test_a_wait_that_is_over_repeats_why_an_update_stands_still(script: Script, 
     assert "running (web.1: no suitable node: 1 node is paused);" in result.err
 
 
-def test_a_watch_goes_on_after_its_manager_is_gone(script: Script, swarmctl: Run) -> None:
+def test_a_watch_continues_after_its_manager_is_gone(script: Script, swarmctl: Run) -> None:
     script.answers["CreateService"] = control.CreateServiceResponse(service=service())
     streams = [[progress(1, False), Unavailable("the leader is gone")], [progress(3, True)]]
     script.answers["WatchService"] = lambda _: streams.pop(0)
@@ -465,7 +465,7 @@ def test_inspect_pretty(script: Script, swarmctl: Run) -> None:
         assert line in result.lines
 
 
-def test_rm_goes_on_after_a_failure(script: Script, swarmctl: Run) -> None:
+def test_rm_continues_after_a_failure(script: Script, swarmctl: Run) -> None:
     script.answers["RemoveService"] = [NotFound('service "a" does not exist'), control.RemoveResponse(id="b")]
     result = swarmctl("service", "rm", "a", "b")
     assert (result.code, result.out) == (3, "b\n")
@@ -506,7 +506,7 @@ def test_logs_raw_with_timestamps(script: Script, swarmctl: Run) -> None:
     assert script.only("ServiceLogs").tail == -1
 
 
-def test_following_logs_go_on_behind_the_last_line(script: Script, swarmctl: Run) -> None:
+def test_following_logs_resumes_after_the_last_line(script: Script, swarmctl: Run) -> None:
     streams = [[record("one", second=1), record("two", second=2), Unavailable("gone")], [record("three", second=3)]]
     script.answers["ServiceLogs"] = lambda _: streams.pop(0)
     result = swarmctl("service", "logs", "-f", "--no-task-ids", "--tail", "2", "web")

@@ -194,9 +194,9 @@ def test_fields_that_are_not_understood_are_reported(
     }
     monkeypatch.setitem(RECORDED, "services", changed)
     name = changed[0]["Spec"]["Name"]
-    told = imported().out
-    assert f"service {name}: TaskTemplate.ContainerSpec.Privileges.Seccomp.Mode is not imported" in told
-    assert "NoNewPrivileges" not in told
+    printed = imported().out
+    assert f"service {name}: TaskTemplate.ContainerSpec.Privileges.Seccomp.Mode is not imported" in printed
+    assert "NoNewPrivileges" not in printed
     assert "no-new-privileges:true" in (tmp_path / "out/shared/compose.yaml").read_text()
 
 

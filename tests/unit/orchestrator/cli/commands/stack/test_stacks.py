@@ -299,7 +299,7 @@ def test_networks_cannot_change(swarmctl: Run, script: Script, compose: Path, st
     assert 'Refused: network "s_default"' in swarmctl("stack", "diff", "-c", str(compose), "s").out
 
 
-def test_a_removal_that_was_interrupted_goes_on(swarmctl: Run, script: Script) -> None:
+def test_an_interrupted_removal_resumes(swarmctl: Run, script: Script) -> None:
     ending = stored("s_web")
     ending.service.removing = True
     network = types.Network(id="n", spec=types.NetworkSpec(name="s_default", labels=OWN))
@@ -417,7 +417,7 @@ def test_a_deployment_that_was_rolled_back_has_failed(swarmctl: Run, script: Scr
     assert done.code != 0 and "update rolled back" in done.err
 
 
-def test_names_that_others_cannot_tell_apart_are_reported(swarmctl: Run, script: Script, compose: Path) -> None:
+def test_names_that_others_cannot_distinguish_are_reported(swarmctl: Run, script: Script, compose: Path) -> None:
     compose.write_text("services: {db: {image: x, networks: [hub]}}\nnetworks: {hub: {external: true}}")
     other = stored("other_db")
     other.service.spec.task.networks.add(network="n1", aliases=["db"])

@@ -17,7 +17,7 @@ from tests.unit.orchestrator.cli.conftest import Result, Script
 Run = Callable[..., Result]
 
 
-def test_a_member_gives_up_its_state_only_when_told_so(script: Script, swarmctl: Run) -> None:
+def test_a_member_gives_up_its_state_only_on_request(script: Script, swarmctl: Run) -> None:
     script.answers["GetState"] = node.LocalState(state="active", node_id="m1")
     script.answers["Restore"] = node.RestoreResponse(index=7, services=1, node_id="m1")
     refused = swarmctl("swarm", "snapshot", "restore", "/tmp/file")

@@ -1,4 +1,4 @@
-"""`swarmctl events` as people and scripts see it."""
+"""`swarmctl events` as users and scripts see it."""
 
 from __future__ import annotations
 

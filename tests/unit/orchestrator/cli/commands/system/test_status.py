@@ -1,4 +1,4 @@
-"""`swarmctl status` and `swarmctl service explain` as people see them."""
+"""`swarmctl status` and `swarmctl service explain` as users see them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def run(managers: ServedApi, capsys: pytest.CaptureFixture[str]) -> Run:
     return run
 
 
-def test_the_exit_code_says_whether_the_swarm_is_well(managers: ServedApi, run: Run) -> None:
+def test_the_exit_code_says_whether_the_swarm_is_healthy(managers: ServedApi, run: Run) -> None:
     code, out = run("status")
     assert code == 0 and out.startswith("The swarm is healthy: 1 node, 1 manager (leader host1)")
     assert out.count("- The swarm has one host") == 1 and "!" not in out
