@@ -28,7 +28,7 @@ MAXIMUM_BACKOFF = 60.0  # seconds
 
 
 def exited_by_itself(task: Task) -> bool:
-    """Whether the task exited without being told to stop: it is COMPLETE, FAILED or REJECTED."""
+    """Whether the task exited without being marked for shutdown: it is COMPLETE, FAILED or REJECTED."""
     return task.status.state in (TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_REJECTED)
 
 

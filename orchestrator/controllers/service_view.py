@@ -1,8 +1,8 @@
 """One service and its slots in one snapshot, as the service controllers see them.
 
 A task is *current* while its desired state is READY or RUNNING, even if it has exited and is not replaced yet. If a slot has
-two current tasks, the newest will replace the older one. A task is *leaving* from the time when it is told to stop until it
-has stopped.
+two current tasks, the newest will replace the older one. A task is *leaving* from the time when it is marked for shutdown
+until it has stopped.
 """
 
 from __future__ import annotations
@@ -281,5 +281,5 @@ class ServiceView(ServiceState):
 
 
 def stop(task: Task) -> Change:
-    """Tells a task to stop."""
+    """Marks a task for shutdown."""
     return SetDesiredState(task.id, TASK_STATE_SHUTDOWN)

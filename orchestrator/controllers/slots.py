@@ -8,8 +8,8 @@ can continue it.
   state becomes RUNNING. If the successor cannot be prepared, the old task keeps running, unless its node is drained.
 * *Start-first*: the successor's desired state is RUNNING from the beginning. The old task stops when the successor has
   outlived its monitor period. If no node has room for both, the scheduler makes the successor a prepared one.
-* *Immediate* (failed tasks, lost nodes): the old task is told to stop. The successor's desired state is RUNNING, or READY
-  while another task of the slot is still stopping.
+* *Immediate* (failed tasks, lost nodes): the old task is marked for shutdown. The successor's desired state is RUNNING,
+  or READY while another task of the slot is still stopping.
 
 In a full network, a successor can neither be prepared nor started first. The old task stops when the limiter allows it, and the
 successor gets its address.
@@ -194,7 +194,7 @@ def _can_take_over(view: ServiceView, newest: Task, older: list[Task], plan: _Pl
 
 
 def _successor(view: ServiceView, slot: Slot, old: Task, older: list[Task], failures: int) -> Change:
-    """Creates the task that replaces `old`, which is told to stop."""
+    """Creates the task that replaces `old`, which is marked for shutdown."""
     desired: TaskState.ValueType = TASK_STATE_RUNNING
     if older:
         desired = _retry_state(old)

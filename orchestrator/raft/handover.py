@@ -1,7 +1,7 @@
 """Hands leadership to another voter: on request, before a planned stop, or if the leader's disk is full.
 
 During a handover the leader accepts no commands: they stay queued until it has ended. If the leader's disk has no room
-for a write, the write waits until another member leads, and its caller is told to ask there. `room` decides what full
+for a write, the write waits until another member leads, and its caller is redirected there. `room` decides what full
 disks mean.
 """
 
@@ -34,7 +34,7 @@ class _Transfer:
     target: MemberNode
     until: float
     done: Callable[[SwarmError | None], None]
-    takeover_deadline: float | None = None  # set when the target was told to take over: its deadline
+    takeover_deadline: float | None = None  # set when the target was asked to take over: its deadline
 
 
 class Handover(Compaction):

@@ -1,6 +1,6 @@
 """Encrypts what a member stores, with its own key (AES-256-GCM). The key is kept beside the node's private key.
 
-So a copied state directory reveals nothing without the key, and nobody can change it unnoticed. Each record and each
+So a copied state directory reveals nothing without the key, and any change to it is detected. Each record and each
 block of a snapshot is sealed separately and bound to its place by `context`. Members have different keys, so data is
 decrypted before it is sent and encrypted again on arrival; TLS protects it on the way. Files from before a key existed
 stay readable.

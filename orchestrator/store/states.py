@@ -40,19 +40,19 @@ def is_ended(task: Task) -> bool:
 
 
 def is_wanted(task: Task) -> bool:
-    """Whether the task was not told to stop. It may have exited by itself."""
+    """Whether the task was not marked for shutdown. It may have exited by itself."""
     return task.desired_state < TASK_STATE_SHUTDOWN
 
 
 def is_live(task: Task) -> bool:
-    """Whether the task has neither exited nor been told to stop. It may still be starting."""
+    """Whether the task has neither exited nor been marked for shutdown. It may still be starting."""
     return task.status.state < TASK_STATE_COMPLETE and is_wanted(task)
 
 
 def is_confirmed_stopped(task: Task) -> bool:
     """Whether the task certainly runs on no host, so that its addresses are free and the store may remove it.
 
-    Either its agent confirmed this, or the task was told to stop before it had a node."""
+    Either its agent confirmed this, or the task was marked for shutdown before it had a node."""
     state = task.status.state
     if state == TASK_STATE_ORPHANED:
         return task.status.stopped or not task.node_id

@@ -11,7 +11,7 @@ to. The packet's source MAC identifies that node and sets the connection's mark.
 them out of the ingress interface. There the egress hook addresses them to the node's bridge.
 
 Each node has a conntrack zone, because the same client address and port may arrive through two nodes at once. The nat
-chain on input lets conntrack tell the replies apart. The destination becomes the container's first address, because UDP
+chain on input lets conntrack distinguish the replies. The destination becomes the container's first address, because UDP
 servers answer from it and some programs listen only there.
 """
 

@@ -278,7 +278,7 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
 
 
 def _settle(snapshot: Snapshot, volume: Volume, node: Node, target: Node, *, now: float, waited: float) -> float | None:
-    """Finishes a move whose tasks were told to stop, when the target has everything or the timeout expires."""
+    """Finishes a move whose tasks were marked for shutdown, when the target has everything or the timeout expires."""
     primary, held, problem = volume.home, report_of(target, volume), report_of(node, volume).problem
     if held.HasField("settled") and held.settled == primary.leaving_since:
         set_primary(snapshot, volume, target.id, now)
