@@ -129,7 +129,10 @@ class Container:
 
     def belongs_to_service(self) -> FailedPrecondition:
         """The error for a request that a task's container does not support."""
-        return FailedPrecondition(f"container {self.view.name} belongs to a service; change that instead")
+        service = self.view.name.rsplit(".", 2)[0]
+        return FailedPrecondition(
+            f"container {self.view.name} belongs to a service; use `swarmctl service update|scale|rm {service}` instead"
+        )
 
     def publish(self, view: LocalContainer) -> None:
         """Shows clients a new view, and emits the events that lead to it."""

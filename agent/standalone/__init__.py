@@ -5,5 +5,5 @@
 * `launch`: what they add to the engine's start sequence. `changes`: update, commit, connect and disconnect.
 * `names`, `links`, `validation`, `attach`: what only standalone containers have.
 
-It reaches the runtime only through `agent.containers`, and does not import `agent.tasks`.
+It starts and stops containers only through `agent.containers`, and does not import `agent.tasks`.
 """

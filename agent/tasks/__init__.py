@@ -5,5 +5,5 @@
 * `launch`: what a task adds to the engine's start sequence, with `files` (secrets) and `sidecars`.
 * `records`: what a restarted agent must know. `host`: the dependencies.
 
-It reaches the runtime only through `agent.containers`, and does not import `agent.standalone`.
+It starts and stops containers only through `agent.containers`, and does not import `agent.standalone`.
 """

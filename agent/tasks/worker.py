@@ -21,7 +21,7 @@ from swarm.names import STACK_LABEL, task_name
 from swarm.rpc.cancellation import cancelled
 from swarm.rpc.retry import Backoff
 from swarm.specs.networks import partner_of
-from swarm.specs.templates import Values, values_of
+from swarm.specs.templates import Values, expanded, values_of
 from swarm.task_containers import as_container
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalContainer
@@ -130,6 +130,11 @@ class TaskWorker:
         task.CopyFrom(self.task)
         task.status.CopyFrom(self.status)  # newer than what the managers know
         view = as_container(task, self.spec or types.ServiceSpec(), self._networks)
+        view.log_path = str(self.container.log_path)
+        for mount in view.mounts:
+            if mount.name:  # only the node knows where a volume is
+                mount.name = expanded(mount.name, self._placeholders()) if "{{" in mount.name else mount.name
+                mount.source = str(self._backends.volumes.path(mount.name))
         if self.spec is None or not (self.status.container.pid or self.status.state in _EXITED):
             view.ClearField("state")
         return view

@@ -123,7 +123,10 @@ class Restart(Setting):
         name, colon, maximum = given["restart"].partition(":")
         count = quantities.count(maximum, "--restart", 2**31) if colon else 0
         spec.restart.CopyFrom(containers.RestartRule(name=name, maximum=count))
-        check_restart_rule(spec)
+        try:
+            check_restart_rule(spec)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"--restart {given['restart']!r}: {error}") from error
 
 
 class Networks(Setting):

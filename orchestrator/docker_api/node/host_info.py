@@ -8,6 +8,7 @@ from pathlib import Path
 
 from swarm.clock import timestamp
 from swarm.names import PREDEFINED_NETWORKS, STATE_DIRECTORY
+from swarm.specs import log_drivers
 
 from orchestrator.docker.parts import Json
 from orchestrator.docker.times import when
@@ -37,7 +38,7 @@ def described(now: float) -> Json:
             "Volume": ["local"],
             "Network": ["bridge", "overlay", *PREDEFINED_NETWORKS],
             "Authorization": None,
-            "Log": ["json-file"],
+            "Log": sorted(log_drivers.OPTIONS),
         },
         "RegistryConfig": {"IndexConfigs": {}, "InsecureRegistryCIDRs": [], "Mirrors": []},
         "IndexServerAddress": "https://index.docker.io/v1/",

@@ -19,4 +19,4 @@ def check_restart_rule(spec: LocalContainerSpec) -> None:
     if rule.maximum and rule.name != ON_FAILURE:
         raise InvalidArgument("invalid restart policy: maximum retry count can only be used with 'on-failure'")
     if spec.auto_remove and rule.name not in ("", NO):
-        raise InvalidArgument("can't create 'AutoRemove' container with restart policy")
+        raise InvalidArgument("can't create 'AutoRemove' container with restart policy; leave out --rm or --restart")

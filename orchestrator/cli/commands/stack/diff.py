@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from google.protobuf.message import Message
@@ -21,7 +21,7 @@ from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.stacks.model import KINDS, Kind, Present, Stack
-from orchestrator.stacks.plan import Create, Remove, Step, Update, plan, removals
+from orchestrator.stacks.plan import Create, Plan, Remove, Step, Update, plan, removals
 
 if TYPE_CHECKING:
     from swarm.v1.control_pb2_grpc import ControlStub
@@ -29,8 +29,15 @@ if TYPE_CHECKING:
     from orchestrator.client.caller import Caller
 
 
-@takes(FileFlags)
-def diff(context: typer.Context, name: StackName, *, options: FileFlags) -> None:
+@dataclass
+class DiffFlags(FileFlags):
+    """The flags of `diff`."""
+
+    prune: Annotated[bool, typer.Option("--prune", help="Show what `deploy --prune` would change")] = False
+
+
+@takes(DiffFlags)
+def diff(context: typer.Context, name: StackName, *, options: DiffFlags) -> None:
     """Show what `deploy` would change, and change nothing.
 
     Images are neither built nor looked up.
@@ -38,24 +45,23 @@ def diff(context: typer.Context, name: StackName, *, options: FileFlags) -> None
     stack = read_stack(options, name)
     managers = session(context).control()
     present = read_present(managers)
-    checked = _checked(managers, stack, present)
-    planned = plan(stack, replace(present, same_content=set(_same_content(managers, stack, present, checked))))
+    checked = _checked(managers, stack, plan(stack, present, prune=options.prune))
+    present = replace(present, same_content=set(_same_content(managers, stack, present, checked)))
+    planned = plan(stack, present, prune=options.prune)
     show_warnings(planned.warnings)
     names = {network.id: network.spec.name for network in present.networks}
     lines = [visible(f"Refused: {refusal}") for refusal in planned.refusals or checked.problems]
-    for step in sorted([*planned.changes, *removals(stack, present)], key=lambda step: KINDS.index(step.kind)):
-        lines += _lines(step, names)
+    steps = [*planned.changes, *([] if options.prune else removals(stack, present))]
+    for step in sorted(steps, key=lambda step: KINDS.index(step.kind)):
+        lines += _lines(step, names, prune=options.prune)
     for line in lines or ("No difference",):
         output.finished_line(line)
 
 
-def _checked(managers: Caller[ControlStub], stack: Stack, present: Present) -> control.CheckStackResponse:
+def _checked(managers: Caller[ControlStub], stack: Stack, planned: Plan) -> control.CheckStackResponse:
     """The managers' check of the stack. If they cannot check it, secrets count as unchanged."""
     try:
-        checked, reason = (
-            check_with_managers(managers, stack, plan(stack, present)),
-            "the managers are too old for that",
-        )
+        checked, reason = (check_with_managers(managers, stack, planned), "the managers are too old for that")
     except PermissionDenied:
         checked, reason = None, "only administrators may ask for that"
     if checked is None and stack.secrets:
@@ -77,7 +83,7 @@ def _same_content(
                 yield "config", spec.name
 
 
-def _lines(step: Step, names: Mapping[str, str]) -> Iterator[str]:
+def _lines(step: Step, names: Mapping[str, str], *, prune: bool) -> Iterator[str]:
     """`names`: of networks, by id."""
     match step:
         case Create():
@@ -89,7 +95,8 @@ def _lines(step: Step, names: Mapping[str, str]) -> Iterator[str]:
             shown = list(shown_differences(step.stored.spec, step.result, names)) if step.kind == "service" else []
             yield from (f"  {line}" for line in shown or _changed_fields(step.stored.spec, step.result))
         case Remove() if not (step.kind == "service" and step.stored.removing):
-            yield f"Not in the files: {step.kind} {step.stored.spec.name} (`stack deploy --prune` removes it)"
+            subject = f"{step.kind} {step.stored.spec.name}"
+            yield f"Removed {subject}" if prune else f"Not in the files: {subject} (`stack deploy --prune` removes it)"
 
 
 def _changed_fields(old: Message, new: Message, prefix: str = "") -> Iterator[str]:

@@ -68,6 +68,17 @@ async def test_tasks_are_listed_and_found_only_on_request(node: Node) -> None:
             await node.service.Get(ContainerRequest(reference=reference), None)
 
 
+async def test_a_task_shows_the_paths_of_its_volumes_and_its_log(node: Node) -> None:
+    revision, other = make_revision(), TASK[:-1] + "p"
+    revision.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data{{.Task.Slot}}", target="/data")
+    node.tasks.apply(mirror_of(revision, make_task(other), index=2))
+    await node.swarm.sink.until(other, types.TASK_STATE_RUNNING)
+    container = node.engine.find(other)
+    (mount,) = container.view.mounts
+    assert (mount.name, mount.source) == ("data1", str(node.directories.volumes / "data1"))
+    assert container.view.log_path == str(container.log_path)
+
+
 async def test_a_prefix_never_stops_a_task(node: Node) -> None:
     with pytest.raises(NoSuchContainer):
         await node.service.Stop(containers.StopContainerRequest(reference=TASK[:20]), None)
@@ -101,7 +112,7 @@ async def test_a_task_that_a_user_kills_has_failed_and_is_listed_until_it_is_for
     await node.service.Remove(containers.RemoveContainerRequest(reference=TASK, force=True), None)
     assert node.swarm.sink.last(TASK).state == types.TASK_STATE_FAILED
     assert node.engine.find(TASK).view.state == EXITED
-    with pytest.raises(FailedPrecondition, match="belongs to a service"):
+    with pytest.raises(FailedPrecondition, match=r"belongs to a service; use `swarmctl service \S+ web`"):
         await node.service.Stop(containers.StopContainerRequest(reference=TASK), None)
     node.tasks.apply(mirror_of(index=2))
     await node.swarm.sink.until_gone(TASK)

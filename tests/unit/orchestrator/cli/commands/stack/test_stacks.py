@@ -488,6 +488,8 @@ def test_diff_shows_what_a_deployment_would_change(swarmctl: Run, script: Script
         "Not in the files: service s_old (`stack deploy --prune` removes it)",
     ):  # fmt: skip
         assert line in done.lines
+    pruning = swarmctl("stack", "diff", "--prune", "-c", str(compose), "s").lines
+    assert [line for line in pruning if "s_old" in line] == ["Removed service s_old"]
     assert not [method for method, _ in script.requests if not method.startswith(("List", "Get"))]
 
 
