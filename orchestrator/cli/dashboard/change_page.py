@@ -3,36 +3,23 @@
 from __future__ import annotations
 
 from orchestrator.cli.dashboard.changes import Effect, Form
-from orchestrator.cli.dashboard.markup import Page, tag
+from orchestrator.cli.dashboard.markup import Page, tag, titled
 
 
 def question_page(effect: Effect, form: Form) -> Page:
     """`form` is sent again when the user confirms."""
-    title = effect.question
-    return Page(
-        title,
-        (
-            tag("h1", title),
-            tag("ul", *(tag("li", line) for line in effect.lines), class_="effects"),
-            tag(
-                "form",
-                *(tag("input", type="hidden", name=name, value=value) for name, value in form.items()),
-                tag("button", "Confirm", class_="primary"),
-                tag("a", "Cancel", href=effect.back, class_="button"),
-                method="post",
-                action="change",
-                class_="actions",
-            ),
-        ),
+    buttons = tag(
+        "form",
+        *(tag("input", type="hidden", name=name, value=value) for name, value in form.items()),
+        tag("button", "Confirm", class_="primary"),
+        tag("a", "Cancel", href=effect.back, class_="button"),
+        method="post",
+        action="change",
+        class_="actions",
     )
+    effects = tag("ul", *(tag("li", line) for line in effect.lines), class_="effects")
+    return titled(effect.question, effects, buttons)
 
 
 def error_page(title: str, message: str, back: str) -> Page:
-    return Page(
-        title,
-        (
-            tag("h1", title),
-            tag("p", message, class_="problem", role="alert"),
-            tag("p", tag("a", "Back", href=back)),
-        ),
-    )
+    return titled(title, tag("p", message, class_="problem", role="alert"), tag("p", tag("a", "Back", href=back)))

@@ -85,16 +85,14 @@ def _of_service(changed: Changed, question: str) -> Effect:
 
 def _drain(managers: Caller[ControlStub], form: Form, dry_run: bool) -> Effect:
     node = _make_available(managers, form["of"], types.AVAILABILITY_DRAIN, dry_run)
-    return _of_node(node, "Drain {}?", "Its tasks move to other nodes, and it gets no new ones")
+    lines = ["Its tasks move to other nodes, and it gets no new ones"]
+    return Effect(f"Drain {name_of(node)}?", lines, node_path(node.id))
 
 
 def _activate(managers: Caller[ControlStub], form: Form, dry_run: bool) -> Effect:
     node = _make_available(managers, form["of"], types.AVAILABILITY_ACTIVE, dry_run)
-    return _of_node(node, "Make {} active?", "It gets tasks again. Those that run elsewhere stay there")
-
-
-def _of_node(node: types.Node, question: str, line: str) -> Effect:
-    return Effect(question.format(name_of(node)), [line], node_path(node.id))
+    lines = ["It gets tasks again. Those that run elsewhere stay there"]
+    return Effect(f"Make {name_of(node)} active?", lines, node_path(node.id))
 
 
 def _make_available(

@@ -16,6 +16,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.dashboard.health import BAD
 from orchestrator.cli.dashboard.overview import service_badge
+from orchestrator.cli.dashboard.reading import read_services
 from orchestrator.cli.formatting import words
 from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, listed, pages
 
@@ -52,7 +53,7 @@ class Disk:
 
 def read_stacks(managers: Caller[ControlStub]) -> list[Item]:
     stacks: dict[str, list[control.ServiceSummary]] = defaultdict(list)
-    for summary in _services(managers):
+    for summary in read_services(managers):
         stacks[summary.service.spec.labels.get(STACK_LABEL, "")].append(summary)
     return [_stack(name, summaries) for name, summaries in sorted(stacks.items()) if name]
 
@@ -63,14 +64,14 @@ def _stack(name: str, summaries: Sequence[control.ServiceSummary]) -> Item:
         name,
         [words.plural(len(summaries), "service")],
         sorted(each.service.spec.name for each in summaries),
-        f"failing: {named(failing)}" if failing else "",
+        f"failing: {some_of(failing, MAX_NAMED)}" if failing else "",
     )
 
 
 def read_files(managers: Caller[ControlStub], kind: str, now: float) -> list[Item]:
     """The secrets or configs, without their content. All versions of a name are one item."""
     used_by: dict[str, set[str]] = defaultdict(set)
-    for service in (summary.service for summary in _services(managers)):
+    for service in (summary.service for summary in read_services(managers)):
         for used in getattr(service.spec.task.container, f"{kind}s"):
             used_by[used.name].add(service.spec.name)
     newest: dict[str, Any] = {}
@@ -100,7 +101,7 @@ def read_volumes(managers: Caller[ControlStub]) -> tuple[list[Item], list[str]]:
 
 def _volume(volume: control.VolumeSummary) -> Item:
     nodes = sorted(node.node_name for node in volume.nodes)
-    where = f"on {named(nodes)}" if nodes else "on no node yet"
+    where = f"on {some_of(nodes, MAX_NAMED)}" if nodes else "on no node yet"
     return Item(volume.spec.name, [where, volume.spec.driver or "local"], volume.services)
 
 
@@ -133,16 +134,8 @@ def _space(usages: Iterable[system.DiskUsage]) -> list[str]:
 def _image(name: str, copies: Sequence[tuple[str, system.DiskItem]]) -> Item:
     tasks = sorted({task for _, item in copies for task in item.tasks})
     size = words.size(max(item.size_bytes for _, item in copies))
-    used = f"used by {named(tasks)}" if tasks else "unused"
-    return Item(name, [size, f"on {named(sorted({node for node, _ in copies}))}", used])
-
-
-def named(names: Sequence[str]) -> str:
-    return some_of(names, MAX_NAMED)
-
-
-def _services(managers: Caller[ControlStub]) -> Iterable[control.ServiceSummary]:
-    return (summary for page in listed(managers, lambda stub: stub.ListServices) for summary in page.services)
+    used = f"used by {some_of(tasks, MAX_NAMED)}" if tasks else "unused"
+    return Item(name, [size, f"on {some_of(sorted({node for node, _ in copies}), MAX_NAMED)}", used])
 
 
 # The pages whose content the managers know. The others need the nodes.

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from swarm.names import and_more
 
 from orchestrator.cli.dashboard.inventory import Disk, Item
-from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, tag
+from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, tag, titled
 from orchestrator.cli.dashboard.paths import service_path
 
 MAX_SERVICES = 20  # that one row names
@@ -22,24 +22,19 @@ _ASKING = "Querying the nodes. This page updates when they respond."
 
 def items_page(kind: str, items: Sequence[Item] | None, missing: Sequence[str] = ()) -> Page:
     """`kind` as in "stacks". `items` is None while the nodes are being asked. `missing` names those that did not respond."""
-    title = kind.capitalize()
-    return Page(
-        title, (tag("h1", title), _missing(missing), _region(kind, items, _ASKING if items is None else _NONE[kind]))
-    )
+    nothing = _ASKING if items is None else _NONE[kind]
+    return titled(kind.capitalize(), _missing(missing), _region(kind, items, nothing))
 
 
 def images_page(disk: Disk | None) -> Page:
     """The images on the nodes, and what else takes space there."""
     missing = () if disk is None else disk.missing
-    return Page(
+    return titled(
         "Images",
-        (
-            tag("h1", "Images"),
-            _missing(missing),
-            _region("images", disk.images if disk else (), _ASKING if disk is None else "No node has an image."),
-            tag("h2", "Disk space of the nodes"),
-            _region("space", disk.nodes if disk else (), "Not known yet." if disk is None else "No node responded."),
-        ),
+        _missing(missing),
+        _region("images", disk.images if disk else (), _ASKING if disk is None else "No node has an image."),
+        tag("h2", "Disk space of the nodes"),
+        _region("space", disk.nodes if disk else (), "Not known yet." if disk is None else "No node responded."),
     )
 
 

@@ -12,7 +12,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import overview_pb2 as overview
 
 from orchestrator.cli.dashboard.live import Line
-from orchestrator.cli.dashboard.markup import Markup, Page, tag
+from orchestrator.cli.dashboard.markup import Markup, Page, tag, titled
 from orchestrator.cli.formatting.rows import short_line
 from orchestrator.cli.objects import resumed_logs
 
@@ -25,8 +25,7 @@ EVENTS_SINCE = 86400.0  # seconds
 
 
 def line_page(title: str) -> Page:
-    lines = tag("ol", id="log", class_="log", tabindex="0", aria_label=title)
-    return Page(title, (tag("h1", title), lines))
+    return titled(title, tag("ol", id="log", class_="log", tabindex="0", aria_label=title))
 
 
 def log_lines(session: Session, reference: str, after: int) -> Iterator[Line]:

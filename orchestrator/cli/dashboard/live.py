@@ -15,9 +15,8 @@ from orchestrator.cli.dashboard.markup import Markup, Page, tag
 POLL_INTERVAL = 0.5  # seconds
 LOAD_FACTOR = 4  # waits this many times the duration of a read, which limits the load if the state keeps changing
 REFRESH_INTERVAL = 15.0  # seconds after which a page is rendered again, to update the ages on it
-KEEPALIVE_INTERVAL = (
-    15.0  # seconds until a browser that has left is noticed; a caller gives up the search for managers earlier
-)
+# Seconds until a browser that has left is noticed. A caller gives up the search for managers earlier.
+KEEPALIVE_INTERVAL = 15.0
 BATCH_DELAY = 0.05  # seconds for which lines are collected into one event
 MAX_LINES = 500  # log lines in one event
 _KEEPALIVE = b": \n\n"

@@ -79,3 +79,8 @@ class Page:
 
     def html(self) -> Markup:
         return join(part.html() if isinstance(part, Region) else part for part in self.parts)
+
+
+def titled(title: str, *parts: Markup | Region) -> Page:
+    """A page that begins with its title as a heading."""
+    return Page(title, (tag("h1", title), *parts))

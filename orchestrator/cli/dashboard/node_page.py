@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.dashboard.markup import Markup, Page, Region, tag
+from orchestrator.cli.dashboard.markup import Markup, Page, Region, tag, titled
 from orchestrator.cli.dashboard.overview import cells, node_words
 from orchestrator.cli.dashboard.reading import NodeDetails
 from orchestrator.cli.dashboard.service_page import READ_ONLY, form
@@ -14,17 +14,12 @@ from orchestrator.cli.formatting.rows import name_of
 
 
 def node_page(details: NodeDetails) -> Page:
-    node = details.node
-    name = name_of(node)
-    return Page(
-        name,
-        (
-            tag("h1", name),
-            Region("state", {"now": facts(details)}),
-            Region("actions", {"availability": availability(details)}, attributes={"class": "actions"}),
-            tag("h2", "Tasks"),
-            Region("tasks", {"cells": tag("div", cells(details.tasks, labelled=True), id="cells")}),
-        ),
+    return titled(
+        name_of(details.node),
+        Region("state", {"now": facts(details)}),
+        Region("actions", {"availability": availability(details)}, attributes={"class": "actions"}),
+        tag("h2", "Tasks"),
+        Region("tasks", {"cells": tag("div", cells(details.tasks, labelled=True), id="cells")}),
     )
 
 

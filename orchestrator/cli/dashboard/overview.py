@@ -14,9 +14,9 @@ from swarm.v1.overview_pb2 import Finding
 
 from orchestrator.cli.dashboard.curve import Curves
 from orchestrator.cli.dashboard.health import BAD, DONE, GOOD, WAIT, Badge, badge_of
-from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag
+from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag, titled
 from orchestrator.cli.dashboard.paths import node_path, service_path
-from orchestrator.cli.dashboard.reading import Cluster, NamedTask, by_node
+from orchestrator.cli.dashboard.reading import Cluster, NamedTask
 from orchestrator.cli.dashboard.usage import TaskUsage, meters
 from orchestrator.cli.formatting import words
 from orchestrator.cli.formatting.rows import name_of, problem_of
@@ -33,7 +33,9 @@ _UPDATES = {
 
 def overview(cluster: Cluster, wanted: str = "") -> Page:
     """The page shows only services whose names contain `wanted`."""
-    placed = by_node(sorted(cluster.tasks, key=lambda each: (each.task.service_name, each.task.slot)))
+    placed: dict[str, list[NamedTask]] = {}  # by node id, which is empty for tasks that have no node yet
+    for each in sorted(cluster.tasks, key=lambda each: (each.task.service_name, each.task.slot)):
+        placed.setdefault(each.task.node_id, []).append(each)
     nodes = sorted(cluster.nodes, key=lambda node: (node.role != types.NODE_ROLE_MANAGER, name_of(node), node.id))
     labelled = max(map(len, placed.values()), default=0) <= MAX_LABELLED
     columns = {f"n-{node.id}": node_column(node, cluster, placed.pop(node.id, []), labelled) for node in nodes}
@@ -54,7 +56,7 @@ def overview(cluster: Cluster, wanted: str = "") -> Page:
         text = f'No service has "{wanted}" in its name.' if wanted else "Create one with `swarmctl service create`."
         rows["s-none"] = tag("li", text, id="s-none", class_="note")
     return Page(
-        cluster_name(cluster),
+        f"Swarm of {words.plural(len(cluster.nodes), 'node')}",
         (
             Region("verdict", {"verdict-text": verdict(cluster)}, attributes={"aria-live": "polite"}),
             Region("headline", {"summary": headline(cluster)}),
@@ -66,10 +68,6 @@ def overview(cluster: Cluster, wanted: str = "") -> Page:
             Region("services", rows, "ul", {"class": "services"}),
         ),
     )
-
-
-def cluster_name(cluster: Cluster) -> str:
-    return f"Swarm of {words.plural(len(cluster.nodes), 'node')}"
 
 
 def verdict(cluster: Cluster) -> Markup:
@@ -106,17 +104,14 @@ def headline(cluster: Cluster) -> Markup:
 
 
 def findings_page(findings: Sequence[Finding] | None) -> Page:
-    """All findings."""
-    title = "Findings"
     nothing = "The leader does not respond." if findings is None else "The swarm is healthy."
     rows = (
         tag("ul", *map(finding_row, findings), id="all", class_="findings") if findings else tag("p", nothing, id="all")
     )
-    return Page(title, (tag("h1", title), Region("findings", {"all": rows})))
+    return titled("Findings", Region("findings", {"all": rows}))
 
 
 def finding_row(finding: Finding) -> Markup:
-    """A finding and its advice."""
     paths = {"service": service_path, "node": node_path, "manager": node_path}
     name: Markup | str = finding.name
     if finding.name and finding.type in paths:
@@ -260,7 +255,7 @@ def usage_of_services(cluster: Cluster) -> dict[str, TaskUsage]:
     return {service: use for service, ids in tasks.items() if (use := cluster.usage.of(ids)) is not None}
 
 
-def service_row(summary: control.ServiceSummary, curves: Curves, use: TaskUsage | None = None) -> Markup:
+def service_row(summary: control.ServiceSummary, curves: Curves, use: TaskUsage | None) -> Markup:
     service = summary.service
     seen = service_badge(summary)
     stack = service.spec.labels.get(STACK_LABEL, "")

@@ -6,7 +6,7 @@ not burden the leader.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
@@ -122,7 +122,7 @@ def read_cluster(connections: Managers, curves: CurveReader, usage: Usage, now: 
     for page in listed(managers, lambda stub: stub.ListNodes):
         nodes.extend(page.nodes)
         statuses = manager_statuses(page)
-    services = [each for page in listed(managers, lambda stub: stub.ListServices) for each in page.services]
+    services = read_services(managers)
     tasks = without_past_runs(_tasks(managers, control.Filter(key="desired-state", value="running")))
     findings = read_findings(connections, info.leader_id)
     return Cluster(info, nodes, statuses, services, tasks, curves.read(managers, now), findings, usage)
@@ -151,6 +151,10 @@ def read_node(connections: Managers, reference: str, usage: Usage) -> NodeDetail
     )
     status = manager_statuses(members).get(node.id, "")
     return NodeDetails(node, status, without_past_runs(tasks), connections.may_change, usage)
+
+
+def read_services(managers: Caller[ControlStub]) -> list[control.ServiceSummary]:
+    return [summary for page in listed(managers, lambda stub: stub.ListServices) for summary in page.services]
 
 
 def _tasks(managers: Caller[ControlStub], *filters: control.Filter) -> list[NamedTask]:
@@ -182,8 +186,8 @@ def _neighbours(managers: Caller[ControlStub], service: types.Service) -> dict[s
     names = network_names(managers)
     own = _networks(service, names)
     found: dict[str, list[str]] = {name: [] for name in own}
-    for page in listed(managers, lambda stub: stub.ListServices):
-        for other in (summary.service for summary in page.services if summary.service.id != service.id):
+    for other in (summary.service for summary in read_services(managers)):
+        if other.id != service.id:
             for name in own & _networks(other, names):
                 found[name].append(other.spec.name)
     return found
@@ -205,11 +209,3 @@ def without_past_runs(tasks: Sequence[NamedTask]) -> list[NamedTask]:
         for each in tasks
         if each.task.status.state <= types.TASK_STATE_RUNNING or each.task.run == newest[each.task.service_id]
     ]
-
-
-def by_node(tasks: Iterable[NamedTask]) -> dict[str, list[NamedTask]]:
-    """The tasks of each node. Those that have no node yet are under an empty id."""
-    found: dict[str, list[NamedTask]] = {}
-    for each in tasks:
-        found.setdefault(each.task.node_id, []).append(each)
-    return found

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 
 from swarm.clock import seconds_of
 from swarm.names import and_more
@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.dashboard import curve
 from orchestrator.cli.dashboard.health import DONE, badge_of
-from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag
+from orchestrator.cli.dashboard.markup import Markup, Page, Region, breakable, join, tag, titled
 from orchestrator.cli.dashboard.overview import counted, service_badge, service_problem, short_name, sign_of
 from orchestrator.cli.dashboard.paths import event_path, log_path, service_path
 from orchestrator.cli.dashboard.reading import NamedTask, ServiceDetails, without_past_runs
@@ -28,27 +28,23 @@ READ_ONLY = tag("p", "Read-only: this dashboard uses a viewer's certificate.", c
 
 def service_page(details: ServiceDetails) -> Page:
     service = details.summary.service
-    name = service.spec.name
     wanted = [each for each in details.tasks if each.task.desired_state <= types.TASK_STATE_RUNNING]
     current = without_past_runs(wanted)
     shown = {each.task.id for each in current}
     ended = [each for each in details.tasks if each.task.id not in shown]
     ended.sort(key=lambda each: each.task.status.at.ToNanoseconds(), reverse=True)
-    return Page(
-        name,
-        (
-            tag("h1", name),
-            Region("state", {"now": state(details)}),
-            actions(service, may_change=details.may_change),
-            tag("h2", "Tasks"),
-            Region("tasks", _rows(current, details, "The service has no tasks."), "ul", {"class": "tasks"}),
-            tag("h2", "Exited tasks"),
-            Region("ended", _rows(ended[:MAX_ENDED], details, "None."), "ul", {"class": "tasks"}),
-            tag("h2", "Connections"),
-            Region("connections", dict(_connections(details)), "ul", {"class": "updates"}),
-            tag("h2", "Updates"),
-            Region("updates", dict(_updates(details)), "ol", {"class": "updates"}),
-        ),
+    return titled(
+        service.spec.name,
+        Region("state", {"now": state(details)}),
+        actions(service, may_change=details.may_change),
+        tag("h2", "Tasks"),
+        Region("tasks", _rows(current, details, "The service has no tasks."), "ul", {"class": "tasks"}),
+        tag("h2", "Exited tasks"),
+        Region("ended", _rows(ended[:MAX_ENDED], details, "None."), "ul", {"class": "tasks"}),
+        tag("h2", "Connections"),
+        Region("connections", dict(_connections(details)), "ul", {"class": "updates"}),
+        tag("h2", "Updates"),
+        Region("updates", dict(_updates(details)), "ol", {"class": "updates"}),
     )
 
 
@@ -155,8 +151,7 @@ def _rounded(seconds: float) -> float:
 
 
 def _updates(details: ServiceDetails) -> Iterator[tuple[str, Markup]]:
-    revisions: Sequence[types.ServiceRevision] = details.revisions[:MAX_UPDATES]
-    for revision in revisions:
+    for revision in details.revisions[:MAX_UPDATES]:
         current = revision.id == details.summary.service.revision_id
         age = words.ago(_rounded(details.now - seconds_of(revision.meta.created_at)))
         yield (

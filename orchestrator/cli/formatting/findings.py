@@ -29,8 +29,7 @@ def finding_lines(finding: overview.Finding, columns: int) -> Iterator[str]:
     text = " ".join(filter(None, (finding.name and f"{finding.type} {finding.name}", finding.problem, for_long)))
     yield from textwrap.wrap(text, columns, initial_indent=f"{mark} ", subsequent_indent="  ", break_on_hyphens=False)
     if finding.advice:
-        ways = re.split(
-            r"(?<=, or:) |(?<=:) (?=swarmctl volume promote .*, or: )", finding.advice
-        )  # each starts a line
+        # Each alternative starts a line.
+        ways = re.split(r"(?<=, or:) |(?<=:) (?=swarmctl volume promote .*, or: )", finding.advice)
         advice = [line for way in ways for line in wrapped(way, columns - 5)]
         yield from (f"  {'→ ' if number == 0 else '  '}{line}" for number, line in enumerate(advice))

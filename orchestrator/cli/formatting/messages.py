@@ -64,16 +64,9 @@ def _value(field: Any, value: Any) -> Any:
     if field.enum_type is not None:
         return words.enum_word(field.enum_type, value) or None
     if isinstance(value, bytes):
-        return _text(value)
+        return (value if value.isascii() else base64.b64encode(value)).decode()
     # Rounding avoids digits such as 0.20000000298, which come from 32-bit floats.
     return float(f"{value:.6g}") if isinstance(value, float) else value
-
-
-def _text(value: bytes) -> str:
-    try:
-        return value.decode("ascii")
-    except UnicodeDecodeError:
-        return base64.b64encode(value).decode()
 
 
 _WELL_KNOWN: dict[str, Callable[[Any], Any]] = {

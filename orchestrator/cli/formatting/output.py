@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TextIO
 import typer
 from swarm.escaping import visible, visible_in_json
 
-from orchestrator.cli.formatting.tables import Cell, aligned, plain_table, terminal_table
+from orchestrator.cli.formatting.tables import Cell, aligned, terminal_table
 
 if TYPE_CHECKING:
     from google.protobuf.timestamp_pb2 import Timestamp
@@ -199,8 +199,8 @@ def print_records(form: str, records: Iterable[Record], headings: Mapping[str, s
             finished_line(text)
         return
     columns = headings_of(form.removeprefix("table "), headings)
-    rows = [[Cell(text) for text in each.split("\t")] for each in lines]
-    for text in plain_table(columns, [(row + [Cell("")] * len(columns))[: len(columns)] for row in rows]):
+    rows = [(each.split("\t") + [""] * len(columns))[: len(columns)] for each in lines]
+    for text in aligned([columns, *rows]):
         finished_line(text)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from swarm.names import and_more, task_name
+from swarm.names import some_of, task_name
 from swarm.specs.containers import CONTAINER
 from swarm.specs.services import SECTIONS
 from swarm.v1 import control_pb2 as control
@@ -79,5 +79,5 @@ def effects(preview: control.UpdatePreview) -> Iterator[str]:
 
 
 def _named(tasks: Sequence[types.Task]) -> str:
-    names = [task_name(task.service_name, task.slot, task.node_id) for task in tasks[:MAX_NAMED]]
-    return f"{words.plural(len(tasks), 'task')}: {', '.join(names)}{and_more(tasks, MAX_NAMED)}"
+    names = [task_name(task.service_name, task.slot, task.node_id) for task in tasks]
+    return f"{words.plural(len(tasks), 'task')}: {some_of(names, MAX_NAMED)}"

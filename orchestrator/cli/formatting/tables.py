@@ -163,12 +163,8 @@ def _wrapped(text: str, width: int) -> list[str]:
     return textwrap.wrap(text, max(width, 1), break_on_hyphens=False, break_long_words=False) or [""]
 
 
-def plain_table(columns: Sequence[str], rows: Sequence[Sequence[Cell]]) -> list[str]:
-    """The lines of an aligned table. Each column is as wide as its widest cell."""
-    return aligned([columns, *([cell.text for cell in row] for row in rows)])
-
-
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+    """The lines of a plain table. Each column is as wide as its widest cell."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [(" " * GAP).join(map(str.ljust, row, widths)).rstrip() for row in rows]
 

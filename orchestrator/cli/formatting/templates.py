@@ -13,6 +13,7 @@ import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import reduce
 from typing import Any
 
 from swarm.errors import InvalidArgument
@@ -185,25 +186,22 @@ def _command(tokens: list[tuple[str, str]], text: str, before: Expression | None
         function = FUNCTIONS.get(name)
         if function is None:
             raise InvalidArgument(f"{{{{{text}}}}}: there is no function {name!r}; there are {', '.join(FUNCTIONS)}")
-    method = len(tokens) > 1 and tokens[0][1].endswith(".Label") and tokens[1][0] == "string"
-    if method:
+    if len(tokens) > 1 and tokens[0][1].endswith(".Label") and tokens[1][0] == "string":
+        function = function or _label
         tokens[0] = ("path", tokens[0][1].removesuffix(".Label") or ".")
     arguments = []
     while tokens and tokens[0][1] not in ("|", ")"):
         arguments.append(_operand(tokens, text))
     if before is not None:
         arguments.append(before)
-    if function is None and method:
-        function = _label
     if function is None:
         if len(arguments) != 1:
             raise InvalidArgument(f"{{{{{text}}}}}: only a function takes arguments")
         return arguments[0]
-    call = function
 
     def called(scope: Scope) -> Any:
         try:
-            return call(*(argument(scope) for argument in arguments))
+            return function(*(argument(scope) for argument in arguments))
         except (TypeError, ValueError, IndexError) as error:
             raise InvalidArgument(f"{{{{{text}}}}} does not work with this value: {error}") from error
 
@@ -221,12 +219,12 @@ def _operand(tokens: list[tuple[str, str]], text: str) -> Expression:
             raise InvalidArgument(f"{{{{{text}}}}}: ) is missing")
         if tokens and tokens[0][0] == "path" and tokens[0][1].startswith(".") and len(tokens[0][1]) > 1:
             names = tokens.pop(0)[1].split(".")[1:]
-            return lambda scope: _walked(inner(scope), names)
+            return lambda scope: reduce(_field, names, inner(scope))
         return inner
     if kind == "path":
         start, *names = word.split(".")
         names = [name for name in names if name]
-        return lambda scope: _walked(_variable(scope, start), names)
+        return lambda scope: reduce(_field, names, _variable(scope, start))
     if kind == "word" and word in _CONSTANTS:
         return lambda _: _CONSTANTS[word]
     if kind == "string":
@@ -242,12 +240,6 @@ def _variable(scope: Scope, name: str) -> Any:
     if (name or ".") not in scope:
         raise InvalidArgument(f"the template has no variable {name}")
     return scope[name or "."]
-
-
-def _walked(value: Any, names: Sequence[str]) -> Any:
-    for name in names:
-        value = _field(value, name)
-    return value
 
 
 def _field(value: Any, name: str) -> Any:

@@ -14,11 +14,11 @@ from orchestrator.cli.progress.tracker import Tracker
 
 def display(quiet: bool) -> Display:
     """The display that suits stdout. Use it as a context manager."""
-    return Quiet() if quiet else Redrawn() if output.is_terminal() else Lines()
+    return Display() if quiet else Redrawn() if output.is_terminal() else Lines()
 
 
 class Display:
-    """Shows progress. A context manager."""
+    """The display of `--quiet`, and the base of the others."""
 
     def __enter__(self) -> Display:
         return self
@@ -27,18 +27,10 @@ class Display:
         """Leaves the last state on the screen."""
 
     def show(self, tracker: Tracker) -> None:
-        raise NotImplementedError
+        """Shows the latest progress."""
 
     def problem(self, text: str) -> None:
-        raise NotImplementedError
-
-
-class Quiet(Display):
-    def show(self, tracker: Tracker) -> None:
-        """Shows nothing."""
-
-    def problem(self, text: str) -> None:
-        """Shows nothing."""
+        """Shows an error of a task or of the connection."""
 
 
 class Lines(Display):
@@ -79,15 +71,12 @@ class Redrawn(Display):
         self._live.stop()
 
     def show(self, tracker: Tracker) -> None:
-        self._live.update(self._drawing(tracker), refresh=True)
+        lines = [(tracker.summary(), "bold"), *task_lines(tracker, self._console.size)]
+        lines += [(tracker.remark(), "")] if tracker.remark() else []
+        self._live.update(_styled("\n", "").join(_styled(text, style) for text, style in lines), refresh=True)
 
     def problem(self, text: str) -> None:
         self._console.print(_styled(text, "red"))
-
-    def _drawing(self, tracker: Tracker) -> Any:
-        lines = [(tracker.summary(), "bold"), *task_lines(tracker, self._console.size)]
-        lines += [(tracker.remark(), "")] if tracker.remark() else []
-        return _styled("\n", "").join(_styled(text, style) for text, style in lines)
 
 
 def _styled(text: str, style: str) -> Any:
@@ -131,12 +120,8 @@ def task_lines(tracker: Tracker, size: tuple[int, int]) -> list[tuple[str, str]]
             word, reached = "to be updated", 0
         bar = ("=" * (length * reached // len(_STEPS)) + ">").ljust(length + 1)
         problem = problem_of(task)
-        lines.append(
-            (
-                f"{task_label(task)}: {word:<13} [{bar}] {words.shorten(problem, 60)}".rstrip(),
-                "green" if arrived else "red" if problem else "yellow",
-            )
-        )
+        text = f"{task_label(task)}: {word:<13} [{bar}] {words.shorten(problem, 60)}".rstrip()
+        lines.append((text, "green" if arrived else "red" if problem else "yellow"))
     if hidden:
         lines.append((f"… and {words.plural(hidden, 'more task')}", ""))
     return lines

@@ -34,7 +34,6 @@ class Tracker:
 
     @property
     def has_finished(self) -> bool:
-        """Whether the change has finished."""
         return bool(self.latest.outcome)
 
     @property

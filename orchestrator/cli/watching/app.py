@@ -196,17 +196,15 @@ class WatchApp(App[None]):
 
     def action_leave(self) -> None:
         """Clears the filter, else leaves the tasks of one service or node."""
-        field = self._field
-        if field.display:
-            field.value, field.display = "", False
+        if self._field.display:
+            self._field.value, self._field.display = "", False
             self._table.focus()
         elif self._query.service or self._query.node:
             self._switch(Query("services" if self._query.service else "nodes"))
 
     def action_filter(self) -> None:
-        field = self._field
-        field.display = True
-        field.focus()
+        self._field.display = True
+        self._field.focus()
 
     def on_input_changed(self, _: Input.Changed) -> None:
         self._show()

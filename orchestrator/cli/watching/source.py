@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from swarm.v1 import control_pb2 as control
@@ -40,9 +40,8 @@ class Query:
 
 @dataclass(frozen=True)
 class ViewData:
-    """The response to `query`."""
+    """The response to a `Query`."""
 
-    query: Query
     status: overview.GetStatusResponse
     rows: Sequence[Row]
 
@@ -58,18 +57,22 @@ class Swarm:
     def fetch(self, query: Query) -> ViewData:
         """Raises SwarmError."""
         status = self._overview.call(lambda stub: stub.GetStatus, overview.GetStatusRequest(), timeout=TIMEOUT)
-        return ViewData(query, status, _ROWS[query.view](self, query, status))
+        if query.view == "problems":
+            return ViewData(status, self._problems(status))
+        if query.view == "tasks":
+            return ViewData(status, self._tasks(query))
+        return ViewData(status, self._nodes() if query.view == "nodes" else self._services())
 
     def close(self) -> None:
         """Also cancels a running call."""
         self._session.close()
 
-    def _services(self, query: Query, status: overview.GetStatusResponse) -> list[Row]:
+    def _services(self) -> list[Row]:
         request = control.ListRequest(page_size=MAX_ROWS)
         response = self._control.call(lambda stub: stub.ListServices, request, timeout=TIMEOUT)
         return [service_line(summary) for summary in response.services]
 
-    def _nodes(self, query: Query, status: overview.GetStatusResponse) -> list[Row]:
+    def _nodes(self) -> list[Row]:
         request = control.ListRequest(page_size=MAX_ROWS)
         response = self._control.call(lambda stub: stub.ListNodes, request, timeout=TIMEOUT)
         statuses = manager_statuses(response)
@@ -79,7 +82,7 @@ class Swarm:
             rows.append(Row(node.id, (name, state, availability, manager, address), name_of(node), node.status.message))
         return rows
 
-    def _tasks(self, query: Query, status: overview.GetStatusResponse) -> list[Row]:
+    def _tasks(self, query: Query) -> list[Row]:
         filters = [control.Filter(key="desired-state", value="running")]
         filters += [control.Filter(key="service", value=query.service)] if query.service else []
         filters += [control.Filter(key="node", value=query.node)] if query.node else []
@@ -91,7 +94,7 @@ class Swarm:
             rows.append(Row(line.task.id, (name, node, state, image, error), line.names.task, error.text))
         return rows
 
-    def _problems(self, query: Query, status: overview.GetStatusResponse) -> list[Row]:
+    def _problems(self, status: overview.GetStatusResponse) -> list[Row]:
         rows = []
         for number, finding in enumerate(status.findings):
             style = "" if finding.note else "red"
@@ -115,12 +118,6 @@ def _cells(row: Sequence[str | Cell]) -> list[Cell]:
     return [Cell(cell.text if cell.short is None else cell.short, cell.style) for cell in cells]
 
 
-_ROWS: Mapping[str, Callable[[Swarm, Query, overview.GetStatusResponse], list[Row]]] = {
-    "services": Swarm._services,
-    "nodes": Swarm._nodes,
-    "tasks": Swarm._tasks,
-    "problems": Swarm._problems,
-}
 COLUMNS: Mapping[str, Sequence[str]] = {
     "services": ("NAME", "REPLICAS", "IMAGE", "PORTS", "PROBLEM"),
     "nodes": ("NAME", "STATUS", "AVAILABILITY", "MANAGER", "ADDRESS"),

@@ -12,7 +12,7 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.commands.container.stats import COLUMNS
 from orchestrator.cli.formatting import output
-from orchestrator.cli.formatting.tables import Cell, plain_table, terminal_table
+from orchestrator.cli.formatting.tables import Cell, aligned, terminal_table
 from tests.unit.orchestrator.cli.commands.service.test_services import summary, task
 from tests.unit.orchestrator.cli.conftest import Result, Script
 
@@ -101,4 +101,4 @@ def test_styles_do_not_move_columns() -> None:
     rows = [[Cell("x", "bold green"), Cell("ready", "red"), Cell("")], [Cell("longer"), Cell("no"), Cell("z")]]
     lines = terminal_table(("A", "B", "C"), rows, 80)
     assert lines[1] == "\033[1;32mx\033[0m        \033[31mready\033[0m"
-    assert [bare(line) for line in lines] == plain_table(("A", "B", "C"), rows)
+    assert [bare(line) for line in lines] == aligned([("A", "B", "C"), *([cell.text for cell in row] for row in rows)])
