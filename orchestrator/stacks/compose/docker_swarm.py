@@ -22,7 +22,6 @@ from orchestrator.docker.table import FIELDS, MODES, UPDATE_DEFAULTS, Field
 
 SHARED = "shared"
 _DOCKERS_POOL = ipaddress.ip_network("10.0.0.0/8")  # for overlay networks without a subnet of their own
-KINDS = ("networks", "volumes", "secrets", "configs")
 Spec = dict[str, Any]
 
 
@@ -258,13 +257,8 @@ def _cpus(value: int) -> str:
     return f"{value / 1e9:g}"
 
 
-def _host(line: str) -> list[str]:
-    address, *names = line.split()
-    return [f"{name}={address}" for name in names]
-
-
 def _hosts(lines: Iterable[str]) -> list[str]:
-    return [entry for line in lines for entry in _host(line)]
+    return [f"{name}={address}" for address, *names in map(str.split, lines) for name in names]
 
 
 def _ulimits(limits: Iterable[Spec]) -> Spec:

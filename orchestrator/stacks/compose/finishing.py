@@ -12,7 +12,7 @@ from orchestrator.stacks.compose.nodes import Node, Problems
 from orchestrator.stacks.model import in_order
 
 NAMED = ("networks", "volumes", "secrets", "configs")
-ReadText = Callable[[str], str | None]
+ReadText = Callable[[str], str | None]  # of a path; None if no such file is there
 
 
 def finished(

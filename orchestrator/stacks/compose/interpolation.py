@@ -84,10 +84,10 @@ def _expression(text: str, variables: Mapping[str, str], unset: Unset, depth: in
         return interpolated(word, variables, unset, depth + 1) if is_there else ""
     if is_there:
         return value or ""
+    filled = interpolated(word, variables, unset, depth + 1)
     if operator[-1] == "-":
-        return interpolated(word, variables, unset, depth + 1)
-    message = interpolated(word, variables, unset, depth + 1)
-    raise InvalidArgument(f"the variable {name} is needed{f': {message}' if message else ''}")
+        return filled
+    raise InvalidArgument(f"the variable {name} is needed{f': {filled}' if filled else ''}")
 
 
 def interpolated_tree(tree: Node, variables: Mapping[str, str], problems: Problems) -> Node:
@@ -128,10 +128,9 @@ def environment_file(text: str, file: str, variables: Mapping[str, str], problem
     earlier: dict[str, str] = {}  # those with a value
     known = ChainMap(dict(variables), earlier)
     position, number = 0, 1
-    text = text.removeprefix("\ufeff").replace("\r\n", "\n")
+    text = text.removeprefix("\ufeff").replace("\r\n", "\n") + "\n"  # so that every line has an end
     while position < len(text):
-        end = text.find("\n", position)
-        end = len(text) if end < 0 else end
+        end = text.index("\n", position)
         line = text[position:end].strip()
         if not line or line.startswith("#"):
             position, number = end + 1, number + 1
@@ -158,8 +157,7 @@ def _file_value(text: str, start: int, place: Node) -> tuple[str, bool, int]:
     """(value, whether `$` stands for itself, where the next line begins)."""
     quote = text[start : start + 1]
     if quote not in ("'", '"'):
-        end = text.find("\n", start)
-        end = len(text) if end < 0 else end
+        end = text.index("\n", start)
         return re.split(r"(?:^|\s)#", text[start:end], maxsplit=1)[0].strip(), False, end + 1
     parts, position = [], start + 1
     while position < len(text) and text[position] != quote:
@@ -172,8 +170,7 @@ def _file_value(text: str, start: int, place: Node) -> tuple[str, bool, int]:
             position += 1
     if position >= len(text):
         raise InvalidArgument(f"{place.file}:{place.line}: {place.key}: the quote {quote} is not closed")
-    end = text.find("\n", position)
-    end = len(text) if end < 0 else end
+    end = text.index("\n", position)
     rest = text[position + 1 : end].strip()
     if rest and not rest.startswith("#"):
         raise InvalidArgument(f"{place.file}:{place.line}: {place.key}: {rest!r} follows the closing quote")

@@ -7,6 +7,8 @@ the keys without any of these.
 
 from __future__ import annotations
 
+from functools import partial
+
 from swarm.specs import quantities
 
 from orchestrator.stacks.compose import syntaxes
@@ -42,10 +44,6 @@ def _cpus() -> Text:
     return Text(quantities.nano_cpus)
 
 
-def _labels() -> Pairs:
-    return Pairs()
-
-
 def _policy(kind: str) -> Record:
     return Record(
         {
@@ -60,12 +58,13 @@ def _policy(kind: str) -> Record:
 
 
 def _files(kind: str) -> Items:
+    """`kind`: "secret" or "config"."""
     reference = Record(
         {"source": Text(), "target": Text(), "uid": Text(), "gid": Text(), "mode": Text(syntaxes.file_mode)},
         "source",
         ("source",),
     )
-    return Items(reference, syntaxes.target_key)
+    return Items(reference, syntaxes.target_key).to(kind, partial(syntaxes.file_words, f"{kind}s"))
 
 
 PORT = Record(
@@ -98,7 +97,7 @@ VOLUME = syntaxes.Volume(
                 "recursive": Text().refused("the swarm does not support this option"),
             }
         ),
-        "volume": Record({"nocopy": Boolean(), "subpath": Text(), "labels": _labels()}),
+        "volume": Record({"nocopy": Boolean(), "subpath": Text(), "labels": Pairs()}),
         "tmpfs": Record({"size": _size(), "mode": Text(syntaxes.file_mode)}),
         "image": Record({"subpath": Text()}),
     },
@@ -116,7 +115,7 @@ NETWORK_OF_SERVICE = Record(
         "link_local_ips": Texts().refused("the swarm chooses the addresses of tasks"),
         "mac_address": Text().refused("the swarm chooses the addresses of tasks"),
         "interface_name": Text().refused("the swarm names the interfaces of tasks"),
-        "driver_opts": _labels().refused("overlay networks have no options for one service", {}),
+        "driver_opts": Pairs().refused("overlay networks have no options for one service", {}),
     }
 )
 
@@ -132,7 +131,7 @@ DEPLOY = Record({
     "mode": Text(words=("replicated", "global", "replicated-job", "global-job")),
     "x-schedule": SCHEDULE,
     "replicas": Number(),
-    "labels": _labels().to("label", syntaxes.pair_words),
+    "labels": Pairs().to("label", syntaxes.pair_words),
     "endpoint_mode": Text(words=("vip", "dnsrr")).to("endpoint-mode"),
     "placement": Record({
         "constraints": Texts().to("constraint"),
@@ -220,9 +219,9 @@ SERVICE = Record({
     "entrypoint": Command().to("entrypoint", syntaxes.shell_line),
     "environment": Pairs(bare=None).to("env", syntaxes.pair_words),
     "env_file": Items(ENV_FILE, lambda node: node.get("path"), alone=True),
-    "labels": _labels().to("container-label", syntaxes.pair_words),
+    "labels": Pairs().to("container-label", syntaxes.pair_words),
     "label_file": Texts().refused("write the labels under labels"),
-    "annotations": _labels().refused("write them under labels", {}),
+    "annotations": Pairs().refused("write them under labels", {}),
     "working_dir": Text().to("workdir"),
     "user": Text().to("user"),
     "group_add": Texts().to("group"),
@@ -250,8 +249,8 @@ SERVICE = Record({
     "volumes": Items(VOLUME, syntaxes.target_key),
     "tmpfs": Texts(),
     "shm_size": _size(),
-    "secrets": _files("secrets").to("secret", syntaxes.file_words("secrets")),
-    "configs": _files("configs").to("config", syntaxes.file_words("configs")),
+    "secrets": _files("secret"),
+    "configs": _files("config"),
     "networks": Table(NETWORK_OF_SERVICE, null=True, listed=True),
     "network_mode": Text(),
     "logging": syntaxes.Logging({
@@ -320,7 +319,7 @@ NETWORK = syntaxes.Declaration(
         "driver_opts": Pairs(),
         "internal": Boolean(),
         "attachable": Boolean(),
-        "labels": _labels(),
+        "labels": Pairs(),
         "enable_ipv4": Boolean().refused("overlay networks always have IPv4 addresses", True),
         "enable_ipv6": Boolean().refused("overlay networks have only IPv4 addresses", False),
         "ipam": Record(
@@ -343,7 +342,7 @@ NETWORK = syntaxes.Declaration(
     }
 )
 VOLUME_OF_STACK = syntaxes.Declaration({
-    "name": Text(), "external": Boolean(), "driver": Text(), "driver_opts": Pairs(), "labels": _labels(),
+    "name": Text(), "external": Boolean(), "driver": Text(), "driver_opts": Pairs(), "labels": Pairs(),
     "x-copies": Record({
         "count": Number(), "every": Text(), "failover": Text(), "before": Text(), "after": Text(),
     }, "count", ("count",)),
@@ -352,7 +351,7 @@ VOLUME_OF_STACK = syntaxes.Declaration({
     }, required=("to", "secret")),
 })  # fmt: skip
 _FILE = {
-    "name": Text(), "external": Boolean(), "file": File(), "environment": Text(), "content": Text(), "labels": _labels(),
+    "name": Text(), "external": Boolean(), "file": File(), "environment": Text(), "content": Text(), "labels": Pairs(),
     "template_driver": Text(words=("golang",)),
     "driver": Text().refused("the managers store secrets themselves"),
     "driver_opts": Pairs().refused("the managers store secrets themselves"),

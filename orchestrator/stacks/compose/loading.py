@@ -7,13 +7,13 @@ the documents that it includes or extends are read. At last it is merged over th
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from swarm.errors import InvalidArgument, NotFound
 
-from orchestrator.stacks.compose.finishing import finished
+from orchestrator.stacks.compose.finishing import ReadText, finished
 from orchestrator.stacks.compose.interpolation import environment_file, interpolated, interpolated_tree
 from orchestrator.stacks.compose.keys import MODEL, SERVICE
 from orchestrator.stacks.compose.nodes import Node, Problems, parse
@@ -22,8 +22,6 @@ from orchestrator.stacks.compose.shapes import ReadContext, without_tags
 FILE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 OVERRIDE_NAMES = tuple(name.replace(".", ".override.") for name in FILE_NAMES)  # any of them fits any of the others
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]*")
-
-ReadText = Callable[[str], str | None]  # of a path; None if no such file is there
 
 
 @dataclass(frozen=True)

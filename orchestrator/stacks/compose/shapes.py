@@ -5,11 +5,14 @@
 
 from __future__ import annotations
 
+import difflib
+import os.path
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from swarm.errors import InvalidArgument
 
@@ -24,25 +27,22 @@ _TRUTHS = {
 _QUOTED = re.compile(r"\\.|'[^']*'|\"(?:\\.|[^\"\\])*\"", re.DOTALL)
 Names = Callable[[str, str], str]  # ("volumes", "data") → what the swarm calls it
 Words = Callable[[Any, Names], Any]  # of the plain value
-ShapeT = TypeVar("ShapeT", bound="Shape")
 
 
+@dataclass
 class ReadContext:
     """The state of reading one file."""
 
-    def __init__(self, directory: Path, home: Path, problems: Problems, local_paths: set[str]) -> None:
-        self.directory = directory  # where relative paths start
-        self.home = home
-        self.problems = problems
-        self.local_paths = local_paths  # collects the mounts that are on the user's machine
-        self.split_count = 0  # of the entries that ranges have become
+    directory: Path  # where relative paths start
+    home: Path
+    problems: Problems
+    local_paths: set[str]  # collects the mounts that are on the user's machine
+    split_count: int = 0  # of the entries that ranges have become
 
     def path(self, text: str) -> str:
         """An absolute path."""
         if text == "~" or text.startswith("~/"):
             text = f"{self.home}{text[1:]}"
-        import os.path
-
         return os.path.normpath(self.directory / text)
 
 
@@ -58,15 +58,15 @@ class Shape:
         self.warning = ""  # why the swarm ignores the key
         self.harmless: Sequence[Any] = ()  # values that cause neither a refusal nor a warning
 
-    def to(self: ShapeT, flag: str, words: Words | None = None) -> ShapeT:
+    def to(self, flag: str, words: Words | None = None) -> Self:
         self.flag, self.words = flag, words or self.words
         return self
 
-    def refused(self: ShapeT, reason: str, *harmless: Any) -> ShapeT:
+    def refused(self, reason: str, *harmless: Any) -> Self:
         self.refusal, self.harmless = reason, harmless
         return self
 
-    def ignored(self: ShapeT, reason: str, *harmless: Any) -> ShapeT:
+    def ignored(self, reason: str, *harmless: Any) -> Self:
         self.warning, self.harmless = reason, harmless
         return self
 
@@ -284,12 +284,10 @@ class Table(Shape):
         found = {}
         for key, child in value.items():
             with context.problems.at(child):
-                if child.tag == RESET:
+                if child.tag == RESET or (child.value is None and self._null):
                     found[key] = child
                 elif child.value is None:
-                    if not self._null:
-                        raise InvalidArgument("must not be empty")
-                    found[key] = child
+                    raise InvalidArgument("must not be empty")
                 else:
                     found[key] = self.item.read(child, context)
         return node.with_value(found)
@@ -320,10 +318,9 @@ class Pairs(Table):
 
     def read(self, node: Node, context: ReadContext) -> Node:
         found = super().read(node, context)
-        bare = self._bare
         return found.with_value(
             {
-                key: child.with_value(bare) if child.value is None and not child.tag else child
+                key: child.with_value(self._bare) if child.value is None and not child.tag else child
                 for key, child in found.value.items()
             }
         )
@@ -380,8 +377,6 @@ class Record(Shape):
             return self.fields[key]
         if key.startswith("x-"):
             return Shape()
-        import difflib
-
         near = difflib.get_close_matches(key, self.fields, 1)
         hint = f"; do you mean {near[0]}?" if near else ""
         if not near and len(self.fields) <= MAX_SHOWN:

@@ -197,19 +197,15 @@ def port_words(value: Sequence[Mapping[str, Any]], names: Names) -> list[str]:
     ]
 
 
-def file_words(kind: str) -> Any:
+def file_words(kind: str, value: Sequence[Mapping[str, Any]], names: Names) -> list[str]:
     """For secrets or configs."""
-
-    def words(value: Sequence[Mapping[str, Any]], names: Names) -> list[str]:
-        found = []
-        for one in value:
-            target = one.get("target") or one["source"]
-            mode = str(one.get("mode", "")).replace("o", "")
-            rest = {key: one.get(key) for key in ("uid", "gid")}
-            found.append(joined({"source": names(kind, one["source"]), "target": target, **rest, "mode": mode}))
-        return found
-
-    return words
+    found = []
+    for one in value:
+        target = one.get("target") or one["source"]
+        mode = str(one.get("mode", "")).replace("o", "")
+        rest = {key: one.get(key) for key in ("uid", "gid")}
+        found.append(joined({"source": names(kind, one["source"]), "target": target, **rest, "mode": mode}))
+    return found
 
 
 def security_choice(value: Sequence[str], names: Names) -> bool | None:
