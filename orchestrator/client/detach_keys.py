@@ -12,21 +12,16 @@ def keys(text: str) -> bytes:
     found = bytearray()
     for key in text.split(",") if text else ():
         character = key.removeprefix("ctrl-")
-        if len(character) != 1 or not character.isascii():
-            raise _bad_keys(text)
-        if character == key:
+        is_one = len(character) == 1 and character.isascii()
+        if is_one and character == key:
             found += key.encode()
-        elif character.isalpha() or character in _CONTROL_CHARACTERS:
+        elif is_one and (character.isalpha() or character in _CONTROL_CHARACTERS):
             found.append(ord(character.upper()) & 0x1F)
         else:
-            raise _bad_keys(text)
+            raise InvalidArgument(
+                f"--detach-keys {text!r}: write keys with commas between them, each one character or ctrl- and a letter"
+            )
     return bytes(found)
-
-
-def _bad_keys(text: str) -> InvalidArgument:
-    return InvalidArgument(
-        f"--detach-keys {text!r}: write keys with commas between them, each one character or ctrl- and a letter"
-    )
 
 
 class DetachKeys:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from types import TracebackType
 
 PERIOD = 15.0  # seconds
 
@@ -21,7 +20,7 @@ class Reminders:
         self._say = say
         self._period = period
         self._step = (step, time.monotonic())
-        self._exit_code = threading.Event()
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._remind, name="reminders", daemon=True)
 
     def begin(self, step: str) -> None:
@@ -32,15 +31,13 @@ class Reminders:
         self._thread.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self._exit_code.set()
+    def __exit__(self, *_: object) -> None:
+        self._stopped.set()
         self._thread.join()
 
     def _remind(self) -> None:
         reminded = 0.0
-        while not self._exit_code.wait(self._period / 10):
+        while not self._stopped.wait(self._period / 10):
             step, began = self._step
             now = time.monotonic()
             if step and now - max(began, reminded) >= self._period:

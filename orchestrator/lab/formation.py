@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 import grpc
-from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable, from_rpc
+from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable, first_error, from_rpc
 from swarm.names import ENROLMENT_PORT
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2, control_pb2_grpc, node_pb2, types_pb2
@@ -189,10 +189,6 @@ async def errors_ungrouped() -> AsyncIterator[None]:
     try:
         yield
     except BaseExceptionGroup as group:
-        known = group.subgroup(SwarmError)
-        if known is None:
+        if group.subgroup(SwarmError) is None:
             raise
-        first: BaseException = known
-        while isinstance(first, BaseExceptionGroup):
-            first = first.exceptions[0]
-        raise first from group
+        raise first_error(group) from group

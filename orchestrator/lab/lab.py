@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from swarm.errors import AlreadyExists, DeadlineExceeded, FailedPrecondition, InvalidArgument
-from swarm.v1 import control_pb2, control_pb2_grpc, types_pb2
+from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.client import labs
 from orchestrator.lab import hosts, registry, wiring
@@ -85,20 +85,15 @@ async def _power_on(layout: LabLayout, host: LabHost, log_level: str = "info") -
 
 async def wait_ready(layout: LabLayout, names: set[str], timeout: float = READY_TIMEOUT) -> None:
     """Waits until the cluster shows all named hosts as ready. Raises DeadlineExceeded and names the missing hosts."""
-    missing = set(names)
-
-    async def seen(stub: control_pb2_grpc.ControlAsyncStub) -> None:
-        response = await stub.ListNodes(control_pb2.ListRequest(), timeout=CALL_TIMEOUT)
-        ready = {
-            node.description.hostname for node in response.nodes if node.status.state == types_pb2.NODE_STATE_READY
-        }
-        missing.clear()
-        missing.update(names - ready)
-
+    missing, request = names, control_pb2.ListRequest()
     try:
         async with asyncio.timeout(timeout):
             while missing:
-                await ask_managers(layout, seen, timeout)
+                response = await ask_managers(
+                    layout, lambda stub: stub.ListNodes(request, timeout=CALL_TIMEOUT), timeout
+                )
+                ready = [node for node in response.nodes if node.status.state == types_pb2.NODE_STATE_READY]
+                missing = names - {node.description.hostname for node in ready}
                 if missing:
                     await asyncio.sleep(0.1)
     except TimeoutError:

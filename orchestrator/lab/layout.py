@@ -138,15 +138,6 @@ class LabLayout:
         return STATE_ROOT / self.name
 
     @property
-    def file(self) -> Path:
-        return self.run_directory / DESCRIPTION
-
-    @property
-    def copies(self) -> tuple[Path, Path]:
-        """The two copies of the description. `swarmctl` uses the one in /run; the other one survives a reboot."""
-        return self.state_directory / DESCRIPTION, self.file
-
-    @property
     def managers(self) -> tuple[LabHost, ...]:
         return tuple(host for host in self.hosts if host.role == "manager")
 
@@ -171,9 +162,10 @@ class LabLayout:
             "registry": self.registry,
             "nodes": [{**asdict(host), "run_dir": str(host.run_directory)} for host in self.hosts],
         }
-        for file in self.copies:
-            file.parent.mkdir(parents=True, exist_ok=True)
-            write_atomically(file, json.dumps(document, indent=1).encode(), mode=0o644)
+        # `swarmctl` uses the copy in /run. The other one survives a reboot.
+        for directory in (self.state_directory, self.run_directory):
+            directory.mkdir(parents=True, exist_ok=True)
+            write_atomically(directory / DESCRIPTION, json.dumps(document, indent=1).encode(), mode=0o644)
 
 
 def _counted(count: int, noun: str) -> str:

@@ -17,7 +17,7 @@ from swarm.host import process
 from swarm.identity.peers import TlsFiles, write_atomically
 
 from orchestrator.lab import hosts
-from orchestrator.lab.layout import LabHost, LabLayout
+from orchestrator.lab.layout import REGISTRY_PORT, LabHost, LabLayout
 
 START_TIMEOUT = 120.0
 
@@ -91,7 +91,7 @@ async def start(layout: LabLayout) -> None:
         log=log,
         environment={"OTEL_TRACES_EXPORTER": "none"},
     )
-    address = (layout.registry_address, int(layout.registry.rsplit(":", 1)[1]))
+    address = (layout.registry_address, REGISTRY_PORT)
     try:
         async with asyncio.timeout(START_TIMEOUT):
             while not await asyncio.to_thread(_accepts, address):

@@ -12,8 +12,8 @@ import ipaddress
 import os
 import re
 import socket
-import threading
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -29,7 +29,6 @@ NAMESPACES = Path("/run/netns")
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 FORWARDING_BEFORE = "forwarding-before"
 RUN_BYTES = 256 << 20  # maximum size of a host's run directory
-_EXISTS = (errno.EEXIST,)
 _MISSING = (errno.ENOENT, errno.ENODEV)
 
 
@@ -51,21 +50,15 @@ def _netlink_socket(namespace: str) -> int:
     """
     from pyroute2 import netns
 
-    opened: list[socket.socket | OSError] = []
+    def open_inside() -> int:
+        netns.setns(namespace, flags=0, fork=False)
+        return socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, socket.NETLINK_ROUTE).detach()
 
-    def open_inside() -> None:
-        try:
-            netns.setns(namespace, flags=0, fork=False)
-            opened.append(socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, socket.NETLINK_ROUTE))
-        except OSError as error:
-            opened.append(error)
-
-    thread = threading.Thread(target=open_inside, name=f"netlink of {namespace}")
-    thread.start()
-    thread.join()
-    if isinstance(opened[0], OSError):
-        raise InternalError(f"the lab's network: cannot enter the namespace {namespace}: {opened[0]}") from opened[0]
-    return opened[0].detach()
+    try:
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(open_inside).result()
+    except OSError as error:
+        raise InternalError(f"the lab's network: cannot enter the namespace {namespace}: {error}") from error
 
 
 @contextlib.contextmanager
@@ -96,10 +89,10 @@ async def _configure(netlink: AsyncIPRoute, name: str, *, address: str = "", rou
     await netlink.link("set", index=index, **settings)
     if address:
         local, prefix = address.split("/")
-        with _tolerating(f"give {name} the address {address}", *_EXISTS):
+        with _tolerating(f"give {name} the address {address}", errno.EEXIST):
             await netlink.addr("add", index=index, address=local, prefixlen=int(prefix))
     if route:
-        with _tolerating(f"route {name} through {route}", *_EXISTS):
+        with _tolerating(f"route {name} through {route}", errno.EEXIST):
             await netlink.route("add", dst="0.0.0.0/0", gateway=route)
 
 
@@ -115,7 +108,7 @@ def _mac(address: str) -> str:
 async def _add_veth(netlink: AsyncIPRoute, name: str, *, far_name: str, far_namespace: str, far_mac: str = "") -> None:
     """Creates a veth pair: `name` in this namespace and `far_name` in another one."""
     peer = {"ifname": far_name, "net_ns_fd": far_namespace, **({"address": far_mac} if far_mac else {})}
-    with _tolerating(f"create the link {name}", *_EXISTS):
+    with _tolerating(f"create the link {name}", errno.EEXIST):
         await netlink.link("add", ifname=name, kind="veth", peer=peer)
 
 
@@ -157,7 +150,7 @@ async def wire_switch(layout: LabLayout) -> None:
     switch, link = layout.switch_namespace, layout.uplink
     await _add_namespace(switch)
     async with _netlink(switch) as inside, _netlink() as outside:
-        with _tolerating("create the switch", *_EXISTS):
+        with _tolerating("create the switch", errno.EEXIST):
             await inside.link("add", ifname="br0", kind="bridge", address=_mac(layout.registry_address))
         await _add_veth(outside, link, far_name="uplink", far_namespace=switch)
         await _configure(inside, "lo")
