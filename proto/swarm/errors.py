@@ -174,28 +174,18 @@ def is_host_exhausted(error: BaseException) -> bool:
 
 def first_error(errors: BaseExceptionGroup) -> BaseException:
     """The first failure in the group. A SwarmError is preferred over other exceptions."""
-    expected, unexpected = errors.split(SwarmError)
-    group: BaseExceptionGroup | None = expected if expected is not None else unexpected
-    assert group is not None
-    first: BaseException = group
+    first: BaseException = errors.subgroup(SwarmError) or errors
     while isinstance(first, BaseExceptionGroup):
         first = first.exceptions[0]
     return first
 
 
-def _all_kinds() -> dict[str, type[SwarmError]]:
-    found: dict[str, type[SwarmError]] = {}
-    waiting: list[type[SwarmError]] = [SwarmError]
-    while waiting:
-        kind = waiting.pop()
-        found[kind.__name__] = kind
-        waiting.extend(derived for derived in kind.__subclasses__() if derived.__module__ == __name__)
-    return found
+_KINDS = {name: kind for name, kind in globals().items() if isinstance(kind, type) and issubclass(kind, SwarmError)}
 
 
 def kind_named(name: str) -> type[SwarmError]:
     """The class with this name (see `SwarmError.kind`), or InternalError if this version does not know it."""
-    return _all_kinds().get(name, InternalError)
+    return _KINDS.get(name, InternalError)
 
 
 _BY_STATUS: dict[str, type[SwarmError]] = {
@@ -247,7 +237,7 @@ def from_rpc(error: grpc.RpcError, peer: str = "") -> SwarmError:
     details = error.details() or error.code().name.lower()
     for key, value in error.trailing_metadata() or ():
         if key == KIND_METADATA_KEY:
-            kind = _all_kinds().get(value.decode() if isinstance(value, bytes) else value)
+            kind = _KINDS.get(value.decode() if isinstance(value, bytes) else value)
             if kind is not None:
                 return kind(details)
     code = error.code().name

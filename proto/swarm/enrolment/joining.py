@@ -53,7 +53,6 @@ async def join(
     request_id: str,
     availability: types_pb2.Availability.ValueType = types_pb2.AVAILABILITY_ACTIVE,
     rng: random.Random | None = None,
-    backoff: Backoff = _BACKOFF,
 ) -> Joined:
     """Joins the cluster that `token` names, and writes key, certificate and CA certificate to `files`.
 
@@ -76,7 +75,7 @@ async def join(
         feature_level=known_to_nodes(),
     )
 
-    response = await send_request(targets, parsed, request, rng or random.Random(), backoff)
+    response = await send_request(targets, parsed, request, rng or random.Random())
     if parsed.digest not in map(ca_digest, ders_of(response.ca_pem)):
         raise Unauthenticated("the manager answered with another CA certificate than the join token names")
     check_issued(keys.key_pem, response.certificate_pem, response.ca_pem)
@@ -85,18 +84,14 @@ async def join(
 
 
 async def send_request(
-    targets: Sequence[str],
-    token: JoinToken,
-    request: enrolment_pb2.JoinRequest,
-    rng: random.Random,
-    backoff: Backoff = _BACKOFF,
+    targets: Sequence[str], token: JoinToken, request: enrolment_pb2.JoinRequest, rng: random.Random
 ) -> enrolment_pb2.JoinResponse:
     """The network part of `join`, with its retries."""
 
     async def attempt() -> enrolment_pb2.JoinResponse:
         return await retry(lambda: _first_response(targets, token, request), backoff=_BUSY_BACKOFF, rng=rng, on=(Busy,))
 
-    return await retry(attempt, backoff=backoff, rng=rng, on=(Unavailable, OutcomeUnknown))
+    return await retry(attempt, backoff=_BACKOFF, rng=rng, on=(Unavailable, OutcomeUnknown))
 
 
 async def _first_response(

@@ -31,9 +31,8 @@ log = logging.getLogger(__name__)
 
 CALL_TIMEOUT = 15.0  # seconds
 JITTER = 0.1  # part of the lifetime; the renewal times spread this much around its half
-REQUEST_INTERVAL = (
-    5.0  # minimum seconds between a renewal and the next `request`, because a change of role can take a while
-)
+# Minimum seconds between a renewal and the next `request`, because a change of role can take a while.
+REQUEST_INTERVAL = 5.0
 LONGEST_SLEEP = 3600.0  # seconds; afterwards the clock is read again, because the host may have slept
 _BACKOFF = Backoff(first=1.0, maximum=300.0)
 

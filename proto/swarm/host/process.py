@@ -65,21 +65,18 @@ async def run(
     stdin: bytes | None = None,
     env: Mapping[str, str] | None = None,
     cwd: Path | None = None,
-    network_namespace: Path | None = None,
     pass_fds: Sequence[int] = (),
 ) -> Completed:
     """Runs a process to completion.
 
-    `env` is added to our own environment. `network_namespace` is a path like /run/netns/NAME; only the network changes,
-    not the mounts. Raises CommandFailed if `check` is set and the exit code is not 0, FailedPrecondition if the program
-    is not installed, ResourceExhausted if the host cannot start it now, or DeadlineExceeded after `timeout` seconds.
+    `env` is added to our own environment. Raises CommandFailed if `check` is set and the exit code is not 0,
+    FailedPrecondition if the program is not installed, ResourceExhausted if the host cannot start it now, or
+    DeadlineExceeded after `timeout` seconds.
     """
-    words = called = tuple(str(argument) for argument in arguments)
-    if network_namespace is not None:
-        called = ("nsenter", f"--net={network_namespace}", *words)
+    words = tuple(str(argument) for argument in arguments)
     try:
         process = await asyncio.create_subprocess_exec(
-            *called,
+            *words,
             stdin=asyncio.subprocess.PIPE if stdin is not None else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
@@ -89,7 +86,7 @@ async def run(
             pass_fds=tuple(pass_fds),
         )
     except FileNotFoundError as error:
-        raise missing_program(called[0]) from error
+        raise missing_program(words[0]) from error
     except (OSError, RuntimeError) as error:  # usually a temporary lack of processes, descriptors, memory or threads
         reason = error.strerror if isinstance(error, OSError) else None
         raise ResourceExhausted(

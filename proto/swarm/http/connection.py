@@ -13,7 +13,7 @@ import select
 import socket
 import struct
 import termios
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from http import HTTPStatus
 from typing import Any
@@ -192,19 +192,15 @@ class Connection:
         self._writer.write(f"HTTP/1.1 {document.status}\r\n{lines}\r\n".encode("latin-1"))
         await self._head_taken()
         stream = RawStream(self._reader, self._writer, self._wire.trailing_data[0])
-
-        async def carry() -> None:
-            await takeover(stream)
-
-        await self._while_connected(carry(), self._hung_up())
+        await self._while_connected(takeover(stream), self._hung_up())
         stream.end()
         await self._closed()
 
     # --------------------------------------------------------------------------------------- what the client does meanwhile
 
-    async def _while_connected(self, work: Coroutine[Any, Any, None], gone: Coroutine[Any, Any, None]) -> None:
+    async def _while_connected(self, work: Awaitable[None], gone: Awaitable[None]) -> None:
         """Cancels `work` when `gone` returns. Without this, a response that has nothing to send would never end."""
-        working, leaving = asyncio.create_task(work), asyncio.create_task(gone)
+        working, leaving = asyncio.ensure_future(work), asyncio.ensure_future(gone)
         try:
             await asyncio.wait((working, leaving), return_when=asyncio.FIRST_COMPLETED)
             if not working.done():

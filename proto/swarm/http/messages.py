@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     import asyncio
@@ -56,6 +56,14 @@ class Request:
             if len(found) > limit:
                 raise HttpError("413 Request Entity Too Large", f"the request's body is longer than {limit} bytes")
         return bytes(found)
+
+
+class Stream(Protocol):
+    async def read(self) -> bytes:
+        """The next bytes. Empty at the end."""
+        ...
+
+    async def write(self, data: bytes) -> None: ...
 
 
 class RawStream:

@@ -149,13 +149,11 @@ ALLOWED: dict[str, frozenset[Role]] = {
 }  # fmt: skip
 
 
-def plain_calls(
-    kind: str, *, read: frozenset[Role] = _READ, write: frozenset[Role] = _WRITE
-) -> dict[tuple[str, str], frozenset[Role]]:
+def plain_calls(kind: str) -> dict[tuple[str, str], frozenset[Role]]:
     """The rows for one kind of object in `ALLOWED_KINDS`."""
     return {
-        **{(_CONTROL + method, kind): read for method in ("ListObjects", "GetObject")},
-        **{(_CONTROL + method, kind): write for method in ("CreateObject", "UpdateObject", "RemoveObject")},
+        **{(_CONTROL + method, kind): _READ for method in ("ListObjects", "GetObject")},
+        **{(_CONTROL + method, kind): _WRITE for method in ("CreateObject", "UpdateObject", "RemoveObject")},
     }
 
 

@@ -36,11 +36,6 @@ def new_key_and_request(common_name: str) -> KeyAndRequest:
     )
 
 
-def der_of(pem: bytes) -> bytes:
-    """The first certificate in `pem`, as DER. Raises InvalidArgument if there is none."""
-    return ders_of(pem)[0]
-
-
 def ders_of(pem: bytes) -> list[bytes]:
     """All certificates in `pem`, as DER. Raises InvalidArgument if there is none."""
     from cryptography import x509

@@ -12,9 +12,8 @@ import socket
 from pathlib import Path
 
 PROBE_INTERVAL = 1  # seconds without a packet before each probe
-DEAD_PEER_TIMEOUT = (
-    2.5  # seconds without a response; the kernel closes the connection instead of sending its third probe
-)
+# Seconds without a response; the kernel closes the connection instead of sending its third probe.
+DEAD_PEER_TIMEOUT = 2.5
 
 
 def probe_callers(port: int) -> int:

@@ -20,11 +20,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Backoff:
-    """Waits in seconds. The n-th is drawn from [0.5, 1] × min(maximum, first × factor**n)."""
+    """Waits in seconds. The n-th is drawn from [0.5, 1] × min(maximum, first × 2**n)."""
 
     first: float = 0.1
     maximum: float = 5.0
-    factor: float = 2.0
     attempts: int | None = None
 
     def delays(self, rng: random.Random) -> Iterator[float]:
@@ -32,7 +31,7 @@ class Backoff:
         wait, count = self.first, 1
         while self.attempts is None or count < self.attempts:
             yield wait * rng.uniform(0.5, 1.0)
-            wait, count = min(self.maximum, wait * self.factor), count + 1
+            wait, count = min(self.maximum, wait * 2), count + 1
 
 
 async def retry(

@@ -138,6 +138,7 @@ class RpcServer:
 
     `is_revoked` returns whether a peer with a valid certificate is no longer a member. `is_demoted` returns whether a peer
     with a manager certificate is only a worker now. Unary calls register with `call_priority`.
+    `server` is for the generated `add_…Servicer_to_server` functions.
     """
 
     def __init__(
@@ -152,22 +153,12 @@ class RpcServer:
         request_timeout: float = REQUEST_TIMEOUT,
     ) -> None:
         self._interceptor = _Interceptor(
-            anonymous,
-            is_revoked,
-            is_demoted,
-            call_priority or CallPriority(),
-            check_period=check_period,
-            request_timeout=request_timeout,
+            anonymous, is_revoked, is_demoted, call_priority or CallPriority(), check_period, request_timeout
         )
         options = dict(_ANONYMOUS_OPTIONS if anonymous else _OPTIONS)
         options["grpc.server_handshake_timeout_ms"] = round(1000 * handshake_timeout)
-        self._server = grpc.aio.server(interceptors=[self._interceptor], options=list(options.items()))
+        self.server = grpc.aio.server(interceptors=[self._interceptor], options=list(options.items()))
         self._sockets: list[Path] = []
-
-    @property
-    def server(self) -> grpc.aio.Server:
-        """For the generated `add_…Servicer_to_server` functions."""
-        return self._server
 
     def listen_tls(self, address: str, source: Callable[[], TlsMaterial]) -> int:
         """Listens with mutual TLS on HOST:PORT. Calls `source` for each new connection, so renewed certificates need no
@@ -182,7 +173,7 @@ class RpcServer:
             certificates.renewed,  # type: ignore[arg-type]  # the stubs do not know of None
             require_client_authentication=not anonymous,
         )
-        port = self._bound(address, lambda: self._server.add_secure_port(address, credentials))
+        port = self._bound(address, lambda: self.server.add_secure_port(address, credentials))
         if not probe_callers(port):
             log.warning("port %d has no TCP keepalive, so callers whose host is gone are noticed late", port)
         return port
@@ -193,7 +184,7 @@ class RpcServer:
         path.unlink(missing_ok=True)
         before = os.umask(0o177)  # closed to others until `start` sets its group
         try:
-            self._bound(str(path), lambda: self._server.add_insecure_port(f"unix:{path}"))
+            self._bound(str(path), lambda: self.server.add_insecure_port(f"unix:{path}"))
         finally:
             os.umask(before)
         self._sockets.append(path)
@@ -209,38 +200,31 @@ class RpcServer:
         return port
 
     async def start(self) -> None:
-        await self._server.start()
+        await self.server.start()
         for path in self._sockets:
             path.chmod(0o660)
             with contextlib.suppress(LookupError, PermissionError):
                 shutil.chown(path, group=SOCKET_GROUP)
 
     async def stop(self, grace: float = 0.5) -> None:
-        await self._server.stop(grace)
+        await self.server.stop(grace)
         for path in self._sockets:
             path.unlink(missing_ok=True)
 
 
+@dataclass(eq=False)
 class _Interceptor(grpc.aio.ServerInterceptor):
     """Checks the caller and converts errors, around every handler."""
 
-    def __init__(
-        self,
-        anonymous: bool,
-        is_revoked: Callable[[Peer], bool],
-        is_demoted: Callable[[Peer], bool],
-        call_priority: CallPriority,
-        *,
-        check_period: float,
-        request_timeout: float,
-    ) -> None:
-        self._check_period = check_period
-        self._request_timeout = request_timeout
-        self._call_priority = call_priority
-        self.anonymous = anonymous
-        self._is_revoked = is_revoked
-        self._is_demoted = is_demoted
-        self._slots = Slots(MAX_CALLS_PER_PEER, MAX_ANONYMOUS_CALLS if anonymous else float("inf"))
+    anonymous: bool
+    is_revoked: Callable[[Peer], bool]
+    is_demoted: Callable[[Peer], bool]
+    call_priority: CallPriority
+    check_period: float
+    request_timeout: float
+
+    def __post_init__(self) -> None:
+        self._slots = Slots(MAX_CALLS_PER_PEER, MAX_ANONYMOUS_CALLS if self.anonymous else float("inf"))
         self._user_slots = Slots(MAX_CALLS_PER_USER)
 
     async def intercept_service(
@@ -296,7 +280,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
 
     def _with_current_role(self, peer: Peer) -> Peer:
         """Treats a demoted manager as a worker, whatever its certificate says."""
-        return replace(peer, role=Role.WORKER) if peer.role is Role.MANAGER and self._is_demoted(peer) else peer
+        return replace(peer, role=Role.WORKER) if peer.role is Role.MANAGER and self.is_demoted(peer) else peer
 
     @staticmethod
     def _forwarded_peer(caller: Peer, context: grpc.aio.ServicerContext[Any, Any]) -> Peer | None:
@@ -333,12 +317,12 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     def _unary(self, method: str, handler: Any) -> Any:
         async def serve(requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]) -> Any:
             async with _ErrorHandler(method, context):
-                with self._admitted(method, context) as peers, self._call_priority.serving():
+                with self._admitted(method, context) as peers, self.call_priority.serving():
                     if handler.request_streaming:
                         response = await handler.stream_unary(requests, context)
                     else:
                         response = await handler.unary_unary(
-                            await first_request(requests, self._request_timeout), context
+                            await first_request(requests, self.request_timeout), context
                         )
                     return redacted(peers[-1], method, response)
 
@@ -353,7 +337,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
                     if handler.request_streaming:
                         responses = handler.stream_stream(requests, context)
                     else:
-                        responses = handler.unary_stream(await first_request(requests, self._request_timeout), context)
+                        responses = handler.unary_stream(await first_request(requests, self.request_timeout), context)
                     async with contextlib.aclosing(self._while_allowed(method, peers, responses)) as checked:
                         async for response in checked:
                             yield redacted(peers[-1], method, response)
@@ -381,7 +365,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
         async with Pumped(responses) as pumped:
             while True:
                 try:
-                    async with asyncio.timeout(self._check_period) as period:
+                    async with asyncio.timeout(self.check_period) as period:
                         response = await anext(pumped)
                 except StopAsyncIteration:
                     return
@@ -406,7 +390,7 @@ class _Interceptor(grpc.aio.ServerInterceptor):
     def _check_members(self, peers: tuple[Peer, ...]) -> None:
         for peer in peers:
             check_not_expired(peer, time.time())
-            if self._is_revoked(peer):
+            if self.is_revoked(peer):
                 raise NodeRemoved(f"{peer.name!r} is not, or no longer, a member of this swarm")
 
 

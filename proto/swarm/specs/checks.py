@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 from google.protobuf.duration_pb2 import Duration
 
@@ -32,6 +33,15 @@ class InvalidField(InvalidArgument):
 
 def refuse(field: str, problem: str) -> InvalidArgument:
     return InvalidField(field, problem)
+
+
+@contextmanager
+def in_field(field: str) -> Iterator[None]:
+    """Reports an InvalidArgument as a problem of `field`."""
+    try:
+        yield
+    except InvalidArgument as error:
+        raise refuse(field, str(error)) from None
 
 
 def check_name(field: str, name: str, *, dots: bool = False, maximum: int = MAX_NAME) -> None:
@@ -68,15 +78,12 @@ def check_labels(field: str, labels: Mapping[str, str]) -> None:
         raise refuse(field, f"is {size} bytes large; at most {MAX_LABEL_BYTES} are allowed")
 
 
-def check_duration(
-    field: str, value: Duration, *, minimum: float = 0.0, or_zero: bool = True, maximum: float = MAX_DURATION
-) -> None:
-    """Checks that a duration is between `minimum` and `maximum` seconds. With `or_zero`, 0 is allowed and means the
-    default."""
+def check_duration(field: str, value: Duration, *, minimum: float = 0.0, maximum: float = MAX_DURATION) -> None:
+    """Checks that a duration is between `minimum` and `maximum` seconds. 0 is allowed and means the default."""
     seconds = seconds_of(value)
     if seconds < 0:
         raise refuse(field, f"{seconds:g} s is negative; give a duration of 0 or more")
-    if seconds == 0 and or_zero:
+    if seconds == 0:
         return
     if seconds < minimum:
         raise refuse(field, f"{wording.duration(seconds)} is too short; give at least {wording.duration(minimum)}")

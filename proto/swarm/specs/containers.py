@@ -8,11 +8,10 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from swarm.errors import InvalidArgument
 from swarm.names import HOST_GATEWAY, MAX_HOST_NAME, is_domain, is_host_name
 from swarm.signals import parse_signal
 from swarm.specs import devices, fields, wording
-from swarm.specs.checks import check_labels, check_text, refuse
+from swarm.specs.checks import check_labels, check_text, in_field, refuse
 from swarm.specs.files import Files
 from swarm.specs.references import parse_image_reference
 from swarm.specs.setting import (
@@ -44,10 +43,8 @@ _ULIMITS = (
 
 
 def check_image(field: str, image: str) -> None:
-    try:
+    with in_field(field):
         parse_image_reference(image)
-    except InvalidArgument as error:
-        raise refuse(field, str(error)) from None
 
 
 def check_program(field: str, words: Sequence[str]) -> None:
@@ -71,10 +68,8 @@ def check_group(field: str, group: str) -> None:
 
 
 def check_signal(field: str, name: str) -> None:
-    try:
+    with in_field(field):
         parse_signal(name)
-    except InvalidArgument as error:
-        raise refuse(field, str(error)) from None
 
 
 def check_variable(field: str, entry: str) -> None:

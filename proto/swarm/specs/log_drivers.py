@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from swarm.errors import InvalidArgument
-from swarm.specs.checks import check_count, check_text, refuse
+from swarm.specs.checks import check_count, check_text, in_field, refuse
 from swarm.specs.fields import assignments
 from swarm.specs.quantities import byte_count, count, truth
 from swarm.specs.setting import Flag, Given, Setting, SettingContext
@@ -226,10 +226,8 @@ class LogDriver(Setting):
             if key not in known:
                 there = f"its options are {', '.join(known)}" if known else "it has no options"
                 raise refuse("task.log.options", f"the log driver {name} does not know {key!r}; {there}")
-            try:
+            with in_field("task.log.options"):
                 known[key](value, key)
-            except InvalidArgument as error:
-                raise refuse("task.log.options", str(error)) from None
         if "max-buffer-size" in options and options.get("mode") != "non-blocking":
             raise refuse(
                 "task.log.options", "max-buffer-size is only supported with mode=non-blocking; add that option"

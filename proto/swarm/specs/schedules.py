@@ -14,7 +14,7 @@ from typing import Any
 
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
-from swarm.specs.checks import refuse
+from swarm.specs.checks import in_field, refuse
 from swarm.specs.setting import Given, One, SettingContext
 from swarm.specs.values import Choice, Span, Text
 from swarm.v1.types_pb2 import ConcurrencyPolicy, Schedule, ServiceSpec
@@ -79,10 +79,8 @@ class Cron(Text):
 
     def check(self, field: str, value: Any) -> None:
         super().check(field, value)
-        try:
+        with in_field(field):
             fires = next_firing(value, "", 0.0)
-        except InvalidArgument as error:
-            raise refuse(field, str(error)) from None
         if fires is None:
             raise refuse(field, f"{value!r} never matches a date")
 
@@ -95,10 +93,8 @@ class TimeZone(Text):
 
     def check(self, field: str, value: Any) -> None:
         super().check(field, value)
-        try:
+        with in_field(field):
             _zone(value)
-        except InvalidArgument as error:
-            raise refuse(field, str(error)) from None
 
 
 class OfSchedule(One):

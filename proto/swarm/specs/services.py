@@ -12,7 +12,7 @@ from typing import Any
 from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.names import HOST_NETWORK, NO_NETWORK, PREDEFINED_NETWORKS
 from swarm.specs import devices, fields
-from swarm.specs.checks import check_count, check_labels, check_name, check_text, refuse
+from swarm.specs.checks import check_count, check_labels, check_name, check_text, in_field, refuse
 from swarm.specs.constraints import check_key, parse_constraint
 from swarm.specs.containers import CONTAINER
 from swarm.specs.file_paths import files_of
@@ -171,10 +171,8 @@ def check_attachment(field: str, attachment: types.NetworkAttachmentConfig) -> N
 
 def check_constraint(field: str, text: str) -> None:
     check_line(field, text)
-    try:
+    with in_field(field):
         constraint = parse_constraint(text)
-    except InvalidArgument as error:
-        raise refuse(field, str(error)) from None
     if constraint.key == "node.role" and constraint.value.casefold() not in ("manager", "worker"):
         raise refuse(field, f"{text!r}: a role is manager or worker")
 
@@ -183,10 +181,8 @@ def preference(text: str, where: str) -> str:
     """Refuses unknown attributes. The API accepts them, because Docker's does."""
     key = fields.spread(text, where)
     check_line(where, key)
-    try:
+    with in_field(where):
         check_key(key)
-    except InvalidArgument as error:
-        raise refuse(where, str(error)) from None
     return key
 
 
@@ -337,10 +333,8 @@ def check_service_spec(spec: types.ServiceSpec) -> None:
     check_count("ports", len(spec.ports), MAX_PORTS)  # first, because this error is clearer than the one about size
     if spec.ByteSize() > MAX_SPEC_BYTES:
         raise refuse("spec", f"is {spec.ByteSize()} bytes large; at most {MAX_SPEC_BYTES} are allowed")
-    try:
+    with in_field("task.container"):
         container = expand_container(spec.task.container, SAMPLE)
-    except InvalidArgument as error:
-        raise refuse("task.container", str(error)) from None
     expanded = types.ServiceSpec()
     expanded.CopyFrom(spec)
     expanded.task.container.CopyFrom(container)

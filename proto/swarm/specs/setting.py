@@ -39,18 +39,12 @@ class Flag(NamedTuple):
     completes: str = ""  # the kind of object whose names complete it, for example "network"
 
 
-class SettingContext:
+class SettingContext(NamedTuple):
     """The environment, files and network lookup that settings may use while they parse the user's input."""
 
-    def __init__(
-        self,
-        environment: Mapping[str, str] | None = None,
-        read_text: Callable[[str], str] = str,
-        network_id: Callable[[str], str] = str,
-    ) -> None:
-        self.environment = environment or {}  # for variables without a value
-        self.read_text = read_text  # reads a file that a setting names
-        self.network_id = network_id  # finds the id of a network, because stored specs use ids
+    environment: Mapping[str, str] = {}  # for variables without a value
+    read_text: Callable[[str], str] = str  # reads a file that a setting names
+    network_id: Callable[[str], str] = str  # finds the id of a network, because stored specs use ids
 
 
 class Setting:
@@ -79,32 +73,24 @@ class Field(Setting):
 
     def __init__(self, flag: str, path: str, title: str = "") -> None:
         self.flag, self.path, self.title = flag, path, title
-        *self._parents, self._name = path.split(".")
 
     def owner(self, spec: ServiceSpec) -> Any:
         """The message that contains the field."""
-        message: Any = spec
-        for parent in self._parents:
-            message = getattr(message, parent)
-        return message
+        return field_at(spec, self.path)[0]
 
     def value(self, spec: ServiceSpec) -> Any:
-        """The value of the field, or None if it is not set. Only `optional` numbers can be set to 0."""
-        owner = self.owner(spec)
-        value = getattr(owner, self._name)
-        has_presence = owner.DESCRIPTOR.fields_by_name[self._name].has_presence
-        return value if (owner.HasField(self._name) if has_presence else value) else None
+        return value_at(spec, self.path)
 
     def assign(self, spec: ServiceSpec, value: Any) -> None:
-        owner = self.owner(spec)
+        owner, name = field_at(spec, self.path)
         if isinstance(value, Message):
-            getattr(owner, self._name).CopyFrom(value)
+            getattr(owner, name).CopyFrom(value)
         elif isinstance(value, list):
-            held = getattr(owner, self._name)
+            held = getattr(owner, name)
             del held[:]
             held.extend(value)
         else:
-            setattr(owner, self._name, value)
+            setattr(owner, name, value)
 
 
 class One(Field):
@@ -247,11 +233,12 @@ class Pairs(Several):
 
     def apply(self, spec: ServiceSpec, given: Given, context: SettingContext) -> None:
         parse = assignments if self._values_needed else labels
+        held = getattr(*field_at(spec, self.path))
         for key in given.get(self.rm) or ():
-            getattr(self.owner(spec), self._name).pop(key, None)
+            held.pop(key, None)
         for flag in (self.flag, self.add):
             if given.get(flag):
-                getattr(self.owner(spec), self._name).update(parse(given[flag], f"--{flag}"))
+                held.update(parse(given[flag], f"--{flag}"))
 
     def check(self, spec: ServiceSpec) -> None:
         self._check(self.path, self.value(spec) or {})
@@ -274,6 +261,22 @@ class Section(NamedTuple):
             if setting.title:
                 for text in setting.show(spec, names):
                     yield setting.title, text
+
+
+def field_at(message: Any, path: str) -> tuple[Any, str]:
+    """The message that contains the field at `path`, and the field's name."""
+    *parents, name = path.split(".")
+    for parent in parents:
+        message = getattr(message, parent)
+    return message, name
+
+
+def value_at(message: Message, path: str) -> Any:
+    """The value of a field, or None if it is not set. Only `optional` numbers can be set to 0."""
+    owner, name = field_at(message, path)
+    value = getattr(owner, name)
+    has_presence = owner.DESCRIPTOR.fields_by_name[name].has_presence
+    return value if (owner.HasField(name) if has_presence else value) else None
 
 
 def exclude(given: Given, flag: str, others: Iterable[str]) -> None:

@@ -19,7 +19,7 @@ def over_the_wire(error: SwarmError) -> SwarmError:
     return from_rpc(grpc.aio.AioRpcError(status, grpc.aio.Metadata(), grpc.aio.Metadata(*metadata), details))
 
 
-@pytest.mark.parametrize("kind", sorted(errors._all_kinds()))
+@pytest.mark.parametrize("kind", sorted(errors._KINDS))
 def test_each_kind_arrives_as_itself(kind: str) -> None:
     arrived = over_the_wire(kind_named(kind)("a sentence"))
     assert type(arrived) is getattr(errors, kind)

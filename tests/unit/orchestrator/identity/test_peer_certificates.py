@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from swarm.errors import InvalidArgument, Unauthenticated
-from swarm.identity.keys import der_of, ders_of, expiry, new_key_and_request, pem_of
+from swarm.identity.keys import ders_of, expiry, new_key_and_request, pem_of
 from swarm.identity.peers import Role, authorities, peer_from_auth_context, peer_from_certificate
 from swarm.rpc.channels import open_channel
 
@@ -72,7 +72,7 @@ def test_a_damaged_certificate_cannot_be_converted() -> None:
     with pytest.raises(InvalidArgument, match="not a certificate in PEM"):
         ders_of(AUTHORITY.certificate_pem[:200])
     with pytest.raises(InvalidArgument, match="not a certificate in DER"):
-        pem_of(der_of(AUTHORITY.certificate_pem)[:-1])
+        pem_of(ders_of(AUTHORITY.certificate_pem)[0][:-1])
 
 
 def test_pem_without_a_certificate_is_refused() -> None:

@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from swarm.errors import FailedPrecondition, InvalidArgument, Unauthenticated
-from swarm.identity.keys import check_issued, der_of, new_key_and_request, pem_of
+from swarm.identity.keys import check_issued, ders_of, new_key_and_request, pem_of
 from swarm.identity.peers import Role, TlsMaterial, check_authority
 from swarm.identity.tokens import new_secret, parse_token
 from swarm.rpc.channels import open_channel
@@ -92,7 +92,7 @@ async def test_members_accept_one_another_at_every_step(own: Callable[[], tuple[
     former = RootAuthority.create("cluster1", NOW)
     during = successor(former, *own(), NOW)
     state = during.state()
-    after = RootAuthority("cluster1", pem_of(der_of(state.certificate_pem)), state.private_key_pem)
+    after = RootAuthority("cluster1", pem_of(ders_of(state.certificate_pem)[0]), state.private_key_pem)
     not_yet, renewed, dropped = node_of(former), node_of(during), node_of(after)
     assert renewed.peer.cluster_id == "cluster1"
     for server, client in product((not_yet, renewed), repeat=2):

@@ -176,7 +176,7 @@ async def test_a_member_that_history_went_on_without_stops_with_the_reason(lab: 
             raise HistoryCut("the swarm was recovered without this manager")
         return False
 
-    first.server._interceptor._is_revoked = left_behind
+    first.server._interceptor.is_revoked = left_behind
     await until(lambda: bool(failures))
     assert isinstance(failures[0], HistoryCut)
     with pytest.raises(Unavailable, match="was recovered without this manager"):
