@@ -14,13 +14,14 @@ from swarm.specs.log_drivers import OPTIONS
 from swarm.specs.references import is_bare_id
 from swarm.specs.restart_rules import check_restart_rule
 from swarm.specs.services import settings
+from swarm.specs.setting import value_at
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker import mount_syntax
 from orchestrator.docker.loose import Loose, parse, put, taken
 from orchestrator.docker.parts import Json, is_set, parsing, refuse_unknown
-from orchestrator.docker.table import CONTAINER_FIELDS, assign, value_at
+from orchestrator.docker.table import CONTAINER_FIELDS, assign
 
 BRIDGE = "bridge"
 NO_NEW_PRIVILEGES = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")
@@ -133,9 +134,8 @@ def _read_security(spec: containers.LocalContainerSpec, host: Loose) -> None:
         elif option not in ("no-new-privileges:false", "no-new-privileges=false"):
             spec.host.security_options.append(option)
     hidden = [host.pop(key) for key in ("MaskedPaths", "ReadonlyPaths")]
-    if (
-        [] in hidden and UNCONFINED_PATHS not in spec.host.security_options
-    ):  # Docker's CLI sends that option as empty lists
+    # Docker's CLI sends that option as empty lists.
+    if [] in hidden and UNCONFINED_PATHS not in spec.host.security_options:
         spec.host.security_options.append(UNCONFINED_PATHS)
 
 
@@ -149,7 +149,7 @@ def _read_networks(spec: containers.LocalContainerSpec, host: Loose, rest: Loose
     }
     rest.pop("NetworkingConfig")
     if mode == "default":
-        mode = next((name for name in wanted if name != BRIDGE), BRIDGE) if BRIDGE not in wanted else BRIDGE
+        mode = BRIDGE if BRIDGE in wanted else next(iter(wanted), BRIDGE)
     spec.network_mode = mode
     if mode in PREDEFINED_NETWORKS or mode.startswith("container:"):
         if host.pop("Links"):

@@ -22,11 +22,9 @@ def credentials_for_image(header: str, image: str) -> LoginSpec | None:
 def credentials_for_build(header: str) -> list[LoginSpec]:
     """The credentials in `X-Registry-Config`, which clients send for a build, for each registry."""
     found = _unpacked(header)
-    logins = (
-        [read_credentials(fields, registry_name(name)) for name, fields in found.items()]
-        if isinstance(found, dict)
-        else []
-    )
+    if not isinstance(found, dict):
+        return []
+    logins = (read_credentials(fields, registry_name(name)) for name, fields in found.items())
     return [login for login in logins if login is not None]
 
 
@@ -34,7 +32,7 @@ def _unpacked(header: str) -> Any:
     """None if it cannot be read."""
     try:
         padded = header + "=" * (-len(header) % 4)
-        return parse(base64.b64decode(padded.replace("-", "+").replace("_", "/")))
+        return parse(base64.urlsafe_b64decode(padded))
     except (ValueError, RecursionError):
         return None
 

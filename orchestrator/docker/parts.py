@@ -269,11 +269,9 @@ def _leaves(document: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, 
 def refuse_unknown(document: Json, known: Collection[str] = ()) -> None:
     """`known`: paths in lower case."""
     unknown = [
-        path for path, value in _leaves(document) if path.lower() not in known and not _is_meaningless(path, value)
+        path
+        for path, value in _leaves(document)
+        if path.lower() not in known and value not in MEANINGLESS.get(path, ())
     ]
     if unknown:
         raise InvalidArgument(f"the swarm does not know {some_of(sorted(unknown))[:1000]}; leave it out")
-
-
-def _is_meaningless(path: str, value: Any) -> bool:
-    return value in MEANINGLESS.get(path, ())

@@ -15,11 +15,12 @@ from swarm.errors import InvalidArgument
 from swarm.specs.constraints import check_key
 from swarm.specs.modes import mode_name
 from swarm.specs.ports import port_key
+from swarm.specs.setting import value_at
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.loose import Loose, parse, put, taken
 from orchestrator.docker.parts import CONTAINER_SPEC, NETWORKS, WITHOUT_EFFECT, Json, is_set, parsing, refuse_unknown
-from orchestrator.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS, assign, value_at
+from orchestrator.docker.table import FIELDS, MODES, SECOND, UPDATE_DEFAULTS, assign
 
 _TRANSLATED = tuple(field for field in FIELDS if field.path)
 

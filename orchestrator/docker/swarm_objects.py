@@ -25,11 +25,6 @@ RAFT = {  # Docker's names for the fields of RaftSettings
     "ElectionTick": "election_tick",
     "HeartbeatTick": "heartbeat_tick",
 }
-_UPDATES = {
-    types.UPDATE_STATE_ROLLBACK_STARTED: "rollback_started",
-    types.UPDATE_STATE_ROLLBACK_PAUSED: "rollback_paused",
-    types.UPDATE_STATE_ROLLBACK_COMPLETED: "rollback_completed",
-}
 Networks = Mapping[str, types.Network]  # by id
 
 
@@ -123,8 +118,7 @@ def service(summary: control.ServiceSummary, networks: Networks) -> Json:
     }
     if each.update_status.state:
         found["UpdateStatus"] = {
-            "State": _UPDATES.get(each.update_status.state)
-            or enum_word(types.UpdateState.DESCRIPTOR, each.update_status.state),
+            "State": enum_word(types.UpdateState.DESCRIPTOR, each.update_status.state).replace("-", "_"),
             "StartedAt": when(each.update_status.started_at),
             "CompletedAt": when(each.update_status.completed_at),
             "Message": each.update_status.message,

@@ -102,12 +102,10 @@ def read_node(body: Json, current_name: str) -> types.NodeSpec:
 
 def read_overlay(body: Json) -> types.NetworkSpec:
     driver, ranges = body.get("Driver") or "overlay", (body.get("IPAM") or {}).get("Config") or [{}]
-    if driver != "overlay" or len(ranges) > 1:
-        raise InvalidArgument(
-            f"driver {driver}: the swarm has overlay networks only; say --driver overlay"
-            if driver != "overlay"
-            else "a network has one subnet"
-        )
+    if driver != "overlay":
+        raise InvalidArgument(f"driver {driver}: the swarm has overlay networks only; say --driver overlay")
+    if len(ranges) > 1:
+        raise InvalidArgument("a network has one subnet")
     if body.get("EnableIPv6"):
         raise InvalidArgument("overlay networks have addresses of IPv4 only")
     spec = types.NetworkSpec(

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
+from swarm.specs.setting import field_at
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.docker.container_parts import (
@@ -203,17 +204,8 @@ CONTAINER_FIELDS = (
 MODES = {"Replicated": "replicated", "Global": "global", "ReplicatedJob": "replicated-job", "GlobalJob": "global-job"}
 
 
-def value_at(message: Message, path: str) -> Any:
-    """None if the field is not set."""
-    parent_message, name = _parent(message, path)
-    value = getattr(parent_message, name)
-    if parent_message.DESCRIPTOR.fields_by_name[name].has_presence:
-        return value if parent_message.HasField(name) else None
-    return value or None
-
-
 def assign(message: Message, path: str, value: Any) -> None:
-    parent_message, name = _parent(message, path)
+    parent_message, name = field_at(message, path)
     if isinstance(value, Message):
         getattr(parent_message, name).CopyFrom(value)
     elif isinstance(value, list):
@@ -222,10 +214,3 @@ def assign(message: Message, path: str, value: Any) -> None:
         getattr(parent_message, name).update(value)
     else:
         setattr(parent_message, name, value)
-
-
-def _parent(message: Any, path: str) -> tuple[Any, str]:
-    *parents, name = path.split(".")
-    for parent in parents:
-        message = getattr(message, parent)
-    return message, name

@@ -60,9 +60,9 @@ class Call:
         """The value of a boolean in the query."""
         return self.query[key].lower() not in _FALSE if key in self.query else default
 
-    def number(self, key: str, default: int = 0) -> int:
-        """The value of a number in the query. Raises InvalidArgument."""
-        text = self.query.get(key) or str(default)
+    def number(self, key: str) -> int:
+        """The value of a number in the query; 0 if it is missing. Raises InvalidArgument."""
+        text = self.query.get(key) or "0"
         if not re.fullmatch("-?[0-9]{1,18}", text):
             raise InvalidArgument(f"{key}: {text!r} is not a number")
         return int(text)

@@ -22,7 +22,7 @@ from orchestrator.docker.exec import inspected, read_exec
 from orchestrator.docker.parts import Json, parsing
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.remote import acting
-from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream
+from orchestrator.docker_api.router import Routes, frame, raw_stream
 
 MAX_KNOWN = 1000  # commands; the oldest are dropped
 KEYS = "ctrl-p,ctrl-q"
@@ -54,7 +54,7 @@ class _Client:
         self.read = stream.read
 
     async def write(self, stream: int, data: bytes) -> None:
-        await self._stream.write(data if self._terminal else frame(STDOUT if stream == 1 else STDERR, data))
+        await self._stream.write(data if self._terminal else frame(stream, data))
 
 
 class _DetachedClient:

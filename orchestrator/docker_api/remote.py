@@ -11,8 +11,9 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from contextvars import ContextVar
 from functools import cached_property, lru_cache, partial
+from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import grpc
 from google.protobuf.message import Message
@@ -89,8 +90,23 @@ class Service:
 acting: ContextVar[Peer] = ContextVar("acting", default=LOCAL_PEER)
 
 
+def _lazy(module: str, stub: str) -> Any:
+    """An attribute that imports a stub of `swarm.v1` and makes its `Service` when it is first used."""
+    return cached_property(lambda self: self._service(getattr(import_module(f"swarm.v1.{module}"), stub)))
+
+
 class Node:
     """`swarmd` of this host."""
+
+    # Containers and local networks, and the creation of volumes.
+    containers: NodeContainersAsyncStub = _lazy("containers_pb2_grpc", "NodeContainersStub")
+    images: ImagesAsyncStub = _lazy("node_pb2_grpc", "ImagesStub")
+    volumes: NodeVolumesAsyncStub = _lazy("node_pb2_grpc", "NodeVolumesStub")
+    # Commands in containers, and what containers use.
+    inside: NodeInsideAsyncStub = _lazy("inside_pb2_grpc", "NodeInsideStub")
+    logs: NodeAgentAsyncStub = _lazy("node_pb2_grpc", "NodeAgentStub")
+    # Whether this host is in a swarm, and how it joins and leaves.
+    membership: LocalNodeAsyncStub = _lazy("node_pb2_grpc", "LocalNodeStub")
 
     def __init__(self, endpoint: Endpoint, hostname: str = "") -> None:
         self.hostname = hostname
@@ -98,45 +114,6 @@ class Node:
 
     def _service(self, make_stub: Callable[[grpc.aio.Channel], Any]) -> Any:
         return Service(self.caller, make_stub)
-
-    @cached_property
-    def containers(self) -> NodeContainersAsyncStub:
-        """Containers and local networks, and the creation of volumes."""
-        from swarm.v1.containers_pb2_grpc import NodeContainersStub
-
-        return cast("NodeContainersAsyncStub", self._service(NodeContainersStub))
-
-    @cached_property
-    def images(self) -> ImagesAsyncStub:
-        from swarm.v1.node_pb2_grpc import ImagesStub
-
-        return cast("ImagesAsyncStub", self._service(ImagesStub))
-
-    @cached_property
-    def volumes(self) -> NodeVolumesAsyncStub:
-        from swarm.v1.node_pb2_grpc import NodeVolumesStub
-
-        return cast("NodeVolumesAsyncStub", self._service(NodeVolumesStub))
-
-    @cached_property
-    def inside(self) -> NodeInsideAsyncStub:
-        """Commands in containers, and what containers use."""
-        from swarm.v1.inside_pb2_grpc import NodeInsideStub
-
-        return cast("NodeInsideAsyncStub", self._service(NodeInsideStub))
-
-    @cached_property
-    def logs(self) -> NodeAgentAsyncStub:
-        from swarm.v1.node_pb2_grpc import NodeAgentStub
-
-        return cast("NodeAgentAsyncStub", self._service(NodeAgentStub))
-
-    @cached_property
-    def membership(self) -> LocalNodeAsyncStub:
-        """Whether this host is in a swarm, and how it joins and leaves."""
-        from swarm.v1.node_pb2_grpc import LocalNodeStub
-
-        return cast("LocalNodeAsyncStub", self._service(LocalNodeStub))
 
 
 async def state_of(node: Node) -> LocalState:
@@ -148,6 +125,13 @@ async def state_of(node: Node) -> LocalState:
 
 class Managers:
     """The managers of the swarm, if this host can ask them."""
+
+    control: ControlAsyncStub = _lazy("control_pb2_grpc", "ControlStub")
+    overview: OverviewAsyncStub = _lazy("overview_pb2_grpc", "OverviewStub")  # events
+    # Commands in tasks on any node, and what tasks use.
+    inside: InsideAsyncStub = _lazy("inside_pb2_grpc", "InsideStub")
+    # Of a manager on this host that waits for the unlock key.
+    lock: ManagerLockAsyncStub = _lazy("control_pb2_grpc", "ManagerLockStub")
 
     def __init__(self, find: Callable[[], Sequence[Endpoint]]) -> None:
         self.caller = AsyncCaller(find)
@@ -163,33 +147,6 @@ class Managers:
 
             self._level = (await self.control.GetCluster(GetClusterRequest())).cluster.feature_level
             check_managers(request, self._level)
-
-    @cached_property
-    def control(self) -> ControlAsyncStub:
-        from swarm.v1.control_pb2_grpc import ControlStub
-
-        return cast("ControlAsyncStub", self._service(ControlStub))
-
-    @cached_property
-    def overview(self) -> OverviewAsyncStub:
-        """Events."""
-        from swarm.v1.overview_pb2_grpc import OverviewStub
-
-        return cast("OverviewAsyncStub", self._service(OverviewStub))
-
-    @cached_property
-    def inside(self) -> InsideAsyncStub:
-        """Commands in tasks on any node, and what tasks use."""
-        from swarm.v1.inside_pb2_grpc import InsideStub
-
-        return cast("InsideAsyncStub", self._service(InsideStub))
-
-    @cached_property
-    def lock(self) -> ManagerLockAsyncStub:
-        """Of a manager on this host that waits for the unlock key."""
-        from swarm.v1.control_pb2_grpc import ManagerLockStub
-
-        return cast("ManagerLockAsyncStub", self._service(ManagerLockStub))
 
 
 class ManagersHere(Managers):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
+import struct
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from dataclasses import replace
 from http import HTTPStatus
@@ -137,10 +138,10 @@ def _split(path: str) -> tuple[tuple[int, int], str]:
 # ------------------------------------------------------------------------------------------------------------- responses
 
 
-def document_of(value: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Document:
+def document_of(value: Any, status: int = 200) -> Document:
     """JSON; without a body for None."""
     content = b"" if value is None else json.dumps(value).encode() + b"\n"
-    return Document(content, JSON if content else "", f"{status} {HTTPStatus(status).phrase}", headers or {})
+    return Document(content, JSON if content else "", f"{status} {HTTPStatus(status).phrase}")
 
 
 def error_response_for(error: SwarmError) -> Document:
@@ -178,8 +179,8 @@ def stream_type(call: Call, *, terminal: bool) -> str:
     return f"application/vnd.docker.{kind}-stream"
 
 
-STDOUT, STDERR = b"\x01", b"\x02"
+STDOUT, STDERR = 1, 2
 
 
-def frame(stream: bytes, content: bytes) -> bytes:
-    return stream + bytes(3) + len(content).to_bytes(4, "big") + content
+def frame(stream: int, content: bytes) -> bytes:
+    return struct.pack("!B3xI", stream, len(content)) + content

@@ -14,11 +14,12 @@ from swarm.buildkit.session_pb2_grpc import AuthStub, FileSyncStub
 from swarm.buildkit.upload_pb2_grpc import UploadStub
 from swarm.errors import Unavailable, from_rpc
 from swarm.host.docker_logins import IDENTITY_TOKEN
+from swarm.http.messages import Stream
 from swarm.specs.registries import PUBLIC_REGISTRY
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.docker_api.buildkit import directories
-from orchestrator.docker_api.buildkit.tunnels import Stream, calling
+from orchestrator.docker_api.buildkit.tunnels import calling
 
 SESSION_TIMEOUT = 10.0  # seconds for a client to open its session
 CALL_TIMEOUT = 60.0  # seconds; the user may have to unlock the credential store

@@ -10,9 +10,9 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Protocol
 
 import grpc
+from swarm.http.messages import Stream
 from swarm.rpc.cancellation import cancelled
 
 CONNECT_TIMEOUT = 10.0  # seconds until both ends are connected
@@ -23,14 +23,6 @@ _OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.default_authority", "localhost"),
 ]
-
-
-class Stream(Protocol):
-    async def read(self) -> bytes:
-        """The next bytes. Empty at the end."""
-        ...
-
-    async def write(self, data: bytes) -> None: ...
 
 
 async def serve(stream: Stream, add_services: Callable[[grpc.aio.Server], None]) -> None:

@@ -11,31 +11,24 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 from swarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
-from swarm.http.messages import Document, Pairs
+from swarm.http.messages import Document, Pairs, Stream
 from swarm.rpc.cancellation import cancelled
 from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.client import detach_keys
 from orchestrator.client.detach_keys import DetachKeys
-from orchestrator.docker.containers import is_up
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import lookup
 from orchestrator.docker_api.node.logs import lines_before
 from orchestrator.docker_api.node.monitor import Attachment, connect, resize_terminal
-from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, raw_stream
+from orchestrator.docker_api.router import Routes, frame, raw_stream
 
 routes = Routes()
 KEYS = "ctrl-p,ctrl-q"
 ATTACH_TIMEOUT = 10.0  # seconds
-
-
-class Stream(Protocol):
-    async def read(self) -> bytes: ...
-
-    async def write(self, data: bytes) -> None: ...
 
 
 @routes.add("POST", "/containers/{name}/attach")
@@ -76,9 +69,7 @@ async def _prepare(call: Call, *, framed: bool) -> tuple[Callable[[Stream], Awai
     async def carry(stream: Stream) -> None:
         async def write(number: int, data: bytes | bytearray) -> None:
             if number in wanted:
-                await stream.write(
-                    bytes(data) if terminal or not framed else frame(STDOUT if number == 1 else STDERR, bytes(data))
-                )
+                await stream.write(bytes(data) if terminal or not framed else frame(number, bytes(data)))
 
         async with aclosing(responses):
             if call.flag("logs"):
@@ -139,9 +130,7 @@ async def resize(call: Call) -> None:
     rows, columns = call.number("h"), call.number("w")
     if not 0 < rows < 1 << 16 or not 0 < columns < 1 << 16:
         raise InvalidArgument("the size of a terminal is h rows and w columns")
-    found = await lookup.container(call)
-    if not is_up(found):
-        raise FailedPrecondition(f"container {found.id} is not running")
+    found = await lookup.running_container(call)
 
     async def requests() -> AsyncIterator[containers.AttachRequest]:
         yield containers.AttachRequest(reference=found.id)

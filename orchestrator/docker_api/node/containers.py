@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncGenerator, AsyncIterable
 
-from google.protobuf.duration_pb2 import Duration
 from swarm.clock import seconds_of
 from swarm.errors import FailedPrecondition, InvalidArgument, NoSuchContainer, NotFound
 from swarm.http.messages import Document
@@ -104,7 +103,7 @@ async def _stop_request(call: Call) -> containers.StopContainerRequest:
         reference=await lookup.reference(call), signal=call.query.get("signal", "")
     )
     if call.query.get("t"):
-        request.timeout.CopyFrom(Duration(seconds=call.number("t")))
+        request.timeout.seconds = call.number("t")
     return request
 
 
@@ -202,11 +201,9 @@ async def _waited(call: Call, request: containers.WaitContainerRequest) -> Async
 
 
 async def _prepare(call: Call, opening: inside.Opening) -> containers.LocalContainer:
-    found = await lookup.container(call)
+    found = await lookup.running_container(call)
     if state_of(found) == "paused":
         raise FailedPrecondition(f"Container {found.name} is paused, unpause the container before exec")
-    if not is_up(found):
-        raise FailedPrecondition(f"container {found.id} is not running")
     return found
 
 

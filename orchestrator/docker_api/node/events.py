@@ -19,12 +19,8 @@ from orchestrator.docker_api.swarm.events import swarm_events
 
 routes = Routes()
 LOCAL_TYPES = {"container", "image", "volume"}
-LOCAL_FILTERS = {
-    *LOCAL_TYPES,
-    "daemon",
-    "label",
-    "plugin",
-}  # no event of the swarm matches them, and managers refuse them
+# No event of the swarm matches these filters, and managers refuse them.
+LOCAL_FILTERS = {*LOCAL_TYPES, "daemon", "label", "plugin"}
 QUEUE = 1000  # events that wait for a slow client
 
 

@@ -166,10 +166,8 @@ async def push(call: Call) -> Document:
 async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes, None]:
     yield line_of({"status": f"The push refers to repository [{repository}]"})
     for name in names:
-        request, last = (
-            node.ImageRequest(reference=name, registry_auth=_registry_auth(call, name)),
-            node.ImageProgress(),
-        )
+        request = node.ImageRequest(reference=name, registry_auth=_registry_auth(call, name))
+        last = node.ImageProgress()
         try:
             async for last in call.node.images.Push(request):
                 for document in transferred([last.line], push=True) if not last.digest else ():
@@ -220,17 +218,10 @@ async def load(call: Call) -> Document:
 
 
 @routes.add("GET", "/images/get")
-async def save(call: Call) -> Document:
-    names = [name for text in call.query.every("names") for name in text.split(",")]
-    return await _saved(call, names)
-
-
 @routes.add("GET", "/images/{image}/get")
-async def save_one(call: Call) -> Document:
-    return await _saved(call, [call.name])
+async def save(call: Call) -> Document:
+    names = [call.name] if call.name else [name for text in call.query.every("names") for name in text.split(",")]
 
-
-async def _saved(call: Call, names: list[str]) -> Document:
     async def parts() -> AsyncGenerator[bytes, None]:
         with known(", ".join(names)):
             async for chunk in call.node.images.Save(node.SaveImageRequest(references=map(as_typed, names))):

@@ -16,7 +16,7 @@ from swarm.v1 import node_pb2 as node
 from orchestrator.docker.containers import labels_of
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.node import lookup
-from orchestrator.docker_api.router import STDERR, STDOUT, Routes, frame, stream_type
+from orchestrator.docker_api.router import Routes, frame, stream_type
 
 routes = Routes()
 _NUMBERS = {control.LOG_STREAM_STDOUT: 1, control.LOG_STREAM_STDERR: 2}
@@ -48,7 +48,7 @@ async def logs(call: Call) -> Document:
                     words = [f"{rfc3339_fixed(*divmod(at, 10**9))} " if times else "", f"{details} " if details else ""]
                     end = b"\n" if source.whole else b""
                     line = "".join(words).encode() + (text or source.notice.encode()) + end
-                    lines.append(line if terminal else frame(STDOUT if number == 1 else STDERR, line))
+                    lines.append(line if terminal else frame(number, line))
             if lines:
                 yield b"".join(lines)
 

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarm.errors import FailedPrecondition
 from swarm.v1.containers_pb2 import ContainerRequest, ListContainersRequest, LocalContainer
 
+from orchestrator.docker.containers import is_up
 from orchestrator.docker_api.call import Call
 
 
@@ -19,6 +21,14 @@ async def all_containers(call: Call, *, sizes: bool = False) -> Sequence[LocalCo
 async def container(call: Call, *, sizes: bool = False) -> LocalContainer:
     """The container that the request's path names. Raises NotFound."""
     return await call.node.containers.Get(ContainerRequest(reference=call.name, sizes=sizes, tasks=True))
+
+
+async def running_container(call: Call) -> LocalContainer:
+    """Raises NotFound, and FailedPrecondition if the container does not run."""
+    found = await container(call)
+    if not is_up(found):
+        raise FailedPrecondition(f"container {found.id} is not running")
+    return found
 
 
 async def reference(call: Call) -> str:

@@ -71,12 +71,9 @@ async def _found(call: Call) -> Json:
         else:
             known = await all_containers(call)
             shown = shown_network(found, {each.id: each for each in known})
-            with suppress(NotFound):  # a manager has more details of the swarm's networks
-                return (
-                    {**await _from_managers(call), "Containers": shown["Containers"]}
-                    if shown["Scope"] == "swarm"
-                    else shown
-                )
+            if shown["Scope"] == "swarm":
+                with suppress(NotFound):  # a manager has more details of the swarm's networks
+                    return {**await _from_managers(call), "Containers": shown["Containers"]}
             return shown
     return await _from_managers(call)
 

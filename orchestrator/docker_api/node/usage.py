@@ -7,7 +7,7 @@ import shlex
 import time
 from collections.abc import AsyncGenerator
 
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.errors import InvalidArgument
 from swarm.host.process import run
 from swarm.http.messages import Document
 from swarm.identity.authorization import Action, allowed, authorize
@@ -16,7 +16,7 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker import images, usage, volumes
-from orchestrator.docker.containers import chosen, is_up, listed
+from orchestrator.docker.containers import chosen, listed
 from orchestrator.docker.images import line_of
 from orchestrator.docker.parts import Json
 from orchestrator.docker_api.call import Call
@@ -38,9 +38,7 @@ async def top(call: Call) -> Json:
     options = call.query.get("ps_args") or PS_OPTIONS
     if options != PS_OPTIONS:
         authorize(acting.get(), Action.SEE_SENSITIVE)
-    found = await lookup.container(call)
-    if not is_up(found):
-        raise FailedPrecondition(f"container {found.id} is not running")
+    found = await lookup.running_container(call)
     looked = await call.node.inside.Look(inside.LookRequest(references=[found.id], processes=True))
     if not allowed(acting.get(), Action.SEE_SENSITIVE):
         return usage.processes(looked)

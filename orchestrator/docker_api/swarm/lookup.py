@@ -46,7 +46,7 @@ async def nodes(managers: Managers, filters: Filters) -> list[Json]:
 
 
 async def node(managers: Managers, reference: str) -> types.Node:
-    """`self` is the node of the manager that responses."""
+    """`self` is the node of the manager that responds."""
     if reference == "self":
         reference = (await managers.control.GetInfo(control.GetInfoRequest())).node_id
     return (await managers.control.GetNode(control.GetRequest(reference=reference))).node
@@ -78,8 +78,8 @@ async def has_services(managers: Managers, network_id: str) -> bool:
     return network_id in (one.network for each in found for one in each.service.spec.task.networks)
 
 
-def by_id(networks: Iterable[types.Network]) -> dict[str, types.Network]:
-    return {network.id: network for network in networks}
+async def networks_by_id(managers: Managers) -> dict[str, types.Network]:
+    return {network.id: network for network in await networks(managers)}
 
 
 async def services(managers: Managers, filters: Filters) -> list[control.ServiceSummary]:

@@ -34,7 +34,7 @@ routes = Routes()
 
 @routes.add("GET", "/services")
 async def services(call: Call) -> list[Json]:
-    networks = lookup.by_id(await lookup.networks(call.managers))
+    networks = await lookup.networks_by_id(call.managers)
     found = [swarm_objects.service(each, networks) for each in await lookup.services(call.managers, call.filters())]
     if not call.flag("status"):
         for each in found:
@@ -44,7 +44,7 @@ async def services(call: Call) -> list[Json]:
 
 @routes.add("GET", "/services/{name}")
 async def service(call: Call) -> Json:
-    networks = lookup.by_id(await lookup.networks(call.managers))
+    networks = await lookup.networks_by_id(call.managers)
     found = swarm_objects.service(await lookup.service(call.managers, call.name), networks)
     revisions = await call.managers.control.ListRevisions(control.GetRequest(reference=found["ID"]))
     found["PreviousSpec"] = found["Spec"]  # Shepherd reads it after an update that changed nothing
@@ -112,7 +112,7 @@ async def remove(call: Call) -> None:
 
 @routes.add("GET", "/tasks")
 async def tasks(call: Call) -> list[Json]:
-    networks = lookup.by_id(await lookup.networks(call.managers))
+    networks = await lookup.networks_by_id(call.managers)
     found = lookup.tasks_with_specs(call.managers, call.filters())
     return [_task(call, task, spec, networks) async for task, spec in found]
 
@@ -120,7 +120,7 @@ async def tasks(call: Call) -> list[Json]:
 @routes.add("GET", "/tasks/{name}")
 async def task(call: Call) -> Json:
     found = await call.managers.control.GetTask(control.GetRequest(reference=call.name))
-    return _task(call, found.task, found.revision.spec, lookup.by_id(await lookup.networks(call.managers)))
+    return _task(call, found.task, found.revision.spec, await lookup.networks_by_id(call.managers))
 
 
 def _task(call: Call, each: types.Task, spec: types.ServiceSpec, networks: swarm_objects.Networks) -> Json:

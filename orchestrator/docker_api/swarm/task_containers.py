@@ -42,7 +42,7 @@ _NODE_ONLY = {
 async def list_containers(call: Call) -> list[Json]:
     managers, filters, now = call.managers, call.filters((*FILTERS, "node")), time.time()
     nodes = {node.id: node async for page in lookup.pages(managers.control.ListNodes, {}) for node in page.nodes}
-    networks = lookup.by_id(await lookup.networks(managers))
+    networks = await lookup.networks_by_id(managers)
     found = [
         _container(task, spec, nodes.get(task.node_id, types.Node()), networks)
         async for task, spec in lookup.tasks_with_specs(managers, {})
@@ -123,7 +123,7 @@ async def _find(call: Call) -> LocalContainer:
             response = await managers.control.GetTask(control.GetRequest(reference=reference))
             task = response.task
             node = await lookup.node(managers, task.node_id) if task.node_id else types.Node()
-            found = _container(task, response.revision.spec, node, lookup.by_id(await lookup.networks(managers)))
+            found = _container(task, response.revision.spec, node, await lookup.networks_by_id(managers))
             # The end of `web.3` could also be a prefix of the id of another service's task.
             if reference == call.name or found.name.startswith(call.name):
                 return found
@@ -147,12 +147,10 @@ async def _prepare(call: Call, opening: inside.Opening) -> LocalContainer:
 commands = exec_routes(_prepare, lambda call: call.managers.inside.Connect)
 
 
-def _add(method: str) -> None:
-    @elsewhere.add(method, f"/({'|'.join(_NODE_ONLY)})(/.*)?")
-    async def refuse(call: Call) -> None:
-        sentence = next(words for kind, words in _NODE_ONLY.items() if f"/{kind}" in call.request.path)
-        raise HttpError("501 Not Implemented", f"this is the API of a swarm, not of one host: {sentence}")
+async def refuse(call: Call) -> None:
+    sentence = next(words for kind, words in _NODE_ONLY.items() if f"/{kind}" in call.request.path)
+    raise HttpError("501 Not Implemented", f"this is the API of a swarm, not of one host: {sentence}")
 
 
 for _method in ("GET", "HEAD", "POST", "PUT", "DELETE"):
-    _add(_method)
+    elsewhere.add(_method, f"/({'|'.join(_NODE_ONLY)})(/.*)?")(refuse)
