@@ -7,10 +7,11 @@ reads no files; the caller passes the paths of volumes and `/etc` files.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 
+from google.protobuf.duration_pb2 import Duration
 from swarm.clock import seconds_of
 from swarm.errors import InvalidArgument
 from swarm.names import HOST_NETWORK
@@ -67,25 +68,21 @@ class HealthCheck:
 
 def health_check(container: types.ContainerSpec, image: ImageConfig) -> HealthCheck | None:
     """The spec's check, else the image's. None if there is none, or if it is disabled with NONE."""
-    spec = container.health
-    test, settings = tuple(spec.test), _from_image(image.healthcheck or {})
-    if not test:
-        test = settings.test
-    arguments = _check_arguments(test, image.shell)
+    spec, inherited = container.health, image.healthcheck or {}
+    arguments = _check_arguments(tuple(spec.test) or _words(inherited.get("Test")), image.shell)
     if arguments is None:
         return None
 
-    def chosen(name: str, default: float) -> float:
-        own = seconds_of(getattr(spec, name)) if spec.HasField(name) else 0.0  # type: ignore[arg-type]
-        return own or settings.seconds.get(name, 0.0) or default
+    def seconds(own: Duration, key: str) -> float:
+        return seconds_of(own) or _number(inherited.get(key)) / 1e9  # images have nanoseconds
 
     return HealthCheck(
         arguments,
-        chosen("interval", 30.0),
-        chosen("timeout", 30.0),
-        chosen("start_period", 0.0),
-        chosen("start_interval", 5.0),
-        spec.retries or settings.retries or 3,
+        seconds(spec.interval, "Interval") or HealthCheck.interval,
+        seconds(spec.timeout, "Timeout") or HealthCheck.timeout,
+        seconds(spec.start_period, "StartPeriod") or HealthCheck.start_period,
+        seconds(spec.start_interval, "StartInterval") or HealthCheck.start_interval,
+        spec.retries or int(_number(inherited.get("Retries"))) or HealthCheck.retries,
     )
 
 
@@ -101,25 +98,8 @@ def _check_arguments(test: tuple[str, ...], shell: tuple[str, ...]) -> tuple[str
     )
 
 
-@dataclass(frozen=True)
-class _ImageHealth:
-    test: tuple[str, ...]
-    seconds: dict[str, float]
-    retries: int
-
-
-def _from_image(value: Mapping[str, object]) -> _ImageHealth:
-    """Reads an image's `Healthcheck`, which has durations in nanoseconds."""
-    test = value.get("Test")
-    names = {
-        "interval": "Interval",
-        "timeout": "Timeout",
-        "start_period": "StartPeriod",
-        "start_interval": "StartInterval",
-    }
-    seconds = {name: _number(value.get(key)) / 1e9 for name, key in names.items()}
-    words = tuple(str(word) for word in test) if isinstance(test, list | tuple) else ()
-    return _ImageHealth(words, seconds, int(_number(value.get("Retries"))))
+def _words(value: object) -> tuple[str, ...]:
+    return tuple(map(str, value)) if isinstance(value, list | tuple) else ()
 
 
 def _number(value: object) -> float:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import ipaddress
 import os
 import re
@@ -41,8 +42,8 @@ def describe(
     )
 
 
-def _memory_bytes(meminfo: Path = Path("/proc/meminfo")) -> int:
-    found = re.search(r"^MemTotal:\s+(\d+) kB", meminfo.read_text(), re.MULTILINE)
+def _memory_bytes() -> int:
+    found = re.search(r"^MemTotal:\s+(\d+) kB", Path("/proc/meminfo").read_text(), re.MULTILINE)
     return int(found[1]) * 1024 if found else 0
 
 
@@ -54,7 +55,7 @@ def advertised(address: str) -> str:
     try:
         parsed = ipaddress.ip_address(address.strip("[]"))
     except ValueError as error:
-        if address in _interfaces():
+        if any(name == address for _, name in socket.if_nameindex()):
             return _of_interface(address)
         raise InvalidArgument(
             f"the address to advertise, {address!r}, is neither an IP address nor an interface of this host"
@@ -84,14 +85,10 @@ def split_advertised(text: str) -> tuple[str, int | None]:
     return text, None
 
 
-def _interfaces() -> list[str]:
-    return [name for _, name in socket.if_nameindex()]
-
-
-def _of_default_route(routes: Path = Path("/proc/net/route")) -> str:
+def _of_default_route() -> str:
     """The address of the interface with the IPv4 default route. The smallest metric wins."""
     found: list[tuple[int, str]] = []
-    for line in routes.read_text().splitlines()[1:]:
+    for line in Path("/proc/net/route").read_text().splitlines()[1:]:
         fields = line.split()
         if len(fields) >= 8 and fields[1] == "00000000" and fields[7] == "00000000":
             found.append((int(fields[6]), fields[0]))
@@ -103,8 +100,6 @@ def _of_default_route(routes: Path = Path("/proc/net/route")) -> str:
 
 
 def _of_interface(name: str) -> str:
-    import fcntl
-
     request = struct.pack("256s", name.encode()[:15])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:

@@ -39,9 +39,7 @@ _FREE_SPACE = "`swarmctl system df` shows what takes the space, and `swarmctl sy
 
 def disk_problems(state: Path, known: Collection[str] = ()) -> Iterator[HostProblem]:
     """At most one problem: of the disk of `state`, or of another one below it. `known` are the kinds reported before."""
-    found: list[HostProblem] = []
-    for place in disks(state):
-        found += _of_disk(place, os.statvfs(place), known)
+    found = [problem for place in disks(state) for problem in _of_disk(place, os.statvfs(place), known)]
     yield from sorted(found, key=lambda problem: problem.kind != DISK_FULL)[:1]
 
 

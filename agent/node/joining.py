@@ -1,4 +1,7 @@
-"""How a node joins a swarm (`join`) or creates one (`init`)."""
+"""How a node joins a swarm (`join`) or creates one (`init`).
+
+A failed attempt is undone, so that the next one starts on a clean host.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import random
 import tempfile
 
 import grpc
-from swarm.enrolment.joining import join
+from swarm.enrolment import joining
 from swarm.errors import DeadlineExceeded, InvalidArgument, Unavailable, from_rpc
 from swarm.identity.tokens import parse_token
 from swarm.ids import id_source
@@ -23,6 +26,7 @@ from agent.node import description
 from agent.node.manager_process import ManagerProcess
 from agent.node.membership import READY_TIMEOUT, Membership, advertised_address
 from agent.node.offline import run_offline
+from agent.node.options import Options
 from agent.node.record import NodeRecord
 from agent.node.role import cluster_address
 
@@ -32,102 +36,86 @@ _AVAILABILITY = {
 }
 
 
-class Joining:
-    """Makes this node a member of a swarm. A failed attempt is undone, so that the next one starts on a clean host."""
+async def init(membership: Membership, request: node.InitRequest) -> node.InitResponse:
+    """Creates a swarm with this node as its first manager."""
+    membership.refuse_members()
+    address = advertised_address(request.advertise_address)
+    description.check_listening(request.listen_address)
+    async with membership.entering("creating a swarm"), membership.initializing():
+        record = await _bootstrap(membership.options, request, address)
+        member = membership.begin(record)
+        tokens = await _join_tokens(await membership.manager_ready(member))
+        await membership.until_ready(member)
+    return node.InitResponse(
+        node_id=record.node_id,
+        cluster_id=record.cluster_id,
+        worker_token=tokens.worker,
+        manager_token=tokens.manager,
+        address=f"{address}:{ENROLMENT_PORT}",
+    )
 
-    def __init__(self, membership: Membership) -> None:
-        self._membership = membership
-        self._options = membership.options
-        self._ids = id_source()
 
-    async def init(self, request: node.InitRequest) -> node.InitResponse:
-        """Creates a swarm with this node as its first manager."""
-        membership = self._membership
-        membership.refuse_members()
-        address = advertised_address(request.advertise_address)
-        description.check_listening(request.listen_address)
-        async with membership.change("creating a swarm"):
-            membership.refuse_members()
-            await membership.wipe()
-            async with membership.initializing():
-                record = await self._bootstrap(request, address)
-                member = membership.begin(record)
-                tokens = await _join_tokens(await membership.manager_ready(member))
-                await membership.until_ready(member)
-        return node.InitResponse(
-            node_id=record.node_id,
-            cluster_id=record.cluster_id,
-            worker_token=tokens.worker,
-            manager_token=tokens.manager,
-            address=f"{address}:{ENROLMENT_PORT}",
-        )
+async def _bootstrap(options: Options, request: node.InitRequest, address: str) -> NodeRecord:
+    """Runs `orchestrator.manager init`, which creates the CA, the certificate and the first transaction."""
+    with tempfile.NamedTemporaryFile(prefix="swarm-spec-") as spec:
+        spec.write(request.spec.SerializeToString())
+        spec.flush()
+        availability = _AVAILABILITY.get(request.availability, "active")
+        made = await run_offline("init", options, address, "--spec", spec.name, "--availability", availability)
+    return NodeRecord(
+        made["node_id"],
+        made["cluster_id"],
+        address,
+        listen_address=request.listen_address or NodeRecord.listen_address,
+        managers=(cluster_address(address),),
+        availability=request.availability,
+    )
 
-    async def _bootstrap(self, request: node.InitRequest, address: str) -> NodeRecord:
-        """Runs `orchestrator.manager init`, which creates the CA, the certificate and the first transaction."""
-        with tempfile.NamedTemporaryFile(prefix="swarm-spec-") as spec:
-            spec.write(request.spec.SerializeToString())
-            spec.flush()
-            availability = _AVAILABILITY.get(request.availability, "active")
-            made = await run_offline(
-                "init", self._options, address, "--spec", spec.name, "--availability", availability
+
+async def join(membership: Membership, request: node.LocalJoinRequest) -> node.LocalState:
+    """Makes this node a member of an existing swarm."""
+    membership.refuse_members()
+    parse_token(request.token)
+    if not request.addresses:
+        raise InvalidArgument("joining needs the address of at least one manager, as HOST or HOST:PORT")
+    # By default, advertise the address from which this host reaches the managers. Other nodes can usually reach it too.
+    address = advertised_address(
+        request.advertise_address or await asyncio.to_thread(description.towards, request.addresses[0])
+    )
+    description.check_listening(request.listen_address)
+    async with membership.entering("joining a swarm"):
+        async with membership.undone_on_failure():
+            joined = await joining.join(
+                request.token,
+                list(request.addresses),
+                files=membership.tls,
+                hostname=membership.options.hostname,
+                advertise_address=address,
+                request_id=id_source()(),
+                availability=request.availability or types.AVAILABILITY_ACTIVE,
             )
-        return NodeRecord(
-            made["node_id"],
-            made["cluster_id"],
-            address,
-            listen_address=request.listen_address or NodeRecord.listen_address,
-            managers=(cluster_address(address),),
-            availability=request.availability,
-        )
-
-    async def join(self, request: node.LocalJoinRequest) -> node.LocalState:
-        """Makes this node a member of an existing swarm."""
-        membership = self._membership
-        membership.refuse_members()
-        parse_token(request.token)
-        if not request.addresses:
-            raise InvalidArgument("joining needs the address of at least one manager, as HOST or HOST:PORT")
-        # By default, advertise the address from which this host reaches the managers. Other nodes can usually reach it
-        # too.
-        address = advertised_address(
-            request.advertise_address or await asyncio.to_thread(description.towards, request.addresses[0])
-        )
-        description.check_listening(request.listen_address)
-        async with membership.change("joining a swarm"):
-            membership.refuse_members()
-            await membership.wipe()
-            async with membership.undone_on_failure():
-                joined = await join(
-                    request.token,
-                    list(request.addresses),
-                    files=membership.tls,
-                    hostname=self._options.hostname,
-                    advertise_address=address,
-                    request_id=self._ids(),
-                    availability=request.availability or types.AVAILABILITY_ACTIVE,
+            member = membership.begin(
+                NodeRecord(
+                    joined.node_id,
+                    joined.cluster_id,
+                    address,
+                    listen_address=request.listen_address or NodeRecord.listen_address,
+                    managers=joined.managers,
+                    availability=request.availability,
                 )
-                member = membership.begin(
-                    NodeRecord(
-                        joined.node_id,
-                        joined.cluster_id,
-                        address,
-                        listen_address=request.listen_address or NodeRecord.listen_address,
-                        managers=joined.managers,
-                        availability=request.availability,
-                    )
-                )
-            try:
-                async with asyncio.timeout(READY_TIMEOUT):
-                    if joined.role == types.NODE_ROLE_MANAGER:
-                        await membership.manager_ready(member)
-                    await membership.until_ready(member)
-            except TimeoutError as error:
-                words = membership.local_state().message
-                raise DeadlineExceeded(
-                    f"this node has joined, but has no session with a manager after {READY_TIMEOUT:g} s ({words}); "
-                    "it keeps trying"
-                ) from error
-        return membership.local_state()
+            )
+        try:
+            async with asyncio.timeout(READY_TIMEOUT):
+                if joined.role == types.NODE_ROLE_MANAGER:
+                    await membership.manager_ready(member)
+                await membership.until_ready(member)
+        except TimeoutError as error:
+            words = membership.local_state().message
+            raise DeadlineExceeded(
+                f"this node has joined, but has no session with a manager after {READY_TIMEOUT:g} s ({words}); "
+                "it keeps trying"
+            ) from error
+    return membership.local_state()
 
 
 async def _join_tokens(manager: ManagerProcess) -> control.GetJoinTokensResponse:

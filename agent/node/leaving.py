@@ -29,9 +29,7 @@ log = logging.getLogger(__name__)
 
 CALL_TIMEOUT = 10.0
 DEMOTION_TIMEOUT = 20.0  # seconds until this node is a worker
-
 DRAIN_TIMEOUT = 30.0  # seconds for tasks to drain and stop; the rest is stopped without draining
-
 REPORT_TIMEOUT = 3.0  # seconds for the last task statuses to reach a manager
 
 

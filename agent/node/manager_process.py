@@ -14,6 +14,7 @@ import logging
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
+from itertools import pairwise
 from pathlib import Path
 
 from swarm.errors import InternalError, SwarmError
@@ -35,8 +36,7 @@ BACKOFF = Backoff(first=0.2, maximum=15.0)
 
 def _advertised(arguments: Sequence[str]) -> str:
     """The value of `--advertise` in a command line."""
-    words = list(arguments)
-    return words[words.index("--advertise") + 1] if "--advertise" in words[:-1] else ""
+    return dict(pairwise(arguments)).get("--advertise", "")
 
 
 class ManagerProcess:
@@ -180,7 +180,6 @@ class ManagerProcess:
         return process
 
     def _last_log_line(self) -> str:
-        """The last line of the manager's log."""
         try:
             with self.log_path.open("rb") as stream:
                 stream.seek(max(0, self.log_path.stat().st_size - 4096))

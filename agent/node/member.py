@@ -11,7 +11,6 @@ import contextlib
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 from swarm.addresses import with_default_port
 from swarm.errors import ResourceExhausted, SwarmError
@@ -52,7 +51,6 @@ from agent.volumes.store import SwarmHooks
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 PORT_CHECK_INTERVAL = 10.0  # seconds between two checks of published ports that processes of this host use
 CLOCK_CHECK_INTERVAL = 300.0  # seconds
 HOST_CHECK_INTERVAL = 2.0  # seconds between two checks of the host's disks and memory
@@ -220,7 +218,7 @@ class Member:
         await self._parts.until_serving()
         await carried_through(server.start())
 
-    # --------------------------------------------------------------------------------------- ------ session handler
+    # ---------------------------------------------------------------------------------------------- session handler
 
     def described(self) -> types.NodeDescription:
         description = self.description()
@@ -334,7 +332,7 @@ class Member:
         self.role.session_over()
         self.assigned.session_over()
 
-    # ------------------------------------------------------------------------------------------------ ----- status sink
+    # ------------------------------------------------------------------------------------------------------ status sink
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         self.session.status(task_id, status, urgent=urgent)

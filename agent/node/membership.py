@@ -129,9 +129,7 @@ class Membership:
         return "active" if self.member.assigned.ready.is_set() or self.member.record.boot_counter > 1 else "pending"
 
     def local_state(self) -> node.LocalState:
-        state = node.LocalState(
-            state=self.state, message=self.problem or self._pending, version=VERSION, default_registry=""
-        )
+        state = node.LocalState(state=self.state, message=self.problem or self._pending, version=VERSION)
         member = self.member
         if member is None:
             return state
@@ -167,6 +165,14 @@ class Membership:
                 yield
             finally:
                 self._pending = ""
+
+    @contextlib.asynccontextmanager
+    async def entering(self, what: str) -> AsyncIterator[None]:
+        """A `change` that begins a membership on a clean host. Raises FailedPrecondition if the node is in a swarm."""
+        async with self.change(what):
+            self.refuse_members()
+            await self.wipe()
+            yield
 
     def refuse_members(self) -> None:
         if self.member is not None:

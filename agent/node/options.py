@@ -11,13 +11,7 @@ from pathlib import Path
 from swarm.addresses import split_address
 from swarm.errors import InvalidArgument
 from swarm.http.listener import check_reach
-from swarm.names import (
-    AGENT_METRICS_PORT,
-    MANAGER_METRICS_PORT,
-    NODE_SOCKET,
-    RUN_DIRECTORY,
-    STATE_DIRECTORY,
-)
+from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, NODE_SOCKET, RUN_DIRECTORY, STATE_DIRECTORY
 from swarm.specs.devices import offered
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
@@ -128,12 +122,11 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
     if chosen.image_gc_low_threshold > chosen.image_gc_high_threshold:
         parser.error("--image-gc-low-threshold must not be above --image-gc-high-threshold")
     labels: dict[str, str] = {}
-    for each in ",".join(chosen.labels).split(","):
+    for each in filter(None, ",".join(chosen.labels).split(",")):
         name, separator, value = each.partition("=")
-        if each and not (name and separator):
+        if not (name and separator):
             parser.error(f"--labels: {each!r} is not KEY=VALUE")
-        if each:
-            labels[name] = value
+        labels[name] = value
     return Options(
         chosen.state_dir.absolute(),
         chosen.run_dir.absolute(),

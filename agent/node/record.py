@@ -8,7 +8,7 @@ programs read it as the list of its keys.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 
@@ -45,12 +45,11 @@ class NodeRecord:
     def with_settings(self, settings: dispatcher.SessionSettings) -> NodeRecord:
         """The record with the managers' new settings. Ignores an empty list of managers, because the node could not
         reconnect without one."""
-        managers: Sequence[dispatcher.ManagerEndpoint] = settings.managers
         return replace(
             self,
             number=settings.node.number or self.number,
-            managers=tuple(manager.address for manager in managers) or self.managers,
-            manager_ids=tuple(manager.node_id for manager in managers) or self.manager_ids,
+            managers=tuple(manager.address for manager in settings.managers) or self.managers,
+            manager_ids=tuple(manager.node_id for manager in settings.managers) or self.manager_ids,
             default_registry=settings.default_registry,
         )
 
@@ -87,9 +86,6 @@ class NodeFile:
             write_atomically(self.path, data)
         except OSError as error:
             raise ResourceExhausted(f"{self.path} cannot be written: {error}") from error
-
-    def remove(self) -> None:
-        self.path.unlink(missing_ok=True)
 
 
 def is_unknown_manager(peer: Peer, managers: Collection[str]) -> bool:

@@ -34,83 +34,79 @@ CALL_TIMEOUT = 3.0
 QUORUM_TIME = 2.0  # seconds until a leader without a quorum steps down and its followers notice
 
 
-class Recovery:
-    """Recovers or restores the manager of this node."""
+async def recover(membership: Membership, *, dry_run: bool, unlock_key: str = "") -> node.RecoverResponse:
+    """Rebuilds the swarm with this node's manager as the only one. Raises FailedPrecondition."""
+    if dry_run:
+        member, _ = _manager(membership, unlock_key)
+        return _recovered(await _offline(membership, "recover", member, "--dry-run", unlock_key=unlock_key))
+    async with membership.change("recovering the swarm"):
+        member, manager = _manager(membership, unlock_key)
+        await _refuse_if_leader_exists(manager)
+        log.warning("the swarm is rebuilt from what this node's manager holds")
+        async with manager.stopped():
+            result = await _offline(membership, "recover", member, unlock_key=unlock_key)
+        await _serves(manager)
+    return _recovered(result)
 
-    def __init__(self, membership: Membership) -> None:
-        self._membership = membership
-        self._options = membership.options
 
-    async def recover(self, *, dry_run: bool, unlock_key: str = "") -> node.RecoverResponse:
-        """Rebuilds the swarm with this node's manager as the only one. Raises FailedPrecondition."""
-        if dry_run:
-            member, _ = self._manager(unlock_key)
-            return _recovered(await self._offline("recover", member, "--dry-run", unlock_key=unlock_key))
-        async with self._membership.change("recovering the swarm"):
-            member, manager = self._manager(unlock_key)
+async def restore(membership: Membership, request: node.RestoreRequest) -> node.RestoreResponse:
+    """Creates a swarm with one manager from a snapshot. The host must be in no swarm, or have a manager of the
+    same swarm, whose current state is lost. Raises InvalidArgument, FailedPrecondition."""
+    if not Path(request.path).is_absolute():
+        raise InvalidArgument(f"{request.path!r} is not an absolute path")
+    if membership.member is not None:
+        async with membership.change("restoring a snapshot"):
+            member, manager = _manager(membership, request.unlock_key)
             await _refuse_if_leader_exists(manager)
-            log.warning("the swarm is rebuilt from what this node's manager holds")
             async with manager.stopped():
-                result = await self._offline("recover", member, unlock_key=unlock_key)
-            await self._serves(manager)
-        return _recovered(result)
-
-    async def restore(self, request: node.RestoreRequest) -> node.RestoreResponse:
-        """Creates a swarm with one manager from a snapshot. The host must be in no swarm, or have a manager of the
-        same swarm, whose current state is lost. Raises InvalidArgument, FailedPrecondition."""
-        if not Path(request.path).is_absolute():
-            raise InvalidArgument(f"{request.path!r} is not an absolute path")
-        if self._membership.member is not None:
-            async with self._membership.change("restoring a snapshot"):
-                member, manager = self._manager(request.unlock_key)
-                await _refuse_if_leader_exists(manager)
-                async with manager.stopped():
-                    result = await self._offline("restore", member, request.path, unlock_key=request.unlock_key)
-                await self._serves(manager)
-            return _restored(result)
-        address = advertised_address(request.advertise_address)
-        description.check_listening(request.listen_address)
-        async with self._membership.change("restoring a snapshot"):
-            self._membership.refuse_members()
-            await self._membership.wipe()
-            async with self._membership.initializing():
-                result = await run_offline("restore", self._options, address, request.path)
-                member = self._membership.begin(
-                    NodeRecord(
-                        result["node_id"],
-                        result["cluster_id"],
-                        address,
-                        listen_address=request.listen_address or NodeRecord.listen_address,
-                        managers=(cluster_address(address),),
-                    )
-                )
-                await self._membership.manager_ready(member)
-                await self._membership.until_ready(member)
+                result = await _offline(membership, "restore", member, request.path, unlock_key=request.unlock_key)
+            await _serves(manager)
         return _restored(result)
+    address = advertised_address(request.advertise_address)
+    description.check_listening(request.listen_address)
+    async with membership.entering("restoring a snapshot"), membership.initializing():
+        result = await run_offline("restore", membership.options, address, request.path)
+        member = membership.begin(
+            NodeRecord(
+                result["node_id"],
+                result["cluster_id"],
+                address,
+                listen_address=request.listen_address or NodeRecord.listen_address,
+                managers=(cluster_address(address),),
+            )
+        )
+        await membership.manager_ready(member)
+        await membership.until_ready(member)
+    return _restored(result)
 
-    def _manager(self, unlock_key: str) -> tuple[Member, ManagerProcess]:
-        """The member and its manager process. Raises ManagerLocked if their files need the unlock key."""
-        member = self._membership.member
-        if member is None:
-            raise FailedPrecondition("this node is not part of a swarm")
-        if member.role.manager is None:
-            raise FailedPrecondition("this node is a worker; do this on a manager")
-        if member.tls.locked_manager.exists() and not unlock_key:
-            raise ManagerLocked("the files of this manager can only be read with the swarm's unlock key")
-        return member, member.role.manager
 
-    async def _offline(self, command: str, member: Member, *arguments: str, unlock_key: str) -> dict[str, Any]:
-        """Runs an offline command on the files of this node's manager."""
-        seen = ("--seen-epoch", str(member.assigned.mirror.epoch))
-        stdin = f"{unlock_key}\n"
-        return await run_offline(command, self._options, member.record.address, *arguments, *seen, stdin=stdin)
+def _manager(membership: Membership, unlock_key: str) -> tuple[Member, ManagerProcess]:
+    """The member and its manager process. Raises ManagerLocked if their files need the unlock key."""
+    member = membership.member
+    if member is None:
+        raise FailedPrecondition("this node is not part of a swarm")
+    if member.role.manager is None:
+        raise FailedPrecondition("this node is a worker; do this on a manager")
+    if member.tls.locked_manager.exists() and not unlock_key:
+        raise ManagerLocked("the files of this manager can only be read with the swarm's unlock key")
+    return member, member.role.manager
 
-    async def _serves(self, manager: ManagerProcess) -> None:
-        try:
-            async with asyncio.timeout(READY_TIMEOUT):
-                await manager.ready.wait()
-        except TimeoutError as error:
-            raise DeadlineExceeded(f"the manager does not serve yet: {manager.problem}; see its log") from error
+
+async def _offline(
+    membership: Membership, command: str, member: Member, *arguments: str, unlock_key: str
+) -> dict[str, Any]:
+    """Runs an offline command on the files of this node's manager."""
+    seen = ("--seen-epoch", str(member.assigned.mirror.epoch))
+    stdin = f"{unlock_key}\n"
+    return await run_offline(command, membership.options, member.record.address, *arguments, *seen, stdin=stdin)
+
+
+async def _serves(manager: ManagerProcess) -> None:
+    try:
+        async with asyncio.timeout(READY_TIMEOUT):
+            await manager.ready.wait()
+    except TimeoutError as error:
+        raise DeadlineExceeded(f"the manager does not serve yet: {manager.problem}; see its log") from error
 
 
 async def _refuse_if_leader_exists(manager: ManagerProcess) -> None:

@@ -11,7 +11,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1.node_pb2_grpc import LocalNodeServicer
 
 from agent.images.interface import ImageStore
-from agent.node.joining import Joining
+from agent.node import joining
 from agent.node.membership import Membership
 
 # If `swarmctl` disconnects during a call, the operation still completes or is rolled back.
@@ -21,7 +21,6 @@ class LocalNodeService(LocalNodeServicer):
     def __init__(self, membership: Membership, images: ImageStore) -> None:
         self._images = images
         self._membership = membership
-        self._joining = Joining(membership)
 
     async def GetState(self, request: node.GetStateRequest, context: Any) -> node.LocalState:
         return self._membership.local_state()
@@ -45,20 +44,20 @@ class LocalNodeService(LocalNodeServicer):
         return found
 
     async def Init(self, request: node.InitRequest, context: Any) -> node.InitResponse:
-        return await self._joining.init(request)
+        return await joining.init(self._membership, request)
 
     async def Join(self, request: node.LocalJoinRequest, context: Any) -> node.LocalState:
-        return await self._joining.join(request)
+        return await joining.join(self._membership, request)
 
     async def Leave(self, request: node.LeaveRequest, context: Any) -> node.LocalState:
         return await self._membership.leave(request.force)
 
     async def Recover(self, request: node.RecoverRequest, context: Any) -> node.RecoverResponse:
-        from agent.node.recovery import Recovery
+        from agent.node import recovery
 
-        return await Recovery(self._membership).recover(dry_run=request.dry_run, unlock_key=request.unlock_key)
+        return await recovery.recover(self._membership, dry_run=request.dry_run, unlock_key=request.unlock_key)
 
     async def Restore(self, request: node.RestoreRequest, context: Any) -> node.RestoreResponse:
-        from agent.node.recovery import Recovery
+        from agent.node import recovery
 
-        return await Recovery(self._membership).restore(request)
+        return await recovery.restore(self._membership, request)

@@ -79,14 +79,12 @@ class NodeAgentService(NodeAgentServicer):
         tail = request.tail if request.tail >= 0 else None
         history_until = now if until is None else min(until, now)
         async with AsyncExitStack() as stack:
-            parts = [
-                await stack.enter_async_context(aclosing(merged(logs, tail=tail, since=since, until=history_until)))
-            ]
+            history = merged(logs, tail=tail, since=since, until=history_until)
+            parts = [await stack.enter_async_context(aclosing(history))]
             if request.follow and (until is None or until > now):
-                parts.append(
-                    await stack.enter_async_context(aclosing(following(logs, max(now + 1, since or 0), until)))
-                )
-                await anext(parts[1])
+                new = following(logs, max(now + 1, since or 0), until)
+                parts.append(await stack.enter_async_context(aclosing(new)))
+                await anext(new)
             for part in parts:
                 async for batch in part:
                     for record in records(batch, in_runs=request.in_runs):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -29,33 +30,22 @@ from agent.volumes.store import VolumeStore, is_empty, is_named
 PROCEED_TIMEOUT = 3600.0  # seconds in which the caller of a restore stops the tasks
 
 
-async def no_users(_: Sequence[str]) -> dispatcher.VolumeUsers:
-    """The response for a host outside of a swarm."""
-    return dispatcher.VolumeUsers()
-
-
+@dataclass(eq=False)
 class NodeVolumesService(NodeVolumesServicer):
     """`users` asks the managers which services use the named volumes. It raises SwarmError."""
 
-    def __init__(
-        self,
-        volumes: VolumeStore,
-        freezer: Freezer,
-        clock: Clock,
-        users: Callable[[Sequence[str]], Awaitable[dispatcher.VolumeUsers]] = no_users,
-    ) -> None:
-        self._users = users
-        self._volumes = volumes
-        self._freezer = freezer
-        self._clock = clock
+    volumes: VolumeStore
+    freezer: Freezer
+    clock: Clock
+    users: Callable[[Sequence[str]], Awaitable[dispatcher.VolumeUsers]]
 
     async def List(self, request: node.ListNodeVolumesRequest, context: Any) -> node.ListNodeVolumesResponse:
-        response = node.ListNodeVolumesResponse(volumes=await self._volumes.listed(sizes=request.sizes))
-        for about in await asyncio.to_thread(self._volumes.copies.held):
+        response = node.ListNodeVolumesResponse(volumes=await self.volumes.listed(sizes=request.sizes))
+        for about in await asyncio.to_thread(self.volumes.copies.held):
             response.copies[about.volume_id].contents_at.CopyFrom(about.contents_at)
-        response.stored_copies.extend(await self._volumes.copies.listed(sizes=request.sizes))
+        response.stored_copies.extend(await self.volumes.copies.listed(sizes=request.sizes))
         for copy in response.stored_copies:
-            copy.earlier.extend(await asyncio.to_thread(moments, self._volumes, copy.name))
+            copy.earlier.extend(await asyncio.to_thread(moments, self.volumes, copy.name))
         if request.services:
             await self._add_services(response)
         return response
@@ -63,9 +53,9 @@ class NodeVolumesService(NodeVolumesServicer):
     async def _add_services(self, response: node.ListNodeVolumesResponse) -> None:
         named = {each.spec.name: each for each in response.volumes if is_named(each.spec.name)}
         try:
-            users = await self._users(list(named)) if named else dispatcher.VolumeUsers()
+            users = await self.users(list(named)) if named else dispatcher.VolumeUsers()
         except SwarmError:
-            response.unconfirmed.extend(filter(self._volumes.has_served_tasks, named))
+            response.unconfirmed.extend(filter(self.volumes.has_served_tasks, named))
             return
         for use in users.uses:
             named[use.volume].services.append(use.service)
@@ -73,12 +63,12 @@ class NodeVolumesService(NodeVolumesServicer):
             named[name].newest = True
 
     async def Remove(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
-        size = await self._volumes.remove(_checked(request.name), keep_copy=request.keep_copy)
+        size = await self.volumes.remove(_checked(request.name), keep_copy=request.keep_copy)
         return node.RemoveNodeVolumeResponse(reclaimed_bytes=size)
 
     async def RemoveCopy(self, request: node.RemoveNodeVolumeRequest, context: Any) -> node.RemoveNodeVolumeResponse:
-        size = await self._volumes.copies.remove(_checked(request.name))
-        self._volumes.swarm.changed()
+        size = await self.volumes.copies.remove(_checked(request.name))
+        self.volumes.swarm.changed()
         return node.RemoveNodeVolumeResponse(reclaimed_bytes=size)
 
     async def Transfer(
@@ -96,14 +86,14 @@ class NodeVolumesService(NodeVolumesServicer):
 
         restic, name = Restic(request), _checked(request.volume)
         await restic.prepare()
-        volumes, latest = self._volumes, volume_versions.of_latest(await restic.backups())
+        volumes, latest = self.volumes, volume_versions.of_latest(await restic.backups())
         volumes.local(name)
-        label = await next_label(volumes, name, self._freezer)
+        label = await next_label(volumes, name, self.freezer)
         if latest is not None and volume_versions.conflicts_with(label, latest):
             volumes.history.fork(name)
             raise Conflict("the latest backup has writes that the volume lacks, so it stays the latest")
-        async with snapshot(volumes, name, self._freezer, self._clock) as path:
-            made = await restic.back_up(path, self._clock.wall(), [volume_versions.as_tag(label)])
+        async with snapshot(volumes, name, self.freezer, self.clock) as path:
+            made = await restic.back_up(path, self.clock.wall(), [volume_versions.as_tag(label)])
         await restic.remove_old()
         return made
 
@@ -115,9 +105,9 @@ class NodeVolumesService(NodeVolumesServicer):
     async def _backup(self, start: control.VolumeTransfer.Start) -> AsyncGenerator[control.VolumeTransfer, None]:
         size, name = 0, _checked(start.name)
         if start.HasField("copy_at"):
-            files = earlier_copy(self._volumes, name, start.copy_at)
+            files = earlier_copy(self.volumes, name, start.copy_at)
         else:
-            files = snapshot(self._volumes, name, self._freezer, self._clock)
+            files = snapshot(self.volumes, name, self.freezer, self.clock)
         async with files as path, aclosing(archive.pack(path)) as pieces:
             async for piece in pieces:
                 size += len(piece)
@@ -128,7 +118,7 @@ class NodeVolumesService(NodeVolumesServicer):
         self, start: control.VolumeTransfer.Start, requests: AsyncIterator[control.VolumeTransfer]
     ) -> AsyncGenerator[control.VolumeTransfer, None]:
         """Unpacks the whole archive first and then replaces the volume, so an incomplete archive changes nothing."""
-        volumes = self._volumes
+        volumes = self.volumes
         async with volumes.at_rest(_checked(start.name)), volumes.scratch() as directory:
             size = await _fetch(start, requests, directory)
             kept = self._replace(start.name, directory / CONTENT, ())
@@ -140,7 +130,7 @@ class NodeVolumesService(NodeVolumesServicer):
         """Fetches the contents while tasks may run, waits until the caller has stopped them, and keeps the old contents."""
         from swarm.host.restic import Restic
 
-        volumes, name = self._volumes, _checked(start.name)
+        volumes, name = self.volumes, _checked(start.name)
         async with volumes.scratch() as directory:
             size, content = await _fetch(start, requests, directory), directory / CONTENT
             listed = await Restic(start.repository).backups() if start.backup_id and not start.apart else []
@@ -151,10 +141,9 @@ class NodeVolumesService(NodeVolumesServicer):
                     volume = (await first_of(requests, "proceed")).proceed
             except TimeoutError as error:
                 raise DeadlineExceeded("the tasks did not stop; the volume was left as it was") from error
-            if (
-                volume.spec.name == name
-            ):  # or else the first task on a new primary node would supersede the restored contents
-                await activate(volumes, volume, volume.home.node_id, self._clock)
+            # Otherwise the first task on a new primary node would supersede the restored contents.
+            if volume.spec.name == name:
+                await activate(volumes, volume, volume.home.node_id, self.clock)
             async with volumes.at_rest(name):
                 kept = self._replace(name, content, restored)
         yield control.VolumeTransfer(end=size, aside=kept)
@@ -163,12 +152,12 @@ class NodeVolumesService(NodeVolumesServicer):
         """Makes `content` the volume. Returns the name of the volume that keeps the old files, if there were any.
 
         `backups`: the restored one and the latest, if the volume continues their history."""
-        volumes, kept = self._volumes, ""
+        volumes, kept = self.volumes, ""
         try:
             volumes.replace(name, content)
             volumes.history.restored(name, volume_versions.of_latest(backups[:1]), volume_versions.of_latest(backups))
             if content.exists() and not is_empty(content):
-                kept = superseded_name(volumes, name, self._clock.wall())
+                kept = superseded_name(volumes, name, self.clock.wall())
                 volumes.keep(kept, content)
         except OSError as error:
             raise disk_error(error, volumes.path(name)) from error

@@ -17,6 +17,7 @@ import logging
 import math
 import random
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 import grpc
@@ -96,31 +97,21 @@ class _TooBusy(Unavailable):
         super().__init__(f"manager {address} did not start the session in time")
 
 
+@dataclass(eq=False)
 class SessionClient:
     """`run` runs until cancelled. It raises NodeRemoved if the managers say that this node was removed."""
 
-    def __init__(
-        self,
-        handler: SessionHandler,
-        managers: Callable[[], Sequence[str]],
-        tls: Callable[[], TlsMaterial],
-        *,
-        clock: Clock,
-        rng: random.Random,
-        swarm_size: Callable[[], int] = lambda: 0,  # how many other agents the swarm has
-        connect: Callable[[str, TlsMaterial, str, float], grpc.aio.Channel] = open_session_channel,
-        lease_period: float = LEASE_PERIOD,
-        conflict_delay: float = CONFLICT_DELAY,
-    ) -> None:
-        self._handler = handler
-        self._managers = managers
-        self._tls = tls
-        self._clock = clock
-        self._rng = rng
-        self._swarm_size = swarm_size
-        self._connect = connect
-        self._lease_period = lease_period
-        self._conflict_delay = conflict_delay
+    handler: SessionHandler
+    managers: Callable[[], Sequence[str]]
+    tls: Callable[[], TlsMaterial]
+    clock: Clock
+    rng: random.Random
+    swarm_size: Callable[[], int] = lambda: 0  # how many other agents the swarm has
+    connect: Callable[[str, TlsMaterial, str, float], grpc.aio.Channel] = open_session_channel
+    lease_period: float = LEASE_PERIOD
+    conflict_delay: float = CONFLICT_DELAY
+
+    def __post_init__(self) -> None:
         self._outbox = Outbox()
         self._wake = asyncio.Event()
         self._applied_index = 0
@@ -142,7 +133,7 @@ class SessionClient:
 
     def status(self, task_id: str, status: types.TaskStatus, *, urgent: bool) -> None:
         due = self._outbox.due_at()
-        self._outbox.put(task_id, status, self._clock.monotonic(), urgent=urgent)
+        self._outbox.put(task_id, status, self.clock.monotonic(), urgent=urgent)
         if self._outbox.due_at() != due:
             self._wake.set()
 
@@ -180,7 +171,7 @@ class SessionClient:
         if not address:
             raise Unavailable("this node has no session with a manager")
         try:
-            async with self._connect(address, self._tls(), MANAGER_TLS_NAME, PING) as channel:
+            async with self.connect(address, self.tls(), MANAGER_TLS_NAME, PING) as channel:
                 request = dispatcher.VolumeUsersRequest(volumes=names)
                 return await DispatcherStub(channel).ListVolumeUsers(request, timeout=CALL_TIMEOUT)
         except grpc.aio.AioRpcError as error:
@@ -193,9 +184,9 @@ class SessionClient:
     # ------------------------------------------------------------------------------------------------------ sessions
 
     async def run(self) -> None:
-        delays = BACKOFF.delays(self._rng)
+        delays = BACKOFF.delays(self.rng)
         last = ""
-        await self._jitter(self._swarm_size())
+        await self._jitter(self.swarm_size())
         while True:
             began = self.started
             for address in self._candidates(last):
@@ -206,18 +197,18 @@ class SessionClient:
                 if self.started != began:
                     break  # the session worked for a while, so try all managers again
             if self.started != began:
-                delays = BACKOFF.delays(self._rng)
-                await self._jitter(self._swarm_size() / max(1, len(self._managers())))
+                delays = BACKOFF.delays(self.rng)
+                await self._jitter(self.swarm_size() / max(1, len(self.managers())))
             await asyncio.sleep(next(delays))
 
     async def _jitter(self, agents: float) -> None:
         """Waits for a random time, because this many agents may be connecting at once."""
-        await asyncio.sleep(self._rng.uniform(0.0, agents / CONNECTIONS_PER_SECOND))
+        await asyncio.sleep(self.rng.uniform(0.0, agents / CONNECTIONS_PER_SECOND))
 
     def _candidates(self, last: str) -> list[str]:
         """All managers in random order; the one whose session ended last comes last."""
-        addresses = list(dict.fromkeys(self._managers()))
-        self._rng.shuffle(addresses)
+        addresses = list(dict.fromkeys(self.managers()))
+        self.rng.shuffle(addresses)
         return sorted(addresses, key=lambda address: address == last)
 
     async def _attempt(self, address: str) -> float:
@@ -227,7 +218,7 @@ class SessionClient:
         except NodeRemoved as error:
             self.problem = str(error)
             self._unknown_to.add(address)
-            known = set(self._managers())
+            known = set(self.managers())
             if 2 * len(self._unknown_to & known) > len(known):
                 raise
             log.info("manager %s does not know this node: %s", address, error)
@@ -237,34 +228,34 @@ class SessionClient:
             self.problem = str(ended)
             if ended.reason in _CONFLICTS:
                 log.error("manager %s ended the session: %s", address, ended)
-                return self._conflict_delay
+                return self.conflict_delay
             log.info("manager %s ended the session: %s", address, ended)
         except _TooBusy as error:
             self.problem = str(error)
             log.info("%s", error)
             self._busy_timeout = min(2 * self._busy_timeout, BUSY_TIMEOUT_RANGE[1])
-            return self._rng.uniform(0.0, self._busy_timeout * min(1.0, self._swarm_size() / CONNECTIONS_PER_SECOND))
+            return self.rng.uniform(0.0, self._busy_timeout * min(1.0, self.swarm_size() / CONNECTIONS_PER_SECOND))
         except (SwarmError, OSError) as error:  # OSError: this host is short of file descriptors or memory
             self.problem = str(error)
             log.info("no session with manager %s: %s", address, error)
         finally:
             self.connected_to = ""
-            self._outbox.session_lost(self._clock.monotonic())
-            self._handler.session_over()
+            self._outbox.session_lost(self.clock.monotonic())
+            self.handler.session_over()
         raise_if_cancelled()
         return 0.0
 
     async def _session(self, address: str) -> None:
         """Runs until the session is over, which always raises an exception."""
         self._reopen = False
-        tls = self._tls()
-        ping = max(PING, self._swarm_size() / PINGS_PER_SECOND)
-        async with self._connect(address, tls, MANAGER_TLS_NAME, ping) as channel:
+        tls = self.tls()
+        ping = max(PING, self.swarm_size() / PINGS_PER_SECOND)
+        async with self.connect(address, tls, MANAGER_TLS_NAME, ping) as channel:
             call: Any = DispatcherStub(channel).Session(wait_for_ready=True)
             try:
                 await self._reach(channel, call, address)
-                sent_at = self._clock.wall()
-                await call.write(dispatcher.AgentMessage(hello=self._handler.hello()))
+                sent_at = self.clock.wall()
+                await call.write(dispatcher.AgentMessage(hello=self.handler.hello()))
                 await self._begin(call, address, sent_at)
                 async with asyncio.TaskGroup() as group:
                     sender = group.create_task(self._send(call))
@@ -286,7 +277,7 @@ class SessionClient:
         retried, the managers would never finish any."""
         if await _is_connected(call, CONNECT_TIMEOUT - PROBE_TIMEOUT):
             return
-        with contextlib.closing(Probe(address, self._clock.monotonic)) as probe:
+        with contextlib.closing(Probe(address, self.clock.monotonic)) as probe:
             listens = probe.lives(CONNECT_TIMEOUT)
             if await _is_connected(call, PROBE_TIMEOUT):
                 return
@@ -312,7 +303,7 @@ class SessionClient:
         if first.WhichOneof("message") != "start":
             raise Unavailable(f"manager {address} did not begin with the start of a session")
         if first.start.HasField("now"):  # older managers do not send it
-            self.clocks = ClockComparison.of(sent_at, seconds_of(first.start.now), self._clock)
+            self.clocks = ClockComparison.of(sent_at, seconds_of(first.start.now), self.clock)
         self._take_settings(first.start.settings)
         self.connected_to, self.problem = address, ""
         self._unknown_to.clear()
@@ -332,9 +323,9 @@ class SessionClient:
                     self._outbox.acknowledged(message.status_ack.sequence)
                     self._wake.set()
                 case "watermark":
-                    self._handler.watermark(message.watermark.index)
+                    self.handler.watermark(message.watermark.index)
                 case "leases":
-                    await self._handler.leases(message.leases)
+                    await self.handler.leases(message.leases)
                 case "settings":
                     self._take_settings(message.settings)
                 case "end":
@@ -347,7 +338,7 @@ class SessionClient:
             self._outbox.acknowledged(assignments.status_ack)
             self._wake.set()
         try:
-            await self._handler.assignments(assignments)
+            await self.handler.assignments(assignments)
         except StaleAssignments as error:
             raise Unavailable(str(error)) from error
 
@@ -355,14 +346,14 @@ class SessionClient:
         self._heartbeat = seconds_of(settings.heartbeat_period) or DEFAULT_HEARTBEAT
         self._outbox.large_swarm = self._heartbeat > LARGE_SWARM_PERIOD
         self._wake.set()  # a shorter period counts at once
-        self._handler.settings(settings)
+        self.handler.settings(settings)
 
     async def _send(self, call: Any) -> None:
         """Sends everything that is waiting, and a heartbeat at least once per period."""
         acknowledged = 0
         ack_at = 0.0
         sent_leaving = False
-        heartbeat_at = lease_check_at = self._clock.monotonic()
+        heartbeat_at = lease_check_at = self.clock.monotonic()
         interest: dispatcher.Interest | None = None
         while True:
             self._wake.clear()
@@ -378,36 +369,33 @@ class SessionClient:
                 await call.write(dispatcher.AgentMessage(interest=interest))
             if self._describe:
                 self._describe = False
-                await call.write(dispatcher.AgentMessage(description=self._handler.described()))
-            if min(self._applied_index, self._awaited_index) > acknowledged and self._clock.monotonic() >= ack_at:
+                await call.write(dispatcher.AgentMessage(description=self.handler.described()))
+            if min(self._applied_index, self._awaited_index) > acknowledged and self.clock.monotonic() >= ack_at:
                 acknowledged = self._applied_index
-                ack_at = self._clock.monotonic() + ACK_INTERVAL
+                ack_at = self.clock.monotonic() + ACK_INTERVAL
                 ack = dispatcher.NetworkAck(index=acknowledged)
                 await call.write(dispatcher.AgentMessage(network_ack=ack))
-            batch = self._outbox.take(self._clock.monotonic())
+            batch = self._outbox.take(self.clock.monotonic())
             if batch is not None:
                 await call.write(dispatcher.AgentMessage(statuses=batch))
-                heartbeat_at = (
-                    self._clock.monotonic() if self._outbox.large_swarm else heartbeat_at
-                )  # it counts as a heartbeat
-            now = self._clock.monotonic()
-            if now >= min(heartbeat_at + self._heartbeat, lease_check_at + self._lease_period):
-                lease_check_at, request = now, self._handler.lease_request()
+                if self._outbox.large_swarm:  # it counts as a heartbeat
+                    heartbeat_at = self.clock.monotonic()
+            now = self.clock.monotonic()
+            if now >= min(heartbeat_at + self._heartbeat, lease_check_at + self.lease_period):
+                lease_check_at, request = now, self.handler.lease_request()
                 if request or now >= heartbeat_at + self._heartbeat:
                     await call.write(dispatcher.AgentMessage(heartbeat=dispatcher.Heartbeat(lease_request=request)))
                     self.heartbeats += 1
                     heartbeat_at = now
             due = self._outbox.due_at()
             until = min(
-                heartbeat_at + self._heartbeat, lease_check_at + self._lease_period, math.inf if due is None else due
+                heartbeat_at + self._heartbeat, lease_check_at + self.lease_period, math.inf if due is None else due
             )
             if min(self._applied_index, self._awaited_index) > acknowledged:
                 until = min(until, ack_at)
-            try:
+            with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(max(0.0, until - now)):
                     await self._wake.wait()
-            except TimeoutError:
-                continue
 
 
 async def _is_connected(call: Any, timeout: float) -> bool:

@@ -260,18 +260,10 @@ def _has_host_ports(message: object) -> bool:
 
 
 def _host_ports(tasks: dict[str, types.Task]) -> list[HostPort]:
-    return list(_each_host_port(tasks))
-
-
-def _each_host_port(tasks: dict[str, types.Task]) -> Iterator[HostPort]:
-    """Host ports of the tasks that may serve now. A port is free for the next task as soon as its task
-    should stop."""
-    for key in sorted(tasks):
-        task = tasks[key]
-        if (
-            isinstance(task, types.Task)
-            and task.desired_state <= types.TASK_STATE_RUNNING
-            and task.status.state <= types.TASK_STATE_RUNNING
-        ):
-            for port in task.host_ports:
-                yield HostPort(task.id, port)
+    """Host ports of the tasks that may serve now. A port is free for the next task as soon as its task should stop."""
+    return [
+        HostPort(task.id, port)
+        for _, task in sorted(tasks.items())
+        if task.desired_state <= types.TASK_STATE_RUNNING and task.status.state <= types.TASK_STATE_RUNNING
+        for port in task.host_ports
+    ]

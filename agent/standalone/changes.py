@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Collection
 from contextlib import suppress
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -41,8 +42,7 @@ _HEALTH_TYPES: dict[str, tuple[str, type, type | None]] = {
 async def update(controller: StandaloneController, spec: containers.LocalContainerSpec) -> tuple[str, ...]:
     """Gives the container the limits and the restart policy of `spec`. Returns the limits that the host lacks."""
     check_cpus(spec.host)
-    candidate = containers.LocalContainer()
-    candidate.CopyFrom(controller.record)
+    candidate = deepcopy(controller.record)
     changed = candidate.spec
     for part in ("limits", "reservations"):
         getattr(changed.task, part).CopyFrom(getattr(spec.task, part))
@@ -183,8 +183,7 @@ async def _write_hosts(controller: StandaloneController) -> None:
 
 def _save_networks(controller: StandaloneController, endpoints: list[containers.LocalEndpointSpec]) -> None:
     """The container starts with these networks from now on."""
-    spec = containers.LocalContainerSpec()
-    spec.CopyFrom(controller.record.spec)
+    spec = deepcopy(controller.record.spec)
     spec.network_mode = endpoints[0].network if endpoints else NONE
     spec.ClearField("endpoints")
     spec.endpoints.extend(endpoints)

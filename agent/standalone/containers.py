@@ -12,6 +12,7 @@ import logging
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import deepcopy
 from pathlib import Path
 
 from swarm.clock import timestamp
@@ -188,8 +189,7 @@ class StandaloneContainers:
 
     async def create_volume(self, spec: types.VolumeSpec) -> containers.LocalVolume:
         """Raises InvalidArgument, or NotFound for an unknown driver."""
-        wanted = types.VolumeSpec()
-        wanted.CopyFrom(spec)
+        wanted = deepcopy(spec)
         wanted.name = spec.name or self._new_id()
         if not spec.name:
             wanted.labels[ANONYMOUS] = ""

@@ -10,6 +10,7 @@ import asyncio
 import logging
 import signal
 from contextlib import suppress
+from copy import deepcopy
 from typing import Any
 
 from google.protobuf.message import Message
@@ -74,8 +75,7 @@ class StandaloneController:
     def save(self, **values: Any) -> None:
         """Changes fields of the record, writes it and publishes it. On a full disk it writes later, so that containers
         can still stop and be removed."""
-        record = LocalContainer()
-        record.CopyFrom(self.record)
+        record = deepcopy(self.record)
         for name, value in values.items():
             if isinstance(value, Message):
                 getattr(record, name).CopyFrom(value)
@@ -370,8 +370,7 @@ class StandaloneController:
 
 
 def _without_address(endpoint: containers.LocalEndpoint) -> containers.LocalEndpoint:
-    kept = containers.LocalEndpoint()
-    kept.CopyFrom(endpoint)
+    kept = deepcopy(endpoint)
     for name in ("address", "prefix_length", "gateway", "mac", "endpoint_id", "cidr6", "gateway6"):
         kept.ClearField(name)
     return kept

@@ -65,7 +65,7 @@ class Unassigned:
 
 @dataclass(frozen=True)
 class PrepareProgress:
-    """PrepareProgress of the preparation, for example "preparing image". `delay` says what delays it, if anything."""
+    """Progress of the preparation, for example "preparing image". `delay` says what delays it, if anything."""
 
     message: str
     delay: str = ""

@@ -15,7 +15,7 @@ A (phase, event) pair that is neither in the table nor in `_IGNORED` is a bug, a
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from swarm.v1 import types_pb2 as types
 
@@ -176,16 +176,8 @@ class TaskMachine:
         ready = Report(types.TASK_STATE_READY, "ready", image_digest=event.image_digest, urgent=waits)
         return [ready] if waits else [ready, *self._start()]
 
-    def _on_prepare_failed(self, event: PrepareFailed) -> list[Command]:
-        return self._reject(event.error)
-
-    def _on_start_failed(self, event: StartFailed) -> list[Command]:
-        return self._reject(event.error)
-
-    def _reject(self, error: str) -> list[Command]:
-        self._outcome = _Outcome(Report(types.TASK_STATE_REJECTED, "rejected", _short(error), urgent=True))
-        self.phase = Phase.CLEANING
-        return [CleanUp()]
+    def _on_rejected(self, event: PrepareFailed | StartFailed) -> list[Command]:
+        return self._clean_up_first(Report(types.TASK_STATE_REJECTED, "rejected", _short(event.error), urgent=True))
 
     def _start(self) -> list[Command]:
         self.phase = Phase.STARTING
@@ -224,20 +216,17 @@ class TaskMachine:
         self.phase = Phase.STOPPING
         return [withdrawn, Stop()]
 
-    def _on_unhealthy_while_draining(self, event: BecameUnhealthy) -> list[Command]:
-        return self._stop_now()
-
     def _on_exited(self, event: Exited) -> list[Command]:
         if event.before_boot:  # whatever the exit code: a host that shuts down sends SIGTERM to all processes
             return self._stopped_with_host("the host restarted", event.exit_code)
         if event.exit_code == 0:
-            return self._finished(Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True))
+            return self._report_first(Report(types.TASK_STATE_COMPLETE, "finished", exit_code=0, urgent=True))
         reason = f"exit code {event.exit_code}"
         if event.out_of_memory or event.reason:
             reason += f" ({event.reason or 'out of memory'})"
         if event.last_output:
             reason += f": {event.last_output}"
-        return self._finished(
+        return self._report_first(
             Report(
                 types.TASK_STATE_FAILED,
                 "failed",
@@ -251,11 +240,16 @@ class TaskMachine:
 
     def _stopped_with_host(self, error: str, exit_code: int | None = None) -> list[Command]:
         """The task did not fail or finish. So its restart policy does not apply, as for a task on a lost node."""
-        self._outcome = _Outcome(Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True))
+        return self._clean_up_first(
+            Report(types.TASK_STATE_SHUTDOWN, "stopped", error, exit_code=exit_code, urgent=True)
+        )
+
+    def _clean_up_first(self, report: Report) -> list[Command]:
+        self._outcome = _Outcome(report)
         self.phase = Phase.CLEANING
         return [CleanUp()]
 
-    def _finished(self, report: Report) -> list[Command]:
+    def _report_first(self, report: Report) -> list[Command]:
         self._outcome = _Outcome(report, reported=True)
         self.phase = Phase.CLEANING
         return [report, CleanUp()]
@@ -284,7 +278,7 @@ class TaskMachine:
         self.phase = Phase.DRAINING
         return [Drain()]
 
-    def _on_drained(self, event: Drained) -> list[Command]:
+    def _on_drained(self, event: Drained | BecameUnhealthy) -> list[Command]:
         return self._stop_now()
 
     def _stop_now(self) -> list[Command]:
@@ -293,29 +287,16 @@ class TaskMachine:
         return [Stop()]
 
     def _abandon(self) -> list[Command]:
-        self._outcome = _Outcome(Report(types.TASK_STATE_SHUTDOWN, "stopped before it started", urgent=True))
-        self.phase = Phase.CLEANING
-        return [CleanUp()]
+        return self._clean_up_first(Report(types.TASK_STATE_SHUTDOWN, "stopped before it started", urgent=True))
 
     def _on_exited_while_stopping(self, event: Exited) -> list[Command]:
         if self._outcome is None:  # the process exited during draining, before the stop signal
             self._stop_now()
         assert self._outcome is not None
         report = self._outcome.report
-        final = Report(
-            report.state,
-            report.message,
-            report.error,
-            report.health,
-            event.exit_code,
-            _short(event.last_output) if report.error else "",
-            urgent=True,
-        )
-        if report.state == types.TASK_STATE_SHUTDOWN:
-            self._outcome = _Outcome(final)
-            self.phase = Phase.CLEANING
-            return [CleanUp()]
-        return self._finished(final)
+        last_output = _short(event.last_output) if report.error else ""
+        final = replace(report, exit_code=event.exit_code, last_output=last_output)
+        return self._clean_up_first(final) if final.state == types.TASK_STATE_SHUTDOWN else self._report_first(final)
 
     def _on_unassigned(self, event: Unassigned) -> list[Command]:
         self._assigned = False
@@ -352,12 +333,12 @@ _TABLE: dict[tuple[Phase, type], Callable[..., list[Command]]] = {
     (Phase.NEW, Recovered): _M._on_recovered,
     (Phase.PREPARING, PrepareProgress): _M._on_progress,
     (Phase.PREPARING, Prepared): _M._on_prepared,
-    (Phase.PREPARING, PrepareFailed): _M._on_prepare_failed,
+    (Phase.PREPARING, PrepareFailed): _M._on_rejected,
     (Phase.PREPARING, DesiredChanged): _M._on_desired_before_start,
     (Phase.READY, DesiredChanged): _M._on_desired_before_start,
     (Phase.STARTING, DesiredChanged): _M._on_desired,
     (Phase.STARTING, Started): _M._on_started,
-    (Phase.STARTING, StartFailed): _M._on_start_failed,
+    (Phase.STARTING, StartFailed): _M._on_rejected,
     (Phase.PROBING, DesiredChanged): _M._on_desired_while_up,
     (Phase.PROBING, BecameHealthy): _M._on_healthy,
     (Phase.PROBING, BecameUnhealthy): _M._on_unhealthy,
@@ -367,7 +348,7 @@ _TABLE: dict[tuple[Phase, type], Callable[..., list[Command]]] = {
     (Phase.RUNNING, Exited): _M._on_exited,
     (Phase.DRAINING, DesiredChanged): _M._on_desired,
     (Phase.DRAINING, Drained): _M._on_drained,
-    (Phase.DRAINING, BecameUnhealthy): _M._on_unhealthy_while_draining,
+    (Phase.DRAINING, BecameUnhealthy): _M._on_drained,
     (Phase.DRAINING, Exited): _M._on_exited_while_stopping,
     (Phase.STOPPING, DesiredChanged): _M._on_desired,
     (Phase.STOPPING, Exited): _M._on_exited_while_stopping,

@@ -89,8 +89,7 @@ class TaskSupervisor:
         worker.begin(self._found.pop(task_id, None))
         if task is None:
             worker.unassign()
-        running = asyncio.create_task(self._run(worker))
-        self._running[task_id] = running
+        self._running[task_id] = asyncio.create_task(self._run(worker))
 
     async def _run(self, worker: TaskWorker) -> None:
         try:

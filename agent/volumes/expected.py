@@ -35,7 +35,7 @@ class ExpectedVolumes:
         return sorted({path.name for path in self._directory.glob("*")}.difference(present))
 
     def check_new(self, name: str, node_id: str) -> None:
-        """Call this before round_steps a volume. Raises FailedPrecondition if the node should have it already. `node_id`
+        """Call this before creating a volume. Raises FailedPrecondition if the node should have it already. `node_id`
         is empty outside of a swarm."""
         if (self._directory / name).exists():
             command = f"swarmctl volume rm --node {node_id}" if node_id else "docker volume rm"

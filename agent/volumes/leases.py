@@ -90,14 +90,12 @@ class Leases:
         volume = next((each for each in self._volumes() if each.spec.name == name), None)
         if volume is None or not needs_lease(volume):
             return
-        try:
-            async with asyncio.timeout(self._admit_timeout):
-                while self._until.get(volume.id, 0.0) < self._now() + MIN_REMAINING:
-                    await self._granted.wait()
-        except TimeoutError as error:
+        if not await self._granted.wait_until(
+            lambda: self._until.get(volume.id, 0.0) >= self._now() + MIN_REMAINING, self._admit_timeout
+        ):
             raise Unavailable(
                 f"the managers do not confirm that this node may use the volume {name}, which could be in use elsewhere"
-            ) from error
+            )
         await self._update_guard()
 
     async def run(self) -> None:

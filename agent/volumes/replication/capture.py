@@ -43,10 +43,7 @@ from agent.volumes.listing import Tree, join, record, records, split, version
 
 MAX_PASSES = 4
 SYNC_TIMEOUT = 600.0
-
-
 _CHUNK_BYTES = 16 << 20
-
 _FICLONE = 0x40049409  # from linux/fs.h
 
 Quiesce = Callable[[], AbstractAsyncContextManager[None]]  # in this context no container changes the files

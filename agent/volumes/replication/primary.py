@@ -34,9 +34,8 @@ log = logging.getLogger(__name__)
 
 DEFAULT_INTERVAL = 60.0  # seconds between two rounds, unless the volume says otherwise
 RETRY_DELAY = 10.0  # seconds after a failed round
-FREEZE_BACKOFF_FACTOR = (
-    30  # after a failed round, the next one waits this many times as long as the containers were frozen
-)
+# After a failed round, the next one waits this many times as long as the containers were frozen.
+FREEZE_BACKOFF_FACTOR = 30
 CHECK_INTERVAL = 10.0  # seconds between two scans of this node's volumes and copies
 MOVE_CHECK_INTERVAL = 2.0  # the same while a volume moves away
 REPORT_INTERVAL = 120.0  # seconds between two reports that differ only in times; each costs the managers a log entry
@@ -59,9 +58,8 @@ class ReplicationState:
     moved: int = 0  # bytes that this round has sent to the next primary node
     sent_ahead_to: str = ""  # see `HeldVolume`
     size: int = 0  # bytes of a volume that moves
-    settled: Timestamp = field(
-        default_factory=Timestamp
-    )  # `leaving_since` of the last round, after which nothing uses it
+    # `leaving_since` of the last round, after which nothing uses the volume.
+    settled: Timestamp = field(default_factory=Timestamp)
 
     def due(self, volume: types.Volume) -> float:
         """When the next round begins."""
@@ -80,44 +78,35 @@ class ReplicationState:
         return self.began + (seconds_of(volume.spec.copies.every) or DEFAULT_INTERVAL)
 
 
+@dataclass(eq=False)
 class PrimaryVolumes:
     """`report` sends the node's description, which contains `held()`, to the managers."""
 
-    def __init__(
-        self,
-        store: VolumeStore,
-        freezer: Freezer,
-        *,
-        clock: Clock,
-        node_id: str,
-        mirror: Callable[[], Mirror],
-        connect: Callable[[dispatcher.NodePeer], grpc.aio.Channel],
-        report: Callable[[], None],
-        is_leased: Callable[[str], bool] = lambda volume_id: False,
-    ) -> None:
-        self._store = store
-        self._freezer = freezer
-        self._clock = clock
-        self._node_id = node_id
-        self._mirror = mirror
-        self._connect = connect
-        self._report = report
-        self._is_leased = is_leased
+    store: VolumeStore
+    freezer: Freezer
+    clock: Clock
+    node_id: str
+    mirror: Callable[[], Mirror]
+    connect: Callable[[dispatcher.NodePeer], grpc.aio.Channel]
+    report: Callable[[], None]
+    is_leased: Callable[[str], bool]
+
+    def __post_init__(self) -> None:
         self._progress: dict[str, ReplicationState] = {}  # by volume id
         self._changed = Pulse()
         self._reported: Sequence[types.HeldVolume] = ()
         self._reported_at = -NEVER
         self._reported_contents: Sequence[types.Contents] = ()
-        self.used, self.missing = store.used(), store.missing()  # as last reported
+        self.used, self.missing = self.store.used(), self.store.missing()  # as last reported
         for used in self.used:  # earlier releases wrote no metadata
             if not used.by_hand:
-                store.expected.add(used.name)
+                self.store.expected.add(used.name)
             with suppress(OSError):  # the next container tries again
-                store.history.ensure(used.name)
+                self.store.history.ensure(used.name)
 
     def assigned(self) -> None:
         """Call this after new assignments. It costs nothing on a node without volumes."""
-        if self.used or self._reported or self._progress or self._mirror().every(types.Volume):
+        if self.used or self._reported or self._progress or self.mirror().every(types.Volume):
             self.changed()
 
     def changed(self) -> None:
@@ -135,20 +124,15 @@ class PrimaryVolumes:
                 for volume in mine:
                     if volume.id not in running or running[volume.id].done():
                         running[volume.id] = group.create_task(self._keep(volume.id))
-                held, used = await asyncio.to_thread(lambda: (self.held(), self._store.used()))
-                missing, versions = await asyncio.to_thread(lambda: (self._store.missing(), self._store.contents()))
-                age = self._clock.monotonic() - self._reported_at
+                held, used = await asyncio.to_thread(lambda: (self.held(), self.store.used()))
+                missing, versions = await asyncio.to_thread(lambda: (self.store.missing(), self.store.contents()))
+                age = self.clock.monotonic() - self._reported_at
                 versions = list(map(_without_progress, versions))
                 has_changed = (used, missing, versions) != (self.used, self.missing, self._reported_contents)
                 if has_changed or differs(self._reported, held, age) or self._has_unreported_last_copy(held):
-                    self._reported, self._reported_at, self.used, self.missing = (
-                        held,
-                        self._clock.monotonic(),
-                        used,
-                        missing,
-                    )
-                    self._reported_contents = versions
-                    self._report()
+                    self._reported, self._reported_at = held, self.clock.monotonic()
+                    self.used, self.missing, self._reported_contents = used, missing, versions
+                    self.report()
                 if not changed.is_set():
                     await self._wait(
                         MOVE_CHECK_INTERVAL if any(each.home.next_node_id for each in mine) else CHECK_INTERVAL
@@ -156,24 +140,24 @@ class PrimaryVolumes:
 
     def _has_unreported_last_copy(self, held: Sequence[types.HeldVolume]) -> bool:
         return any(
-            is_last_copy(each, volume, self._clock.wall())
+            is_last_copy(each, volume, self.clock.wall())
             for each in held
-            if each not in self._reported and (volume := self._mirror().find(types.Volume, each.volume_id))
+            if each not in self._reported and (volume := self.mirror().find(types.Volume, each.volume_id))
         )
 
     async def _adopt(self) -> None:
         """Activates volumes without waiting for a new task: containers may use them already, or their service is stopped."""
-        store, mirror = self._store, self._mirror()
+        store, mirror = self.store, self.mirror()
         for volume in list(mirror.every(types.Volume)):
             primary, name = volume.home, volume.spec.name
             try:
-                if primary.node_id == self._node_id:
+                if primary.node_id == self.node_id:
                     is_in_place = (
                         primary.generation == 1 or primary.filled or primary.keeps_own or volume in self.mine()
                     )
                     is_here = store.path(name).exists() if is_in_place else store.copies.complete(name)
                     if is_here and not primary.HasField("leaving_since") and not self._is_active(volume):
-                        await activate(store, volume, self._node_id, self._clock)
+                        await activate(store, volume, self.node_id, self.clock)
                 elif primary.node_id and store.history.read(name) is not None:
                     peer = mirror.peers.get(primary.node_id)
                     await asyncio.to_thread(
@@ -183,8 +167,8 @@ class PrimaryVolumes:
                 log.warning("the volume %s cannot be copied yet: %s", name, error)
 
     def _is_active(self, volume: types.Volume) -> bool:
-        about = self._store.history.read(volume.spec.name)
-        return about is not None and about.version.term == term_of(volume, self._store.swarm.epoch())
+        about = self.store.history.read(volume.spec.name)
+        return about is not None and about.version.term == term_of(volume, self.store.swarm.epoch())
 
     def held(self) -> Sequence[types.HeldVolume]:
         """This node's contents and copies of volumes that have a primary node. Reads files."""
@@ -196,12 +180,10 @@ class PrimaryVolumes:
                 contents_at=about.contents_at,
                 settled=about.left_at if about.HasField("left_at") else None,
             )
-            for about in self._store.copies.held()
+            for about in self.store.copies.held()
         }
-        copied_here = {
-            each.spec.name for each in self._mirror().every(types.Volume) if self._node_id in copied_to(each)
-        }
-        for about in self._store.own():
+        copied_here = {each.spec.name for each in self.mirror().every(types.Volume) if self.node_id in copied_to(each)}
+        for about in self.store.own():
             copy = found.get(about.volume)
             if copy is None or (copy.generation <= about.generation and about.volume not in copied_here):
                 found[about.volume] = self._own(about)
@@ -213,7 +195,7 @@ class PrimaryVolumes:
         held.volume_id = about.volume_id
         held.moved_bytes, held.size_bytes = progress.moved, progress.size
         held.sent_ahead_to = progress.sent_ahead_to
-        held.leased = self._is_leased(about.volume_id)
+        held.leased = self.is_leased(about.volume_id)
         if progress.froze:
             held.froze.CopyFrom(duration(round(progress.froze + 0.05, 1)))
         if progress.settled.ToNanoseconds():
@@ -224,17 +206,15 @@ class PrimaryVolumes:
 
     def mine(self) -> list[types.Volume]:
         """The volumes whose primary node is this one, and that a container has used here."""
-        here = [volume for volume in self._mirror().every(types.Volume) if volume.home.node_id == self._node_id]
-        own = {about.volume_id: about.generation for about in self._store.own()} if here else {}
+        here = [volume for volume in self.mirror().every(types.Volume) if volume.home.node_id == self.node_id]
+        own = {about.volume_id: about.generation for about in self.store.own()} if here else {}
         return [volume for volume in here if own.get(volume.id, 0) >= volume.home.generation]
 
     async def _wait(self, seconds: float) -> None:
         """Waits until something changes, but at most `seconds`."""
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(seconds if seconds < NEVER else None):
                 await self._changed.wait()
-        except TimeoutError:
-            return
 
     async def _keep(self, volume_id: str) -> None:
         """Runs rounds for one volume while this node is its primary."""
@@ -242,7 +222,7 @@ class PrimaryVolumes:
         while volume := next((volume for volume in self.mine() if volume.id == volume_id), None):
             if progress.sent_ahead_to != volume.home.next_node_id:
                 progress.sent_ahead_to = ""
-            delay = progress.due(volume) - self._clock.monotonic()
+            delay = progress.due(volume) - self.clock.monotonic()
             if delay <= 0 and volume.home.HasField("leaving_since") and self._has_stopping_tasks(volume):
                 delay = SHORT_RETRY_DELAY
             if delay > 0:
@@ -250,7 +230,7 @@ class PrimaryVolumes:
                     progress.problem, progress.reached = "", frozenset()
                 await self._wait(delay)
                 continue
-            progress.began, before = self._clock.monotonic(), progress.problem
+            progress.began, before = self.clock.monotonic(), progress.problem
             try:
                 await self._round(volume, progress)
             except (SwarmError, OSError) as error:
@@ -262,53 +242,52 @@ class PrimaryVolumes:
 
     def _has_stopping_tasks(self, volume: types.Volume) -> bool:
         """Whether a volume that leaves this node only waits for its tasks. They may have a long grace period."""
-        users = self._store.users(volume.spec.name)
-        return bool(users) and not any(map(self._store.is_standalone, users))
+        users = self.store.users(volume.spec.name)
+        return bool(users) and not any(map(self.store.is_standalone, users))
 
     async def _round(self, volume: types.Volume, progress: ReplicationState) -> None:
         from agent.volumes.replication.rounds import copy_round
         from agent.volumes.replication.transfer import Target
 
-        name, primary, peers = volume.spec.name, volume.home, self._mirror().peers
+        name, primary, peers = volume.spec.name, volume.home, self.mirror().peers
+        is_leaving = primary.HasField("leaving_since")
         progress.moved = 0
-        if not primary.HasField("leaving_since"):
-            progress.size = (await self._store.size(name) or 0) if primary.next_node_id else 0
-        paces = (
-            {} if primary.HasField("leaving_since") else {primary.next_node_id: partial(self._pace, volume, progress)}
-        )
+        if not is_leaving:
+            progress.size = (await self.store.size(name) or 0) if primary.next_node_id else 0
+        paces = {} if is_leaving else {primary.next_node_id: partial(self._pace, volume, progress)}
         targets = {
-            id_: Target(f"node {peers[id_].name}", partial(self._connect, peers[id_]), paces.get(id_))
+            id_: Target(f"node {peers[id_].name}", partial(self.connect, peers[id_]), paces.get(id_))
             for id_ in copied_to(volume)
             if id_ in peers
         }
-        if primary.HasField("leaving_since"):
+        if is_leaving:
             if primary.next_node_id in targets:  # stopped tasks do not wait for the other copies
                 targets = {primary.next_node_id: targets[primary.next_node_id]}
-            async with self._store.unused(name) as source:
+            async with self.store.unused(name) as source:
                 start = await self._label(volume)
                 start.left_at.CopyFrom(primary.leaving_since)
-                made = await copy_round(start, source, targets, nullcontext, self._clock)
+                made = await copy_round(start, source, targets, nullcontext, self.clock)
         else:
             commands = volume.spec.copies
 
             def still() -> AbstractAsyncContextManager[None]:
                 if commands.before:
-                    return self._prepared(self._store.users(name), commands)
-                return self._freezer.frozen(lambda: self._store.users(name))
+                    return self._prepared(self.store.users(name), commands)
+                return self.freezer.frozen(lambda: self.store.users(name))
 
             made = await copy_round(
                 await self._label(volume),
-                self._store.path(name),
+                self.store.path(name),
                 targets,
                 still,
-                self._clock,
+                self.clock,
                 changing=bool(commands.before),
-                scratch=self._store.scratch,
+                scratch=self.store.scratch,
             )
         progress.reached = frozenset(targets) - frozenset(made.problems)
         problem = "; ".join(str(problem) for problem in made.problems.values())
         if problem != progress.problem and any(isinstance(each, Conflict) for each in made.problems.values()):
-            self._store.history.fork(name)  # or further rounds would carry the position past that of the better copy
+            self.store.history.fork(name)  # or further rounds would carry the position past that of the better copy
         is_unknown_there = bool(problem) and all(isinstance(each, PermissionDenied) for each in made.problems.values())
         progress.too_early = is_unknown_there and not (progress.too_early or progress.problem)
         progress.problem = "" if progress.too_early else problem
@@ -316,21 +295,21 @@ class PrimaryVolumes:
             progress.problem = f"the address of node {unknown[0]} is not known yet"
         progress.froze = made.froze
         progress.sent_ahead_to = ""
-        if primary.next_node_id in made.ahead and not primary.HasField("leaving_since"):
+        if primary.next_node_id in made.ahead and not is_leaving:
             # A move needs neither the other copies nor a frozen pass, which a busy database may never complete.
             progress.sent_ahead_to, progress.problem, progress.reached = primary.next_node_id, "", frozenset(targets)
-        if primary.HasField("leaving_since") and not (problem or progress.problem):
+        if is_leaving and not (problem or progress.problem):
             progress.settled.CopyFrom(primary.leaving_since)
 
     async def _label(self, volume: types.Volume) -> About:
         """The metadata for the copies of the next round. Raises OSError."""
-        label = await next_label(self._store, volume.spec.name, self._freezer)
+        label = await next_label(self.store, volume.spec.name, self.freezer)
         label.generation = volume.home.generation
         return label
 
     async def _pace(self, volume: types.Volume, progress: ReplicationState, size: int) -> None:
         """Counts the bytes of a move and limits their rate. Raises FailedPrecondition if the move was cancelled."""
-        current = self._mirror().find(types.Volume, volume.id)
+        current = self.mirror().find(types.Volume, volume.id)
         if current is None or volume.home.next_node_id not in copied_to(current):
             raise FailedPrecondition("the move was given up")
         progress.moved += size
@@ -342,7 +321,7 @@ class PrimaryVolumes:
         """Runs the volume's commands in its containers, before and after a copy."""
         running = []
         for user in users:
-            state = await self._freezer.runtime.state(user)
+            state = await self.freezer.runtime.state(user)
             if state is not None and state.phase is ContainerPhase.RUNNING:
                 running.append(user)
         try:
@@ -356,7 +335,7 @@ class PrimaryVolumes:
 
     async def _execute(self, container_id: str, command: str) -> None:
         words = ("/bin/sh", "-c", command)
-        result = await self._freezer.runtime.exec(container_id, words, timeout=COMMAND_TIMEOUT)
+        result = await self.freezer.runtime.exec(container_id, words, timeout=COMMAND_TIMEOUT)
         if result.exit_code != 0:
             output = result.output.decode(errors="replace").strip()[-200:]
             failure = f"the command `{command}` exited with code {result.exit_code}"

@@ -17,6 +17,7 @@ import secrets
 import tempfile
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from copy import deepcopy
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -103,7 +104,8 @@ class _RoundSteps:
 
     async def send_ahead(self, *, until_exact: bool = False) -> None:
         """Sends differences until little is left. `until_exact`: or until a partial pass can follow."""
-        start = _copy_of(self.start, moment=self.moment)
+        start = deepcopy(self.start)
+        start.moment = self.moment
         start.ClearField("contents_at")
         for _ in range(MAX_PASSES):
             began = self.clock.monotonic()
@@ -173,16 +175,10 @@ class _RoundSteps:
 
     def _last(self, moment: str = "") -> CopyTransfer.Start:
         """Starts a pass that completes the copy."""
-        last = _copy_of(self.start, moment=moment)
+        last = deepcopy(self.start)
+        last.moment = moment
         last.contents_at.CopyFrom(timestamp(self.at))
         return last
-
-
-def _copy_of(start: CopyTransfer.Start, moment: str) -> CopyTransfer.Start:
-    copy = CopyTransfer.Start()
-    copy.CopyFrom(start)
-    copy.moment = moment
-    return copy
 
 
 class _Passes:

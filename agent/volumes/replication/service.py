@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import Any
 
 from swarm.errors import Conflict, PermissionDenied
@@ -16,39 +17,32 @@ from swarm.v1.copies_pb2_grpc import NodeCopiesServicer
 from agent.volumes.copies import CopyStore, copied_to
 
 
+@dataclass(eq=False)
 class NodeCopiesService(NodeCopiesServicer):
     """`volumes` returns the volumes that the managers assigned to this node. `prepare` is called before each pass,
     and `arrived` after it."""
 
-    def __init__(
-        self,
-        copies: CopyStore,
-        node_id: str,
-        volumes: Callable[[], Iterable[types.Volume]],
-        arrived: Callable[[], None] = lambda: None,
-        prepare: Callable[[types.Volume, CopyTransfer.Start], Awaitable[None]] | None = None,
-    ) -> None:
-        self._copies = copies
-        self._node_id = node_id
-        self._volumes = volumes
-        self._arrived = arrived
-        self._prepare = prepare
+    copies: CopyStore
+    node_id: str
+    volumes: Callable[[], Iterable[types.Volume]]
+    arrived: Callable[[], None] = lambda: None
+    prepare: Callable[[types.Volume, CopyTransfer.Start], Awaitable[None]] | None = None
 
     async def Receive(self, requests: AsyncIterator[CopyTransfer], context: Any) -> AsyncIterator[CopyTransfer]:
         from agent.volumes.replication.transfer import receive
 
         start = (await first_of(requests, "start")).start
-        volume = check_sender(self._volumes(), start, current_peer().name, self._node_id)
-        if self._prepare is not None:
+        volume = check_sender(self.volumes(), start, current_peer().name, self.node_id)
+        if self.prepare is not None:
             try:
-                await self._prepare(volume, start)
+                await self.prepare(volume, start)
             except Conflict:
-                self._arrived()  # the managers must hear of the better copy
+                self.arrived()  # the managers must hear of the better copy
                 raise
-        async with aclosing(receive(self._copies, start, requests)) as answers:
+        async with aclosing(receive(self.copies, start, requests)) as answers:
             async for answer in answers:
                 yield answer
-        self._arrived()
+        self.arrived()
 
 
 def check_sender(

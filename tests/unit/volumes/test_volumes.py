@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import grpc
 import pytest
@@ -21,6 +22,7 @@ from swarm.rpc.servers import RpcServer
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2_grpc
 from swarm.v1 import types_pb2 as types
+from swarm.v1.dispatcher_pb2 import VolumeUsers
 
 from agent.host.layout import Directories
 from agent.services.volumes import NodeVolumesService
@@ -70,7 +72,8 @@ class Swarm:
         await self.add_node("w1", 2)
 
     def _service(self, volumes: VolumeStore) -> NodeVolumesService:
-        return NodeVolumesService(volumes, Freezer(self.runtime, self._directory / "frozen"), SystemClock())
+        no_users = AsyncMock(return_value=VolumeUsers())
+        return NodeVolumesService(volumes, Freezer(self.runtime, self._directory / "frozen"), SystemClock(), no_users)
 
     async def add_node(self, name: str, number: int) -> None:
         node = types.Node(id=name, number=number, description=types.NodeDescription(hostname=name))

@@ -76,7 +76,7 @@ def test_the_node_file_gives_back_what_was_written(tmp_path: Path) -> None:
     assert file.load() is None
     file.write(RECORD)
     assert file.load() == RECORD
-    file.remove()
+    file.path.unlink()
     assert file.load() is None
 
 

@@ -10,7 +10,6 @@ from swarm.errors import FailedPrecondition
 from swarm.v1 import node_pb2
 
 from agent.node import recovery
-from agent.node.recovery import Recovery
 from tests.unit.agent.nodes import Node
 from tests.unit.orchestrator.identity.certificates import MANAGER
 
@@ -32,11 +31,10 @@ async def test_a_node_does_not_leave_while_its_manager_is_looked_at(
         await node.membership.leave(False)
 
     monkeypatch.setattr(recovery, "_refuse_if_leader_exists", look)
-    recovering = Recovery(node.membership)
     with pytest.raises(FailedPrecondition, match="just joining or leaving"):
         if what == "recover":
-            await recovering.recover(dry_run=False)
+            await recovery.recover(node.membership, dry_run=False)
         else:
-            await recovering.restore(node_pb2.RestoreRequest(path="/snapshot"))
+            await recovery.restore(node.membership, node_pb2.RestoreRequest(path="/snapshot"))
     assert node.membership.member is member
     await node.close()
