@@ -430,3 +430,13 @@ async def test_a_failed_update_sets_the_old_limits_again(host: Host, monkeypatch
         await changes.update(agent.find("web"), request(task={"limits": {"pids": 9}}).spec)
     assert [call.args[0].pids for call in update.call_args_list] == [9, 0]
     assert not agent.find("web").record.spec.task.limits.pids
+
+
+async def test_a_container_gets_the_mounts_of_another_one(host: Host) -> None:
+    agent = await host.agent()
+    owner = request("owner")
+    owner.spec.task.container.mounts.add(type=types.MOUNT_TYPE_VOLUME, source="data", target="/data")
+    await agent.create(owner)
+    await agent.create(request("reader", host=containers.HostAccess(volumes_from=["owner:ro"])))
+    mounts = agent.find("reader").record.mounts
+    assert [(mount.name, mount.target, mount.read_only) for mount in mounts] == [("data", "/data", True)]
