@@ -3,6 +3,7 @@
 Pure functions of a snapshot; `step` is the entry point. It imports only `orchestrator.store` and `swarm`.
 """
 
-from orchestrator.allocator.step import Rotation, step, waits
+from orchestrator.allocator.rotation import Rotation
+from orchestrator.allocator.step import step, waits
 
 __all__ = ["Rotation", "step", "waits"]

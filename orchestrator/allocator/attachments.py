@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from swarm.names import endpoint_mac
-from swarm.v1.types_pb2 import AttachmentRequest, ContainerAttachment, NetworkAttachment
+from swarm.v1.types_pb2 import AttachmentRequest, ContainerAttachment
 
 from orchestrator.allocator.networks import AddressPool
 from orchestrator.store import Change, Snapshot, Update, copy_of, features
@@ -53,12 +52,5 @@ def _allocate(
         if address is None:
             result.error = f'network "{network.spec.name}" has no free address'
         else:
-            result.attachment.CopyFrom(
-                NetworkAttachment(
-                    network_id=network.id,
-                    address=pool.with_prefix(address),
-                    mac=endpoint_mac(address),
-                    aliases=request.names,
-                )
-            )
+            result.attachment.CopyFrom(pool.attachment(address, request.names))
     return result

@@ -11,9 +11,10 @@ import ipaddress
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 
-from swarm.v1.types_pb2 import Network
+from swarm.names import endpoint_mac
+from swarm.v1.types_pb2 import Network, NetworkAttachment
 
-from orchestrator.allocator.hosts import addresses_of, sites_of
+from orchestrator.allocator.hosts import addresses_of, ipv4, sites_of
 from orchestrator.allocator.rotation import Rotation
 from orchestrator.store import Snapshot, copy_of
 from orchestrator.store.tables import bare_address
@@ -111,7 +112,7 @@ class AddressPool:
 
     def take_requested(self, text: str) -> bool:
         """Takes a requested address. Returns whether it was free and is a usable address of the subnet."""
-        number = _number(text)
+        number = int(ipv4(text) or 0)
         first, last = int(self._subnet.network_address) + 1, int(self._subnet.broadcast_address) - 1
         if not first <= number <= last or self._is_taken(number):
             return False
@@ -127,16 +128,11 @@ class AddressPool:
         address = _dotted(number)
         return address in self._taken or address in self._held or self._services.is_virtual_ip(self.network.id, address)
 
-    def with_prefix(self, address: str) -> str:
-        return f"{address}/{self._subnet.prefixlen}"
-
-
-def _number(address: str) -> int:
-    """The address as a number; 0 if it is no IPv4 address."""
-    try:
-        return int(ipaddress.IPv4Address(address))
-    except ValueError:
-        return 0
+    def attachment(self, address: str, aliases: Iterable[str]) -> NetworkAttachment:
+        with_prefix = f"{address}/{self._subnet.prefixlen}"
+        return NetworkAttachment(
+            network_id=self.network.id, address=with_prefix, mac=endpoint_mac(address), aliases=aliases
+        )
 
 
 def _dotted(number: int) -> str:

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from functools import cached_property
 
 from swarm.clock import timestamp
-from swarm.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS, endpoint_mac
+from swarm.names import DEFAULT_NETWORK, PREDEFINED_NETWORKS
 from swarm.specs.ports import PortKey
 from swarm.v1.types_pb2 import (
     ENDPOINT_MODE_DNSRR,
@@ -40,8 +40,6 @@ from orchestrator.store import Change, Decision, Snapshot, Update, copy_of
 from orchestrator.store.decisions import waiting_because
 from orchestrator.store.states import TAKES_OLD_ADDRESS, is_confirmed_stopped, needs_old_address
 from orchestrator.store.task_table import slot_key
-
-__all__ = ["Rotation", "networks_of", "step", "waits"]
 
 
 def networks_of(snapshot: Snapshot, spec: TaskSpec) -> list[tuple[str, Sequence[str]]]:
@@ -209,14 +207,7 @@ class _Allocation:
                 full.append(pool.network)
                 continue
             given.append((pool, address))
-            attachments.append(
-                NetworkAttachment(
-                    network_id=network_id,
-                    address=pool.with_prefix(address),
-                    mac=endpoint_mac(address),
-                    aliases=aliases,
-                )
-            )
+            attachments.append(pool.attachment(address, aliases))
         if full:
             _release(given)
             yield from waiting_because(self.now, task, self._why_no_address(task, full))

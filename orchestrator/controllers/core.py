@@ -242,7 +242,7 @@ class ControlCore:
         self.budget.observe(snapshot, now)
         changes: list[Change] = []
         for node_id in sorted(nodes):
-            decision = orphan_tasks(snapshot, (node_id,), now)
+            decision = orphan_tasks(snapshot, node_id, now)
             changes += decision.changes
             _remember(self._node_wakes, node_id, decision.wake_at)
         room = MAX_ADDED

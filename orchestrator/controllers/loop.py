@@ -14,6 +14,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
 
 from swarm.clock import Clock
 from swarm.errors import (
@@ -43,32 +45,25 @@ log = logging.getLogger(__name__)
 RoundObserver = Callable[[int, float], None]  # (changes, seconds from the decision to its commit)
 
 
+@dataclass(eq=False)
 class ControlLoop:
     """Runs controllers, allocator and scheduler on the leader. Calls `observer` after each committed round (metrics)."""
 
-    def __init__(
-        self,
-        store: Store,
-        transactions: Transactions,
-        *,
-        clock: Clock,
-        new_id: IdSource,
-        observer: RoundObserver = lambda changes, seconds: None,
-        retry_delay: float = RETRY_DELAY,
-    ) -> None:
-        self._retry_delay = retry_delay
-        self._store = store
-        self._transactions = transactions
-        self._clock = clock
-        self._new_id = new_id
-        self._observer = observer
+    store: Store
+    transactions: Transactions
+    clock: Clock
+    new_id: IdSource
+    observer: RoundObserver = lambda changes, seconds: None
+    retry_delay: float = RETRY_DELAY
+
+    def __post_init__(self) -> None:
         self._pause_until = 0.0
-        self._snapshot = store.snapshot()  # the newest one that the core was notified of
+        self._snapshot = self.store.snapshot()  # the newest one that the core was notified of
 
     async def run(self) -> None:
         """Runs until this manager no longer leads. Start it after leadership is `ready`."""
-        core = ControlCore(self._new_id)
-        self._snapshot, watch = self._store.watch()
+        core = ControlCore(self.new_id)
+        self._snapshot, watch = self.store.watch()
         with watch:
             core.touch_all(self._snapshot)
             while await self._round(core, watch):
@@ -79,14 +74,14 @@ class ControlLoop:
         """Decides and commits until there is nothing left to change. Returns False if this manager no longer leads."""
         conflicts = 0
         while True:
-            if (rest := self._pause_until - self._clock.monotonic()) > 0:
+            if (rest := self._pause_until - self.clock.monotonic()) > 0:
                 await asyncio.sleep(rest)
-            began = self._clock.monotonic()
+            began = self.clock.monotonic()
             decision = await self._decide(core, watch.take())
             if not decision.changes:
                 return True
             try:
-                await self._transactions.commit_in_parts(decision.changes)
+                await self.transactions.commit_in_parts(decision.changes)
             except (Conflict, AlreadyExists) as error:
                 # AlreadyExists: another service published a port that this round had chosen.
                 core.again()
@@ -100,25 +95,25 @@ class ControlLoop:
                     return False
             else:
                 conflicts = 0
-                self._observer(len(decision.changes), self._clock.monotonic() - began)
+                self.observer(len(decision.changes), self.clock.monotonic() - began)
 
     async def _writable_again(self, error: SwarmError) -> bool:
         """Waits after a failed commit. Returns False if this manager no longer leads.
 
         If the outcome is unknown, the entry may still be applied. After a barrier the snapshot shows whether it was."""
         unsure = isinstance(error, OutcomeUnknown)
-        while self._transactions.may_write():
+        while self.transactions.may_write():
             if unsure:
                 try:
-                    await self._transactions.barrier(timeout=BARRIER_TIMEOUT)
+                    await self.transactions.barrier(timeout=BARRIER_TIMEOUT)
                 except SwarmError as failure:
                     error = failure
                 else:
                     return True
             log.warning("the control loop waits: %s", error)
-            await asyncio.sleep(self._retry_delay)  # no event signals that there is room again
+            await asyncio.sleep(self.retry_delay)  # no event signals that there is room again
             if not unsure:
-                return self._transactions.may_write()
+                return self.transactions.may_write()
         return False
 
     async def _decide(self, core: ControlCore, events: Events | None) -> Decision:
@@ -128,12 +123,12 @@ class ControlLoop:
                 core.touch_all(events.snapshot)
             else:
                 core.touch(events.snapshot, events.changes)
-        snapshot, now, steady = self._snapshot, self._clock.wall(), self._clock.monotonic()
+        snapshot, now, steady = self._snapshot, self.clock.wall(), self.clock.monotonic()
         if core.effort(snapshot, now) < LARGE:
             decision = core.decide(snapshot, now, steady)
         else:
             decision = await asyncio.to_thread(core.decide, snapshot, now, steady)
-        took = self._clock.monotonic() - steady
+        took = self.clock.monotonic() - steady
         if took >= LONG_ROUND and len(decision.changes) < MANY_CHANGES:
             self._pause_until = steady + took + min(took, MAX_PAUSE)
         return decision
@@ -141,9 +136,7 @@ class ControlLoop:
     async def _wait(self, core: ControlCore, watch: Watch) -> None:
         """Waits for the next event or the core's next wake-up time."""
         wake_at = core.wake_at()
-        timeout = None if wake_at is None else max(0.0, wake_at - self._clock.wall())
-        try:
+        timeout = None if wake_at is None else max(0.0, wake_at - self.clock.wall())
+        with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await watch.wait()
-        except TimeoutError:
-            return

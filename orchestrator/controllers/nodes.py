@@ -12,30 +12,23 @@ from collections.abc import Iterable
 from swarm.clock import seconds_of, timestamp
 from swarm.v1.types_pb2 import NODE_STATE_DOWN, TASK_STATE_ORPHANED, TASK_STATE_SHUTDOWN, Task, TaskStatus
 
-from orchestrator.store import Change, Decision, SetDesiredState, SetTaskStatus, Snapshot, earliest
+from orchestrator.store import Change, Decision, SetDesiredState, SetTaskStatus, Snapshot
 from orchestrator.store.states import is_ended
 
 ORPHANED_AFTER = 24 * 3600.0  # seconds after the node went down
 
 
-def orphan_tasks(snapshot: Snapshot, node_ids: Iterable[str], now: float) -> Decision:
-    """Orphans the tasks of all given nodes that were removed or are down for too long. `now` is the wall-clock time."""
-    changes: list[Change] = []
-    wakes: list[float | None] = []
-    for node_id in sorted(node_ids):
-        node = snapshot.nodes.get(node_id)
-        if node is not None and node.status.state != NODE_STATE_DOWN:
-            continue
-        if node is not None:
-            at = seconds_of(node.status.since) + ORPHANED_AFTER
-            if at > now:
-                wakes.append(at)
-                continue
-        why = "the node was removed from the swarm" if node is None else "the node has been down for a day"
-        for task in sorted(snapshot.tasks.on_node(node_id), key=lambda task: task.id):
-            if not is_ended(task):
-                changes += _orphan(task, why, now)
-    return Decision(tuple(changes), earliest(wakes))
+def orphan_tasks(snapshot: Snapshot, node_id: str, now: float) -> Decision:
+    """Orphans the tasks of a node if it was removed or is down for too long. `now` is the wall-clock time."""
+    node = snapshot.nodes.get(node_id)
+    if node is not None:
+        if node.status.state != NODE_STATE_DOWN:
+            return Decision()
+        if (at := seconds_of(node.status.since) + ORPHANED_AFTER) > now:
+            return Decision(wake_at=at)
+    why = "the node was removed from the swarm" if node is None else "the node has been down for a day"
+    tasks = sorted(snapshot.tasks.on_node(node_id), key=lambda task: task.id)
+    return Decision(tuple(change for task in tasks if not is_ended(task) for change in _orphan(task, why, now)))
 
 
 def _orphan(task: Task, why: str, now: float) -> Iterable[Change]:

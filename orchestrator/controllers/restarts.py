@@ -21,8 +21,6 @@ from swarm.v1.types_pb2 import (
     Task,
 )
 
-from orchestrator.store.states import is_ended
-
 STABLE_AFTER = 60.0  # seconds; a task that ran for longer resets the count of failures
 MAXIMUM_BACKOFF = 60.0  # seconds
 
@@ -76,7 +74,6 @@ def _restarts_before(task: Task, slot: Sequence[Task], policy: RestartPolicy, en
         for other in slot[opened:]
         if other.id != task.id
         and other.revision_id == task.revision_id
-        and is_ended(other)
         and exited_by_itself(other)
         and seconds_of(other.status.recorded_at) >= since
     )

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Collection, Iterable
+from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -208,19 +209,17 @@ def _replaces(new: ServiceRevision, old: ServiceRevision) -> bool:
     if after == before or before.placement.platforms or not after.placement.platforms:
         return after != before
     # If the only change is that the image's platforms are now known, the old tasks may stay.
-    filled = TaskSpec()
-    filled.CopyFrom(before)
+    filled = deepcopy(before)
     filled.placement.platforms.extend(after.placement.platforms)
     return after != filled
 
 
 def _without_new_declarations(after: TaskSpec, before: TaskSpec) -> TaskSpec:
     """`after` without new declarations of volumes that the tasks use already."""
-    mounts = [(mount, old) for mount, old in zip(after.container.mounts, before.container.mounts, strict=False)]
+    mounts = list(zip(after.container.mounts, before.container.mounts, strict=False))
     if not any(mount.HasField("declared") and not old.HasField("declared") for mount, old in mounts):
         return after
-    copy = TaskSpec()
-    copy.CopyFrom(after)
+    copy = deepcopy(after)
     for mount, (_, old) in zip(copy.container.mounts, mounts, strict=False):
         if not old.HasField("declared"):
             mount.ClearField("declared")
@@ -232,8 +231,7 @@ def _to_compare(revision: ServiceRevision) -> TaskSpec:
     spec = revision.spec
     if not spec.task.container.secrets or not is_job(spec):
         return spec.task
-    task = TaskSpec()
-    task.CopyFrom(spec.task)
+    task = deepcopy(spec.task)
     for secret in task.container.secrets:
         secret.ClearField("id")
     return task

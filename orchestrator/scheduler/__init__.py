@@ -4,9 +4,7 @@ Pure functions of a snapshot; `step` is the entry point, and `volumes/` has the 
 `orchestrator.store` and `swarm`.
 """
 
-from swarm.specs.constraints import check_key, parse_constraint
-
 from orchestrator.scheduler.node_cache import NodeCache
 from orchestrator.scheduler.step import step
 
-__all__ = ["NodeCache", "check_key", "parse_constraint", "step"]
+__all__ = ["NodeCache", "step"]

@@ -7,7 +7,7 @@ sentence that `service ps` shows.
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from swarm.feature_levels import Need, level_of_node, needed_level
@@ -28,8 +28,6 @@ from swarm.v1.types_pb2 import (
 )
 
 from orchestrator.scheduler.nodes import NodeTally
-
-MIB = 1024 * 1024
 
 
 class Reason(enum.Enum):
@@ -165,8 +163,7 @@ def _detail(reason: Reason, count: int, refusals: Refusals, demand: Demand) -> s
 
 def format_bytes(count: int) -> str:
     """For example `512 MiB` or `1.5 GiB`."""
-    units: Mapping[str, int] = {"GiB": 1024 * MIB, "MiB": MIB, "KiB": 1024}
-    for unit, size in units.items():
+    for unit, size in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
         if count >= size:
             return f"{round(count / size, 1):g} {unit}"
     return f"{count} B"

@@ -18,7 +18,7 @@ A sidecar of a service goes to a node with a task of that service. Sidecars are 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import groupby
 
 from swarm.clock import timestamp
@@ -80,7 +80,7 @@ def step(snapshot: Snapshot, now: float, cache: NodeCache | None = None, allocat
     sharing = companions(snapshot, revisions)
     new_primaries: dict[str, Volume] = {}
     for revision in sorted(revisions, key=lambda each: bool(partner_of(each.spec.task))):
-        group = _Group(snapshot, revision, cache, now, sharing[revision.id], new_primaries=new_primaries)
+        group = _Group(snapshot, revision, cache, now, sharing[revision.id], new_primaries)
         changes += group.place(groups[revision.id])
     changes += map(Update, new_primaries.values())
     return Decision(tuple(changes))
@@ -91,29 +91,23 @@ def _order(task: Task) -> tuple[int, str, int, str]:
     return task.meta.created_index or 1 << 63, task.service_id, task.slot, task.id
 
 
+@dataclass
 class _Group:
     """The tasks of one revision."""
 
-    def __init__(
-        self,
-        snapshot: Snapshot,
-        revision: ServiceRevision,
-        cache: NodeCache,
-        now: float,
-        sharing: Companions,
-        *,
-        new_primaries: dict[str, Volume],
-    ) -> None:
-        """`new_primaries`: the volumes that got their first primary node in this step. The group adds to them."""
-        self.sharing = sharing
-        self.snapshot = snapshot
-        self.revision = revision
-        self.cache = cache
-        self.tallies = cache.tallies
-        self.at = timestamp(now)
-        self.now = now
-        self.demand = demand_of(revision.spec.task)
-        self.new_primaries = new_primaries
+    snapshot: Snapshot
+    revision: ServiceRevision
+    cache: NodeCache
+    now: float
+    sharing: Companions
+    new_primaries: dict[
+        str, Volume
+    ]  # the volumes that got their first primary node in this step; the group adds to them
+
+    def __post_init__(self) -> None:
+        self.tallies = self.cache.tallies
+        self.at = timestamp(self.now)
+        self.demand = demand_of(self.revision.spec.task)
 
     def place(self, tasks: Sequence[Task]) -> Iterable[Change]:
         spec, others, demand = self.revision.spec.task, [], self.demand

@@ -9,7 +9,7 @@ has two callers:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -65,11 +65,6 @@ class Snapshot:
     def size(self) -> int:
         """How many objects there are."""
         return sum(map(len, self._tables.values()))
-
-    def objects(self) -> Iterator[StoreObject]:
-        """Every object, kind by kind."""
-        for kind in kinds.KINDS.values():
-            yield from self.table(kind)
 
     def at(self, index: int) -> Snapshot:
         """The same objects at a later index."""

@@ -8,7 +8,6 @@ An index maps a key to a short tuple of ids. Tasks have a table of their own kin
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, Generic, TypeVar
 
@@ -152,9 +151,6 @@ class NodeTable(Table[Node]):
     """Nodes, by name and number. Several nodes may share a host name, but names given by users are unique."""
 
     __slots__ = ("__weakref__",)
-
-    def by_number(self, number: int) -> Node | None:
-        return next(iter(self._find("number", number)), None)
 
     def ids_in(self, state: NodeState.ValueType) -> tuple[str, ...]:
         return self._index.get(("state", state), ())
@@ -323,8 +319,3 @@ def opened(index: Index) -> Any:
 
 def closed(index: Index) -> Any:
     return index if isinstance(index, Map) else index.finish()
-
-
-def subnet_of(network: Network) -> ipaddress.IPv4Network | None:
-    """The network's subnet. None if the allocator has not chosen one yet."""
-    return ipaddress.IPv4Network(network.subnet) if network.subnet else None

@@ -26,9 +26,8 @@ from swarm.v1.types_pb2 import (
 from orchestrator.store.states import is_confirmed_stopped, is_healthy, is_wanted
 from orchestrator.store.tables import Editor, Table, bare_address
 
-SlotKey = (
-    int | str | tuple[int, int | str]
-)  # a slot number, or a node id for global services; for jobs with the run's number
+# A slot number, or a node id for global services; for jobs with the run's number.
+SlotKey = int | str | tuple[int, int | str]
 _Nested = Map[Any, Map[Any, Any]]
 _Entry = tuple[str, str, Hashable]  # the name of a tally, its owner, and a member
 _EMPTY: Map[Any, Any] = Map()

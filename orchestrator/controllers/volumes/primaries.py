@@ -62,9 +62,8 @@ from orchestrator.store import Change, Decision, Snapshot, Update, copy_of, earl
 from orchestrator.store.states import has_run, is_live
 
 RECENT = 300.0  # seconds, or two copy periods; with an older copy, the tasks do not stop for a move yet
-FINAL_SYNC_TIMEOUT = (
-    600.0  # seconds for a stopped volume to reach its new primary; then the tasks restart on the old one
-)
+# Seconds for a stopped volume to reach its new primary. Then the tasks restart on the old one.
+FINAL_SYNC_TIMEOUT = 600.0
 FAILING_SYNC_TIMEOUT = 30.0  # the same if the old primary reports a problem
 
 
@@ -199,10 +198,8 @@ def successor_copy(snapshot: Snapshot, volume: Volume) -> Copy | None:
     """The copy that takes over from a lost primary automatically. None if that would discard other contents."""
     primary, found = volume.home, candidates(snapshot, volume.spec.name)
     lost = on_node(found, primary.node_id, own=True)
-    last, others = (
-        primary.removed.contents if lost is None else lost.contents,
-        [each for each in found if each is not lost],
-    )
+    last = primary.removed.contents if lost is None else lost.contents
+    others = [each for each in found if each is not lost]
 
     def may_take_over(copy: Copy) -> bool:
         reported = on_node(others, copy.node.id, own=False)
@@ -264,9 +261,8 @@ def _move(snapshot: Snapshot, volume: Volume, node: Node, now: float, waited: fl
         return None
     is_empty = primary.HasField("contents_at") and not primary.contents_at.ToNanoseconds() and not primary.filled
     if is_empty and any(other.home.node_id != node.id for other in siblings(snapshot, volume)):
-        set_primary(
-            snapshot, volume, target.id, now, Timestamp()
-        )  # no task could start with it, so there is nothing to send
+        # No task could start with it, so there is nothing to send.
+        set_primary(snapshot, volume, target.id, now, Timestamp())
         return None
     if not primary.HasField("leaving_since"):
         together = [other for other in siblings(snapshot, volume) if other.home.next_node_id == target.id]

@@ -8,6 +8,7 @@ from collections import Counter
 import pytest
 from swarm.errors import InvalidArgument
 from swarm.feature_levels import known_to_nodes
+from swarm.specs.constraints import parse_constraint
 from swarm.v1.types_pb2 import (
     AVAILABILITY_DRAIN,
     AVAILABILITY_PAUSE,
@@ -40,7 +41,7 @@ from swarm.v1.types_pb2 import (
     TaskStatus,
 )
 
-from orchestrator.scheduler import parse_constraint, step
+from orchestrator.scheduler import step
 from orchestrator.store import Change, Create, SetTaskStatus, Snapshot, Update, merge_changes
 
 GIB = 1 << 30
