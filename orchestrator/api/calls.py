@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 from typing import Any, TypeVar
 
 import grpc
@@ -56,51 +57,37 @@ Decide = Callable[[Snapshot], list[Change]]
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
+@dataclass(eq=False)
 class Calls(ControlServicer):
     """Base class of the groups of calls.
 
     `resolve` asks a registry for an image's digest. It takes the image and credentials: base64 of user:password, or "".
     `agent_channel` returns the connection to a node's agent."""
 
-    def __init__(
-        self,
-        store: Store,
-        transactions: Transactions,
-        consensus: Consensus,
-        forwarder: Forwarder,
-        *,
-        resolve: Callable[[str, str], Awaitable[ResolveImageResponse]],
-        agent_channel: AgentChannel,
-        clock: Clock,
-        ids: IdSource,
-        rng: random.Random,
-        node_id: str,
-        version: str,
-        save_snapshot: Callable[[], AsyncIterator[bytes]],
-        health: HealthHistory,
-        enrolment_port: int = ENROLMENT_PORT,
-    ) -> None:
-        self._store = store
-        self._transactions = transactions
-        self._consensus = consensus
-        self._forwarder = forwarder
-        self._resolve = resolve
-        self._agent_channel = agent_channel
-        self._volumes = NodeVolumes(agent_channel)
-        self._clock = clock
-        self._ids = ids
-        self._rng = rng
-        self._node_id = node_id
-        self._version = version
-        self._save_snapshot = save_snapshot
-        self._health = health
-        self._enrolment_port = enrolment_port  # all managers use the same port
+    store: Store
+    transactions: Transactions
+    consensus: Consensus
+    forwarder: Forwarder
+    _: KW_ONLY
+    resolve: Callable[[str, str], Awaitable[ResolveImageResponse]]
+    agent_channel: AgentChannel
+    clock: Clock
+    ids: IdSource
+    rng: random.Random
+    node_id: str
+    version: str
+    save_snapshot: Callable[[], AsyncIterator[bytes]]
+    health: HealthHistory
+    enrolment_port: int = ENROLMENT_PORT  # all managers use the same port
+
+    def __post_init__(self) -> None:
+        self._volumes = NodeVolumes(self.agent_channel)
         self._writing = asyncio.Lock()
 
     async def _read(self) -> Snapshot:
         """A snapshot that contains everything that was committed before the call. Raises Unavailable."""
-        await self._consensus.read_barrier(timeout=READ_TIMEOUT)
-        return self._store.snapshot()
+        await self.consensus.read_barrier(timeout=READ_TIMEOUT)
+        return self.store.snapshot()
 
     async def _shown(self, request: _Read, show: Callable[[Snapshot], ShownT]) -> ShownT:
         """Serves a read: calls `show` with the newest snapshot. Raises Unavailable.
@@ -108,11 +95,11 @@ class Calls(ControlServicer):
         If the request accepts a stale response, `show` gets the snapshot of this manager's replica."""
         if not request.stale:
             return await in_thread(await self._read(), show)
-        snapshot = self._store.snapshot()
+        snapshot = self.store.snapshot()
         if snapshot.cluster is None:
             raise Unavailable("this manager has not received the cluster's state yet; ask another one")
         response = await in_thread(snapshot, show)
-        response.replica.CopyFrom(views.replica(snapshot, self._consensus.leadership(), self._node_id))
+        response.replica.CopyFrom(views.replica(snapshot, self.consensus.leadership(), self.node_id))
         return response
 
     async def _write(self, kind: type[ObjectT], request_id: str, decide: Decide) -> ObjectT | None:
@@ -122,26 +109,26 @@ class Calls(ControlServicer):
         check it. If the same request was committed before, returns the object that it wrote then."""
 
         async def attempt() -> Sequence[StoreObject]:
-            changes = decide(self._store.snapshot())
+            changes = decide(self.store.snapshot())
             if not changes:
                 return ()
-            return (await self._transactions.commit(changes, request_id=request_id, timeout=WRITE_TIMEOUT)).objects
+            return (await self.transactions.commit(changes, request_id=request_id, timeout=WRITE_TIMEOUT)).objects
 
         async with self._writing:
             known = self._replayed(kind, request_id)
             if known is not None:
                 return known[0]
-            objects = await retry(attempt, backoff=_CONFLICTS, rng=self._rng, on=(Conflict,))
+            objects = await retry(attempt, backoff=_CONFLICTS, rng=self.rng, on=(Conflict,))
         return next((obj for obj in objects if isinstance(obj, kind)), None)
 
     def _replayed(self, kind: type[ObjectT], request_id: str) -> tuple[ObjectT | None] | None:
         """The object that an earlier request with this id wrote. Returns None if there was no such request.
 
         The result is a tuple, whose object is None if it was removed since."""
-        written = self._store.written_by(request_id)
+        written = self.store.written_by(request_id)
         if written is None:
             return None
-        snapshot = self._store.snapshot()
+        snapshot = self.store.snapshot()
         found = (snapshot.get(*key) for key in written)
         return (next((obj for obj in found if isinstance(obj, kind)), None),)
 

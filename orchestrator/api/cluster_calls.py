@@ -34,7 +34,7 @@ class ClusterCalls(Calls):
     """A part of `ControlService`."""
 
     async def GetInfo(self, request: control_pb2.GetInfoRequest, context: Context) -> control_pb2.GetInfoResponse:
-        return views.info(self._store.snapshot(), self._consensus.status(), self._node_id, self._version)
+        return views.info(self.store.snapshot(), self.consensus.status(), self.node_id, self.version)
 
     async def GetCluster(
         self, request: control_pb2.GetClusterRequest, context: Context
@@ -64,7 +64,7 @@ class ClusterCalls(Calls):
     async def GetJoinTokens(
         self, request: control_pb2.GetJoinTokensRequest, context: Context
     ) -> control_pb2.GetJoinTokensResponse:
-        return _tokens(await self._read(), self._enrolment_port)
+        return _tokens(await self._read(), self.enrolment_port)
 
     async def RotateJoinToken(
         self, request: control_pb2.RotateJoinTokenRequest, context: Context
@@ -81,15 +81,15 @@ class ClusterCalls(Calls):
             return [Update(cluster)]
 
         await self._write(types_pb2.Cluster, request.request_id, decide)
-        return _tokens(self._store.snapshot(), self._enrolment_port)
+        return _tokens(self.store.snapshot(), self.enrolment_port)
 
     async def RotateAuthority(
         self, request: control_pb2.RotateAuthorityRequest, context: Context
     ) -> control_pb2.RotateAuthorityResponse:
         before = require_cluster(await self._read())
         if self._replayed(types_pb2.Cluster, request.request_id) is None:
-            rotation.check_may_rotate(self._store.snapshot())
-        now = self._clock.wall()
+            rotation.check_may_rotate(self.store.snapshot())
+        now = self.clock.wall()
         ca = await new_authority(before, request.certificate_pem, request.private_key_pem, now=now)
 
         def decide(snapshot: Snapshot) -> list[Change]:
@@ -121,7 +121,7 @@ class ClusterCalls(Calls):
             return [Update(unlock_key.renewed(cluster, rotate=True))]
 
         await self._write(types_pb2.Cluster, request.request_id, decide)
-        return _unlock_key(self._store.snapshot())
+        return _unlock_key(self.store.snapshot())
 
     async def IssueCertificate(
         self, request: control_pb2.IssueCertificateRequest, context: Context
@@ -130,7 +130,7 @@ class ClusterCalls(Calls):
             raise InvalidArgument(f"role: {request.role!r} is not known; say admin, viewer or server")
         subject = Subject(request.name, _CERTIFICATE_ROLES[request.role], tuple(request.addresses))
         cluster = require_cluster(await self._read())
-        now = self._clock.wall()
+        now = self.clock.wall()
         chain = await sign(cluster, request.csr_pem, subject, now=now)
 
         def decide(snapshot: Snapshot) -> list[Change]:
@@ -148,7 +148,7 @@ class ClusterCalls(Calls):
 
         def decide(snapshot: Snapshot) -> list[Change]:
             cluster = copy_of(require_cluster(snapshot))
-            revoked[:] = revoke_certificates(cluster, request.reference, self._clock.wall())
+            revoked[:] = revoke_certificates(cluster, request.reference, self.clock.wall())
             return [Update(cluster)]
 
         await self._write(types_pb2.Cluster, request.request_id, decide)
@@ -158,7 +158,7 @@ class ClusterCalls(Calls):
         self, request: control_pb2.SaveSnapshotRequest, context: Context
     ) -> AsyncIterator[control_pb2.SnapshotChunk]:
         check_may_save_snapshot(require_cluster(await self._read()), current_peer())
-        async for data in self._save_snapshot():
+        async for data in self.save_snapshot():
             yield control_pb2.SnapshotChunk(data=data)
 
 

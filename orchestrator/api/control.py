@@ -40,14 +40,12 @@ class ControlService(ClusterCalls, ServiceCalls):
 
     def register(self, server: RpcServer) -> None:
         """Serves all methods on `server`."""
-        self._forwarder.register(server, add_ControlServicer_to_server, self, _ROUTES)
+        self.forwarder.register(server, add_ControlServicer_to_server, self, _ROUTES)
 
     # -------------------------------------------------------------------------------------------------------------- nodes
 
     async def ListNodes(self, request: control_pb2.ListRequest, context: Context) -> control_pb2.ListNodesResponse:
-        return await self._shown(
-            request, lambda snapshot: lists.list_nodes(snapshot, self._consensus.status(), request)
-        )
+        return await self._shown(request, lambda snapshot: lists.list_nodes(snapshot, self.consensus.status(), request))
 
     async def GetNode(self, request: control_pb2.GetRequest, context: Context) -> control_pb2.GetNodeResponse:
         return await self._shown(
@@ -61,11 +59,11 @@ class ControlService(ClusterCalls, ServiceCalls):
 
         def decide(snapshot: Snapshot) -> list[Change]:
             node = find_node(snapshot, request.reference)
-            changes = nodes.update_node(node, request.spec, request.version, self._consensus.status(), snapshot)
-            return changes + moves.follow_drain(snapshot, node, request.spec, self._clock.wall(), ids=self._ids)
+            changes = nodes.update_node(node, request.spec, request.version, self.consensus.status(), snapshot)
+            return changes + moves.follow_drain(snapshot, node, request.spec, self.clock.wall(), ids=self.ids)
 
         written = await self._write(types_pb2.Node, request.request_id, decide)
-        return control_pb2.UpdateNodeResponse(node=written or find_node(self._store.snapshot(), request.reference))
+        return control_pb2.UpdateNodeResponse(node=written or find_node(self.store.snapshot(), request.reference))
 
     async def RemoveNode(
         self, request: control_pb2.RemoveNodeRequest, context: Context
@@ -75,8 +73,8 @@ class ControlService(ClusterCalls, ServiceCalls):
         def decide(snapshot: Snapshot) -> list[Change]:
             node = find_node(snapshot, request.reference, to_remove=True)
             response.id, response.warnings[:] = node.id, nodes.lost_with(snapshot, node)
-            status = self._consensus.status()
-            return nodes.remove_node(snapshot, node, status, self._clock.wall(), force=request.force)
+            status = self.consensus.status()
+            return nodes.remove_node(snapshot, node, status, self.clock.wall(), force=request.force)
 
         await self._write(types_pb2.Node, request.request_id, decide)
         return response
@@ -84,13 +82,13 @@ class ControlService(ClusterCalls, ServiceCalls):
     # -------------------------------------------------------------------------------------------------------------- tasks
 
     async def ListTasks(self, request: control_pb2.ListTasksRequest, context: Context) -> control_pb2.ListTasksResponse:
-        return await self._shown(request, lambda snapshot: lists.list_tasks(snapshot, request, self._clock.wall()))
+        return await self._shown(request, lambda snapshot: lists.list_tasks(snapshot, request, self.clock.wall()))
 
     async def GetTask(self, request: control_pb2.GetRequest, context: Context) -> control_pb2.GetTaskResponse:
         def show(snapshot: Snapshot) -> control_pb2.GetTaskResponse:
             task = find_task(snapshot, request.reference)
             revision = snapshot.revisions.get(task.revision_id)
-            names = lists.names_of(snapshot, task, self._clock.wall())
+            names = lists.names_of(snapshot, task, self.clock.wall())
             return control_pb2.GetTaskResponse(task=task, revision=revision, names=names)
 
         return await self._shown(request, show)
@@ -104,7 +102,7 @@ class ControlService(ClusterCalls, ServiceCalls):
         written = await self._write(
             types_pb2.Network,
             request.request_id,
-            lambda snapshot: networks.create_network(snapshot, request.spec, ids=self._ids),
+            lambda snapshot: networks.create_network(snapshot, request.spec, ids=self.ids),
         )
         return control_pb2.CreateNetworkResponse(network=require_written(written))
 
@@ -141,7 +139,7 @@ class ControlService(ClusterCalls, ServiceCalls):
         written = await self._write(
             kind.message,
             request.request_id,
-            lambda snapshot: generic.create_object(snapshot, kind, request.spec, ids=self._ids),
+            lambda snapshot: generic.create_object(snapshot, kind, request.spec, ids=self.ids),
         )
         return control_pb2.ObjectResponse(object=packed(shown(require_written(written))))
 
@@ -164,9 +162,9 @@ class ControlService(ClusterCalls, ServiceCalls):
         written = await self._write(
             kind.message,
             request.request_id,
-            lambda snapshot: generic.update_object(snapshot, kind, request, ids=self._ids),
+            lambda snapshot: generic.update_object(snapshot, kind, request, ids=self.ids),
         )
-        current = written or find(self._store.snapshot(), kind, request.reference)
+        current = written or find(self.store.snapshot(), kind, request.reference)
         return control_pb2.ObjectResponse(object=packed(shown(current)))
 
     async def RemoveObject(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
@@ -183,7 +181,7 @@ class ControlService(ClusterCalls, ServiceCalls):
         return control_pb2.RemoveResponse(id=removed)
 
     async def CheckLogin(self, request: types_pb2.LoginSpec, context: Context) -> control_pb2.CheckLoginResponse:
-        await ask_registry(request, self._agent_channel(find_node(self._store.snapshot(), self._node_id)))
+        await ask_registry(request, self.agent_channel(find_node(self.store.snapshot(), self.node_id)))
         return control_pb2.CheckLoginResponse()
 
     # ------------------------------------------------------------------------------------------------------------ volumes
@@ -197,7 +195,7 @@ class ControlService(ClusterCalls, ServiceCalls):
         self, request: control_pb2.RemoveVolumeRequest, context: Context
     ) -> control_pb2.RemoveVolumeResponse:
         response = await self._volumes.removed(await self._read(), request)
-        declared = self._store.snapshot().table(kinds.VOLUME).by_name(request.name)
+        declared = self.store.snapshot().table(kinds.VOLUME).by_name(request.name)
         if declared is not None and not request.node:
             remove = control_pb2.RemoveRequest(kind="volume", reference=declared.id, request_id=request.request_id)
             await self.RemoveObject(remove, context)
@@ -214,14 +212,14 @@ class ControlService(ClusterCalls, ServiceCalls):
         written = await self._write(
             types_pb2.Volume,
             request.request_id,
-            lambda snapshot: moves.promote(snapshot, request, self._clock.wall(), ids=self._ids),
+            lambda snapshot: moves.promote(snapshot, request, self.clock.wall(), ids=self.ids),
         )
         return control_pb2.ObjectResponse(object=packed(require_written(written)))
 
     async def ListBackups(
         self, request: control_pb2.ListBackupsRequest, context: Context
     ) -> control_pb2.ListBackupsResponse:
-        return await self._volumes.backups(await self._read(), request, self._node_id)
+        return await self._volumes.backups(await self._read(), request, self.node_id)
 
     async def RequestBackup(
         self, request: control_pb2.RequestBackupRequest, context: Context
@@ -234,6 +232,6 @@ class ControlService(ClusterCalls, ServiceCalls):
     async def TransferVolume(
         self, requests: AsyncIterator[control_pb2.VolumeTransfer], context: Context
     ) -> AsyncIterator[control_pb2.VolumeTransfer]:
-        async with aclosing(self._volumes.transferred(self._store.snapshot(), requests)) as responses:
+        async with aclosing(self._volumes.transferred(self.store.snapshot(), requests)) as responses:
             async for response in responses:
                 yield response

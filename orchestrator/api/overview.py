@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Any
 
@@ -35,25 +36,17 @@ _RECORDING = Backoff(first=0.1, maximum=2.0, attempts=8)
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
+@dataclass(eq=False)
 class OverviewService(OverviewServicer):
     """The servicer."""
 
-    def __init__(
-        self,
-        store: Store,
-        transactions: Transactions,
-        consensus: Consensus,
-        *,
-        clock: Clock,
-        observer: Observer,
-        notifier: Notifier,
-    ) -> None:
-        self._observer = observer
-        self._notifier = notifier
-        self._store = store
-        self._transactions = transactions
-        self._consensus = consensus
-        self._clock = clock
+    store: Store
+    transactions: Transactions
+    consensus: Consensus
+    _: KW_ONLY
+    clock: Clock
+    observer: Observer
+    notifier: Notifier
 
     def register(self, server: RpcServer, forwarder: Forwarder) -> None:
         """Serves all methods on `server`."""
@@ -61,62 +54,55 @@ class OverviewService(OverviewServicer):
 
     async def _read(self) -> Snapshot:
         """A snapshot that contains everything that was committed before the call. Raises Unavailable."""
-        await self._consensus.read_barrier(timeout=READ_TIMEOUT)
-        return self._store.snapshot()
+        await self.consensus.read_barrier(timeout=READ_TIMEOUT)
+        return self.store.snapshot()
 
     async def GetStatus(
         self, request: overview_pb2.GetStatusRequest, context: Context
     ) -> overview_pb2.GetStatusResponse:
-        snapshot = self._store.snapshot() if request.stale else await self._read()
-        return await in_thread(snapshot, partial(status_of, observed=self._observer.observed(), now=self._clock.wall()))
+        snapshot = self.store.snapshot() if request.stale else await self._read()
+        return await in_thread(snapshot, partial(status_of, observed=self.observer.observed(), now=self.clock.wall()))
 
     async def Notify(self, request: overview_pb2.NotifyRequest, context: Context) -> overview_pb2.NotifyResponse:
         if request.off:
-            await self._notifier.stop()
+            await self.notifier.stop()
             return overview_pb2.NotifyResponse()
-        return overview_pb2.NotifyResponse(receiver=await self._notifier.test(request.url))
+        return overview_pb2.NotifyResponse(receiver=await self.notifier.test(request.url))
 
     async def ExplainService(
         self, request: overview_pb2.ExplainServiceRequest, context: Context
     ) -> overview_pb2.ExplainServiceResponse:
-        return explain_service(await self._read(), request.reference, self._clock.wall())
+        return explain_service(await self._read(), request.reference, self.clock.wall())
 
     async def ListEvents(
         self, request: overview_pb2.ListEventsRequest, context: Context
     ) -> AsyncIterator[overview_pb2.ListEventsResponse]:
         await self._read()
-        async with aclosing(list_events(self._store.history, request, self._clock.wall)) as responses:
+        async with aclosing(list_events(self.store.history, request, self.clock.wall)) as responses:
             async for response in responses:
                 yield response
 
     async def RecordEvent(
         self, request: overview_pb2.RecordEventRequest, context: Context
     ) -> overview_pb2.RecordEventResponse:
-        await self._transactions.commit((), events=[request.event], request_id=request.request_id)
+        await self.transactions.commit((), events=[request.event], request_id=request.request_id)
         return overview_pb2.RecordEventResponse()
 
 
+@dataclass(eq=False)
 class EventRecorder:
     """Records events that no change of the state shows. Works on any manager: followers ask the leader."""
 
-    def __init__(
-        self,
-        consensus: Consensus,
-        transactions: Transactions,
-        members: Callable[[], tuple[Member, ...]],
-        channel_to: Callable[[Member], grpc.aio.Channel],
-        *,
-        clock: Clock,
-        ids: IdSource,
-        rng: random.Random,
-    ) -> None:
-        self._consensus = consensus
-        self._transactions = transactions
-        self._members = members
-        self._channel_to = channel_to
-        self._clock = clock
-        self._ids = ids
-        self._rng = rng
+    consensus: Consensus
+    transactions: Transactions
+    members: Callable[[], tuple[Member, ...]]
+    channel_to: Callable[[Member], grpc.aio.Channel]
+    _: KW_ONLY
+    clock: Clock
+    ids: IdSource
+    rng: random.Random
+
+    def __post_init__(self) -> None:
         self._recent: dict[bytes, float] = {}  # events, and when they were recorded
 
     async def record(self, event: types_pb2.Event) -> None:
@@ -124,24 +110,24 @@ class EventRecorder:
 
         Writes equal events only once within DEDUPLICATION_WINDOW. So a forwarded port is one event, not one for each
         connection."""
-        now, key = self._clock.monotonic(), event.SerializeToString(deterministic=True)
+        now, key = self.clock.monotonic(), event.SerializeToString(deterministic=True)
         self._recent = {other: at for other, at in self._recent.items() if at > now - DEDUPLICATION_WINDOW}
         if key in self._recent:
             return
         self._recent[key] = now
-        request = overview_pb2.RecordEventRequest(event=event, request_id=self._ids())
-        await retry(lambda: self._attempt(request), backoff=_RECORDING, rng=self._rng)
+        request = overview_pb2.RecordEventRequest(event=event, request_id=self.ids())
+        await retry(lambda: self._attempt(request), backoff=_RECORDING, rng=self.rng)
 
     async def _attempt(self, request: overview_pb2.RecordEventRequest) -> None:
-        leadership = self._consensus.leadership()
+        leadership = self.consensus.leadership()
         if leadership.ready:
-            await self._transactions.commit((), events=[request.event], request_id=request.request_id)
+            await self.transactions.commit((), events=[request.event], request_id=request.request_id)
             return
-        leader = next((member for member in self._members() if member.node_id == leadership.leader_id), None)
+        leader = next((member for member in self.members() if member.node_id == leadership.leader_id), None)
         if leader is None:
             raise NotLeader("no leader is known")
         try:
-            await OverviewStub(self._channel_to(leader)).RecordEvent(request, timeout=RECORD_TIMEOUT)
+            await OverviewStub(self.channel_to(leader)).RecordEvent(request, timeout=RECORD_TIMEOUT)
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
             raise from_rpc(error, f"manager {leader.node_id}") from error

@@ -14,6 +14,7 @@ import asyncio
 import hmac
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 
 from swarm.clock import Clock
 from swarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, ResourceExhausted, Unauthenticated
@@ -46,37 +47,32 @@ WRONG_SECRET_DELAY = 0.5  # seconds after which a replica normally knows a new t
 RENEWALS = (1 / 5, 10)  # renewals of one node: average per second, and burst
 
 
+@dataclass(eq=False)
 class EnrolmentService(EnrolmentServicer):
     """Lets hosts join. The forwarder serves it on the enrolment port, and on the cluster port for other managers."""
 
-    def __init__(
-        self,
-        store: Store,
-        transactions: Transactions,
-        *,
-        clock: Clock,
-        ids: IdSource,
-        is_current: Callable[[], bool],  # whether the store has caught up with the leader's
-    ) -> None:
-        self._store = store
-        self._transactions = transactions
-        self._clock = clock
-        self._ids = ids
-        self._is_current = is_current
+    store: Store
+    transactions: Transactions
+    _: KW_ONLY
+    clock: Clock
+    ids: IdSource
+    is_current: Callable[[], bool]  # whether the store has caught up with the leader's
+
+    def __post_init__(self) -> None:
         self._adding = asyncio.Lock()  # each join changes the cluster object, so concurrent ones would only conflict
 
     async def admit(self, request: enrolment_pb2.JoinRequest) -> None:
         """Raises Unauthenticated if the secret is wrong. A manager that is catching up leaves the check to the leader."""
         try:
-            role_of_secret(require_cluster(self._store.snapshot()), request.secret)
+            role_of_secret(require_cluster(self.store.snapshot()), request.secret)
         except (Unauthenticated, FailedPrecondition):
             # The token may be newer than this replica. The delay also slows down guessing.
             await asyncio.sleep(WRONG_SECRET_DELAY)
-            if self._is_current():
-                role_of_secret(require_cluster(self._store.snapshot()), request.secret)
+            if self.is_current():
+                role_of_secret(require_cluster(self.store.snapshot()), request.secret)
 
     async def Join(self, request: enrolment_pb2.JoinRequest, context: object) -> enrolment_pb2.JoinResponse:
-        cluster = require_cluster(self._store.snapshot())
+        cluster = require_cluster(self.store.snapshot())
         role = role_of_secret(cluster, request.secret)
         _check_request(request)
         if cluster.spec.data_path_port not in (0, VXLAN_PORT) and not request.feature_level:
@@ -84,7 +80,7 @@ class EnrolmentService(EnrolmentServicer):
                 f'host "{request.hostname}" runs a version that cannot use the swarm\'s data path port; update it first'
             )
         # Sign first, so that a request that cannot be signed creates no node.
-        node_id = self._ids()
+        node_id = self.ids()
         chain = await self._sign(cluster, request.csr_pem, node_id, role)
         node = await self._member(request, node_id, role)
         if node.id != node_id:  # a repeated request: the node already exists
@@ -95,13 +91,13 @@ class EnrolmentService(EnrolmentServicer):
             role=role,
             certificate_pem=chain,
             ca_pem=cluster.ca.certificate_pem,
-            managers=manager_addresses(self._store.snapshot()),
+            managers=manager_addresses(self.store.snapshot()),
         )
 
     async def _sign(
         self, cluster: types_pb2.Cluster, csr_pem: bytes, node_id: str, role: types_pb2.NodeRole.ValueType
     ) -> bytes:
-        now, validity = self._clock.wall(), node_validity(cluster)
+        now, validity = self.clock.wall(), node_validity(cluster)
         return await sign(cluster, csr_pem, Subject.node(node_id, role), now=now, validity=validity)
 
     async def _member(
@@ -121,7 +117,7 @@ class EnrolmentService(EnrolmentServicer):
             )
 
         async with self._adding:
-            result = await self._transactions.update(decide, request_id=request.request_id)
+            result = await self.transactions.update(decide, request_id=request.request_id)
         for obj in result.objects:
             if isinstance(obj, types_pb2.Node) and obj.role == role:
                 if not result.replayed:

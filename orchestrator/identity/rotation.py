@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 
 from swarm.clock import Clock, seconds_of
 from swarm.errors import FailedPrecondition, SwarmError
@@ -96,23 +97,22 @@ def step(snapshot: Snapshot, now: float, new_secret: Callable[[], str]) -> Decis
     return Decision((Update(ended),), None)
 
 
+@dataclass(eq=False)
 class RotationKeeper:
     """Runs `step` on the leader."""
 
-    def __init__(
-        self, store: Store, transactions: Transactions, *, clock: Clock, new_secret: Callable[[], str]
-    ) -> None:
-        self._store = store
-        self._transactions = transactions
-        self._clock = clock
-        self._new_secret = new_secret
+    store: Store
+    transactions: Transactions
+    _: KW_ONLY
+    clock: Clock
+    new_secret: Callable[[], str]
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        with self._store.changes(kinds.CLUSTER, kinds.NODE) as watch:
+        with self.store.changes(kinds.CLUSTER, kinds.NODE) as watch:
             while True:
-                now = self._clock.wall()
-                decision = step(self._store.snapshot(), now, self._new_secret)
+                now = self.clock.wall()
+                decision = step(self.store.snapshot(), now, self.new_secret)
                 if decision.changes:
                     await self._end(decision)
                     continue
@@ -124,7 +124,7 @@ class RotationKeeper:
 
     async def _end(self, decision: Decision) -> None:
         try:
-            await self._transactions.commit(decision.changes)
+            await self.transactions.commit(decision.changes)
             log.info("the rotation of the CA is complete: the former one is not trusted any more")
         except SwarmError as error:
             raise_if_cancelled()

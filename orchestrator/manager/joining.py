@@ -12,6 +12,7 @@ import contextlib
 import logging
 import random
 from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 
 from swarm.errors import SwarmError
 from swarm.identity.peers import TlsMaterial
@@ -29,41 +30,34 @@ LEADERLESS_TIMEOUT = 6.0  # seconds without a leader after which a manager asks 
 _JOIN_BACKOFF = Backoff(first=0.5, maximum=10.0)
 
 
+@dataclass(eq=False)
 class Joining:
     """`others` are addresses of managers to ask besides the members that the log names."""
 
-    def __init__(
-        self,
-        consensus: RaftNode,
-        others: Sequence[str],
-        tls: Callable[[], TlsMaterial],
-        rng: random.Random,
-        *,
-        leaderless_timeout: float = LEADERLESS_TIMEOUT,
-    ) -> None:
-        self._leaderless_timeout = leaderless_timeout
-        self._consensus = consensus
-        self._others = others
-        self._tls = tls
-        self._rng = rng
+    consensus: RaftNode
+    others: Sequence[str]
+    tls: Callable[[], TlsMaterial]
+    rng: random.Random
+    _: KW_ONLY
+    leaderless_timeout: float = LEADERLESS_TIMEOUT
 
     async def run(self) -> None:
         """Runs until cancelled."""
         changed = asyncio.Event()
-        self._consensus.on_leadership(lambda _: changed.set())
-        self._consensus.on_members(lambda _: changed.set())
-        delays = _JOIN_BACKOFF.delays(self._rng)
+        self.consensus.on_leadership(lambda _: changed.set())
+        self.consensus.on_members(lambda _: changed.set())
+        delays = _JOIN_BACKOFF.delays(self.rng)
         named = False
         while True:
             changed.clear()
-            before, named = named, self._consensus.member in self._consensus.members()
+            before, named = named, self.consensus.member in self.consensus.members()
             if named:
                 if not before:
-                    log.info("this manager is a member of the log, at %s", self._consensus.member.address)
-                delays = _JOIN_BACKOFF.delays(self._rng)
-                leaderless = not self._consensus.leadership().leader_id
+                    log.info("this manager is a member of the log, at %s", self.consensus.member.address)
+                delays = _JOIN_BACKOFF.delays(self.rng)
+                leaderless = not self.consensus.leadership().leader_id
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._leaderless_timeout if leaderless else None):
+                    async with asyncio.timeout(self.leaderless_timeout if leaderless else None):
                         await changed.wait()
                     continue
             try:
@@ -75,9 +69,9 @@ class Joining:
 
     async def _ask(self) -> None:
         """Adds this manager to the log, or updates its address and its log there."""
-        member, others = self._consensus.member, [*(each.address for each in self._consensus.members()), *self._others]
+        member, others = self.consensus.member, [*(each.address for each in self.consensus.members()), *self.others]
         others = [address for address in dict.fromkeys(others) if address != member.address]
-        if self._consensus.leadership().ready:
-            await self._consensus.add_member(member, timeout=JOIN_TIMEOUT)
+        if self.consensus.leadership().ready:
+            await self.consensus.add_member(member, timeout=JOIN_TIMEOUT)
         elif others:
-            await join_cluster(others, self._tls(), member, JOIN_TIMEOUT, feature_level=features.SUPPORTED)
+            await join_cluster(others, self.tls(), member, JOIN_TIMEOUT, feature_level=features.SUPPORTED)

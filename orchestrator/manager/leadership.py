@@ -11,6 +11,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 
 from swarm.errors import SwarmError
 from swarm.rpc.cancellation import cancelled
@@ -25,23 +26,18 @@ _BACKOFF = Backoff(first=0.2, maximum=10.0)
 BACKOFF_RESET = 60.0  # seconds of work after which the backoff is reset
 
 
+@dataclass(eq=False)
 class LeaderWork:
     """Runs `prepare` to completion, then one run of each of `tasks`."""
 
-    def __init__(
-        self,
-        leadership: Callable[[], Leadership],
-        prepare: Callable[[], Awaitable[None]],
-        tasks: Sequence[Callable[[], Awaitable[None]]],
-        *,
-        monotonic: Callable[[], float],
-        rng: random.Random,
-    ) -> None:
-        self._leadership = leadership
-        self._prepare = prepare
-        self._tasks = tasks
-        self._monotonic = monotonic
-        self._rng = rng
+    leadership: Callable[[], Leadership]
+    prepare: Callable[[], Awaitable[None]]
+    tasks: Sequence[Callable[[], Awaitable[None]]]
+    _: KW_ONLY
+    monotonic: Callable[[], float]
+    rng: random.Random
+
+    def __post_init__(self) -> None:
         self._changed = asyncio.Event()
 
     def leadership_changed(self, _: Leadership | None = None) -> None:
@@ -49,10 +45,10 @@ class LeaderWork:
 
     async def run(self) -> None:
         """Runs until cancelled. Raises ClusterLost if `prepare` does, because this manager then cannot lead."""
-        delays = _BACKOFF.delays(self._rng)
+        delays = _BACKOFF.delays(self.rng)
         while True:
             await self._until(leading=True)
-            began = self._monotonic()
+            began = self.monotonic()
             work = asyncio.create_task(self._work())
             ended = asyncio.create_task(self._until(leading=False))
             try:
@@ -63,23 +59,23 @@ class LeaderWork:
             if not failed:
                 continue
             self._log_failure(results[0])
-            if self._monotonic() - began > BACKOFF_RESET:
-                delays = _BACKOFF.delays(self._rng)
+            if self.monotonic() - began > BACKOFF_RESET:
+                delays = _BACKOFF.delays(self.rng)
             await asyncio.sleep(next(delays))
 
     async def _work(self) -> None:
-        term = self._leadership().term
+        term = self.leadership().term
         log.info("this manager leads (term %d)", term)
-        await self._prepare()
+        await self.prepare()
         async with asyncio.TaskGroup() as group:
-            for task in self._tasks:
+            for task in self.tasks:
                 group.create_task(_as_coroutine(task()))
 
     async def _until(self, *, leading: bool) -> None:
         """Waits until this manager leads and is ready, or until its leadership or term ends."""
-        term = self._leadership().term
+        term = self.leadership().term
         while True:
-            now = self._leadership()
+            now = self.leadership()
             if (now.is_leader and now.ready) == leading or (not leading and now.term != term):
                 return
             self._changed.clear()

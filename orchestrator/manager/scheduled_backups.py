@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
@@ -31,25 +32,17 @@ PERIOD = 2.0  # seconds between two checks of the plans
 CHECK_TIMEOUT = 20.0  # seconds to list a repository's backups; tasks may wait for it
 
 
+@dataclass(eq=False)
 class ScheduledBackups:
     """`saved` provides a file with the swarm's snapshot."""
 
-    def __init__(
-        self,
-        store: Store,
-        transactions: Transactions,
-        agent_channel: AgentChannel,
-        saved: Callable[[], AbstractAsyncContextManager[Path]],
-        clock: Clock,
-        *,
-        period: float = PERIOD,
-    ) -> None:
-        self._period = period
-        self._store = store
-        self._transactions = transactions
-        self._agent_channel = agent_channel
-        self._saved = saved
-        self._clock = clock
+    store: Store
+    transactions: Transactions
+    agent_channel: AgentChannel
+    saved: Callable[[], AbstractAsyncContextManager[Path]]
+    clock: Clock
+    _: KW_ONLY
+    period: float = PERIOD
 
     async def run(self) -> None:
         """Runs until cancelled. Each node makes one backup at a time, because each needs room for a copy."""
@@ -57,7 +50,7 @@ class ScheduledBackups:
         async with asyncio.TaskGroup() as group:
             while True:
                 running = {id_: task for id_, task in running.items() if not task.done()}
-                snapshot, now = self._store.snapshot(), self._clock.wall()
+                snapshot, now = self.store.snapshot(), self.clock.wall()
                 for volume in snapshot.table(kinds.VOLUME) if awaited_node(snapshot) is None else ():
                     if volume.id not in running and has_unknown_backups(snapshot, volume):
                         running[volume.id] = group.create_task(self._check(snapshot, volume))
@@ -66,7 +59,7 @@ class ScheduledBackups:
                     ids = (subject.id, subject.home.node_id) if isinstance(subject, Volume) else (subject.id,)
                     if running.keys().isdisjoint(ids) and not obstacle(snapshot, subject):
                         running |= dict.fromkeys(ids, group.create_task(self._attempt(snapshot, subject)))
-                await asyncio.sleep(self._period)
+                await asyncio.sleep(self.period)
 
     async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
         made, problem, plan = None, "", subject.spec.backups
@@ -85,14 +78,14 @@ class ScheduledBackups:
             changed: Subject = copy_of(current)
             status = changed.backup
             status.plan.CopyFrom(plan)
-            status.attempted_at.CopyFrom(timestamp(self._clock.wall()))
+            status.attempted_at.CopyFrom(timestamp(self.clock.wall()))
             status.problem, status.served = problem, subject.backup.requested
             status.secret_id = secret_id(snapshot, plan)
             _record_latest(status, made, plan)
             return [Update(changed)]
 
         try:
-            await self._transactions.update(record)
+            await self.transactions.update(record)
         except SwarmError as error:
             log.warning("the backup of %s was not recorded and will be repeated: %s", subject.spec.name, error)
 
@@ -110,7 +103,7 @@ class ScheduledBackups:
             return [Update(changed)]
 
         try:
-            await self._transactions.update(record)
+            await self.transactions.update(record)
         except SwarmError as error:
             log.warning("the backups of %s will be checked again: %s", volume.spec.name, error)
 
@@ -124,7 +117,7 @@ class ScheduledBackups:
         try:
             request, agent = (
                 repository(snapshot, volume.spec.backups, volume.spec.name),
-                NodeVolumesStub(self._agent_channel(node)),
+                NodeVolumesStub(self.agent_channel(node)),
             )
             listed = await call_agent(node, lambda _: agent.ListBackups(request, timeout=CHECK_TIMEOUT))
         except SwarmError:
@@ -137,12 +130,12 @@ class ScheduledBackups:
         if isinstance(subject, Volume):
             return await call_agent(
                 snapshot.nodes[subject.home.node_id],
-                lambda node: NodeVolumesStub(self._agent_channel(node)).BackUp(request, timeout=DATA_TIMEOUT),
+                lambda node: NodeVolumesStub(self.agent_channel(node)).BackUp(request, timeout=DATA_TIMEOUT),
             )
         restic = Restic(request)
         await restic.prepare()
-        async with self._saved() as path:
-            made = await restic.back_up(path, self._clock.wall())
+        async with self.saved() as path:
+            made = await restic.back_up(path, self.clock.wall())
         await restic.remove_old()
         return made
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 
 from swarm.errors import SwarmError
 from swarm.rpc.cancellation import raise_if_cancelled
@@ -24,46 +25,38 @@ CHECK_INTERVAL = 3.0  # seconds until the next check, because a manager may have
 AskLevel = Callable[[Member], Awaitable[int]]
 
 
+@dataclass(eq=False)
 class FeatureKeeper:
     """`ask` returns the level that a member supports, or raises SwarmError if the member is unreachable."""
 
-    def __init__(
-        self,
-        store: Store,
-        transactions: Transactions,
-        members: Callable[[], Sequence[Member]],
-        ask: AskLevel,
-        own_id: str,
-        *,
-        pause: Callable[[float], Awaitable[None]] = asyncio.sleep,
-    ) -> None:
-        self._store = store
-        self._transactions = transactions
-        self._members = members
-        self._ask = ask
-        self._own_id = own_id
-        self._pause = pause
+    store: Store
+    transactions: Transactions
+    members: Callable[[], Sequence[Member]]
+    ask: AskLevel
+    own_id: str
+    _: KW_ONLY
+    pause: Callable[[float], Awaitable[None]] = asyncio.sleep
 
     async def run(self) -> None:
         """Returns when the level is the highest that this leader supports."""
-        while features.level_of(self._store.snapshot().cluster) < features.SUPPORTED:
+        while features.level_of(self.store.snapshot().cluster) < features.SUPPORTED:
             try:
                 if await self._raise():
                     continue
             except SwarmError as error:
                 raise_if_cancelled()
                 log.info("the feature level stays for now: %s", error)
-            await self._pause(CHECK_INTERVAL)
+            await self.pause(CHECK_INTERVAL)
 
     async def _raise(self) -> bool:
         """Whether the level was raised."""
-        members = tuple(self._members())
-        levels = [features.SUPPORTED if each.node_id == self._own_id else await self._ask(each) for each in members]
-        cluster = copy_of(require_cluster(self._store.snapshot()))
+        members = tuple(self.members())
+        levels = [features.SUPPORTED if each.node_id == self.own_id else await self.ask(each) for each in members]
+        cluster = copy_of(require_cluster(self.store.snapshot()))
         common = min(levels, default=features.FIRST)
-        if common <= max(cluster.feature_level, features.FIRST) or members != tuple(self._members()):
+        if common <= max(cluster.feature_level, features.FIRST) or members != tuple(self.members()):
             return False
         cluster.feature_level = common
-        await self._transactions.commit([Update(cluster)])
+        await self.transactions.commit([Update(cluster)])
         log.info("all managers support feature level %d, which is written from now on", common)
         return True

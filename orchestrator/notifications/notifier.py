@@ -6,6 +6,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
 
 from swarm.clock import Clock, timestamp
 from swarm.errors import FailedPrecondition, SwarmError, Unavailable
@@ -30,41 +31,31 @@ _BACKOFF = Backoff(first=10.0, maximum=300.0)
 Post = Callable[[str, bytes], Awaitable[None]]
 
 
+@dataclass(eq=False)
 class Notifier:
     """`post` sends a body to a URL. It raises SwarmError if the receiver does not accept it."""
 
-    def __init__(
-        self,
-        store: Store,
-        transactions: Transactions,
-        consensus: Consensus,
-        observer: Observer,
-        *,
-        clock: Clock,
-        rng: random.Random,
-        post: Post = webhook.post,
-        pause: Callable[[float], Awaitable[None]] = asyncio.sleep,
-    ) -> None:
-        self._store = store
-        self._transactions = transactions
-        self._consensus = consensus
-        self._observer = observer
-        self._clock = clock
-        self._rng = rng
-        self._post = post
-        self._pause = pause
+    store: Store
+    transactions: Transactions
+    consensus: Consensus
+    observer: Observer
+    _: KW_ONLY
+    clock: Clock
+    rng: random.Random
+    post: Post = webhook.post
+    pause: Callable[[float], Awaitable[None]] = asyncio.sleep
 
     # -------------------------------------------------------------------------------------------------- settings
 
     async def _send(self, url: str, message: bytes) -> None:
-        await self._post(url, messages.for_receiver(url, message))
+        await self.post(url, messages.for_receiver(url, message))
 
     async def test(self, url: str) -> str:
         """Sends a test message to `url`, or to the current receiver, and returns the receiver's name.
 
         If `url` is given and the message arrives, notifications go there from now on. Raises InvalidArgument, or
         FailedPrecondition if the message does not arrive."""
-        cluster = require_cluster(self._store.snapshot())
+        cluster = require_cluster(self.store.snapshot())
         if url:
             webhook.check_url(url)
             features.check_writable(features.NOTIFICATIONS, features.level_of(cluster), "a URL for notifications")
@@ -92,41 +83,41 @@ class Notifier:
                 cluster.notifications.CopyFrom(notifications)
             return [] if cluster == snapshot.cluster else [Update(cluster)]
 
-        await self._transactions.update(decide)
+        await self.transactions.update(decide)
 
     # ---------------------------------------------------------------------------------------------- on the leader
 
     async def run(self) -> None:
         """Reports problems until cancelled."""
-        settling, delays = Debouncer(), _BACKOFF.delays(self._rng)
+        settling, delays = Debouncer(), _BACKOFF.delays(self.rng)
         url, known = "", dict[Key, types.Notice]()
-        self._observer.undelivered = ""  # of an earlier leadership
+        self.observer.undelivered = ""  # of an earlier leadership
         while True:
-            await self._pause(CHECK_INTERVAL)
-            cluster = self._store.snapshot().cluster
+            await self.pause(CHECK_INTERVAL)
+            cluster = self.store.snapshot().cluster
             if cluster is None or not cluster.notifications.url:
-                url = self._observer.undelivered = ""
+                url = self.observer.undelivered = ""
                 continue
             if cluster.notifications.url != url:
                 settling, url = Debouncer(), cluster.notifications.url
                 known = {key_of(notice): notice for notice in cluster.notifications.notices}
-            found = notable(await self._observer.findings())
-            changes = settling.changes(found, known, self._clock.monotonic())
+            found = notable(await self.observer.findings())
+            changes = settling.changes(found, known, self.clock.monotonic())
             if changes.appeared or changes.over:
                 try:
                     await self._send(url, messages.about(cluster.spec.name, changes))
                 except SwarmError as error:
                     raise_if_cancelled()
                     log.warning("a notification failed and will be retried: %s", error)
-                    self._observer.undelivered = str(error)
-                    await self._pause(next(delays))
+                    self.observer.undelivered = str(error)
+                    await self.pause(next(delays))
                     continue
-                delays = _BACKOFF.delays(self._rng)
+                delays = _BACKOFF.delays(self.rng)
                 known = self._after(known, changes)
-            self._observer.undelivered = ""
+            self.observer.undelivered = ""
             await self._record(url, known)
             if changes.appeared or changes.over:
-                await self._pause(MIN_INTERVAL)
+                await self.pause(MIN_INTERVAL)
 
     def _after(self, known: dict[Key, types.Notice], changes: Changes) -> dict[Key, types.Notice]:
         over = set(map(key_of, changes.over))
@@ -137,7 +128,7 @@ class Notifier:
                 name=found.name,
                 kind=found.kind,
                 problem=found.problem[: messages.MAX_TEXT],
-                at=timestamp(self._clock.wall()),
+                at=timestamp(self.clock.wall()),
             )
         return left
 
@@ -153,7 +144,7 @@ class Notifier:
             return [Update(cluster)]
 
         try:
-            await self._transactions.update(decide)
+            await self.transactions.update(decide)
         except SwarmError as error:
             raise_if_cancelled()
             log.warning("could not record that a notification was sent: %s", error)
@@ -162,10 +153,10 @@ class Notifier:
 
     async def watch_leader(self, node_id: str) -> None:
         """Reports that the swarm has no leader, if this manager is the first of those that reach each other."""
-        since, reported = self._clock.monotonic(), False
+        since, reported = self.clock.monotonic(), False
         while True:
-            await self._pause(CHECK_INTERVAL)
-            cluster, status, now = self._store.snapshot().cluster, self._consensus.status(), self._clock.monotonic()
+            await self.pause(CHECK_INTERVAL)
+            cluster, status, now = self.store.snapshot().cluster, self.consensus.status(), self.clock.monotonic()
             if status.leader_id:
                 since = now
             if cluster is None or not cluster.notifications.url or bool(status.leader_id) != reported:
@@ -179,7 +170,7 @@ class Notifier:
             except SwarmError as error:
                 raise_if_cancelled()
                 log.warning("a notification failed and will be retried: %s", error)
-                await self._pause(MIN_INTERVAL)
+                await self.pause(MIN_INTERVAL)
 
 
 def _is_reporter(status: ConsensusStatus, node_id: str) -> bool:

@@ -24,7 +24,7 @@ import enum
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
 import grpc
@@ -88,28 +88,22 @@ class _Recorder:
         self.services[service] = handlers
 
 
+@dataclass(eq=False)
 class Forwarder:
     """Forwards calls to the leader. `channel_to` returns the connection to another manager. `level` returns the swarm's
     feature level."""
 
-    def __init__(
-        self,
-        consensus: Consensus,
-        channel_to: Callable[[Member], grpc.aio.Channel],
-        *,
-        rng: random.Random,
-        level: Callable[[], int] = lambda: features.SUPPORTED,
-        election_timeout: float = ELECTION_TIMEOUT,
-        connect_timeout: float = CONNECT_TIMEOUT,
-    ) -> None:
-        self._consensus = consensus
-        self._level = level
-        self._election_timeout = election_timeout
-        self._connect_timeout = connect_timeout
-        self._channel_to = channel_to
-        self._rng = rng
+    consensus: Consensus
+    channel_to: Callable[[Member], grpc.aio.Channel]
+    _: KW_ONLY
+    rng: random.Random
+    level: Callable[[], int] = lambda: features.SUPPORTED
+    election_timeout: float = ELECTION_TIMEOUT
+    connect_timeout: float = CONNECT_TIMEOUT
+
+    def __post_init__(self) -> None:
         self._changed = Pulse()
-        consensus.on_leadership(lambda _: self._changed.beat())
+        self.consensus.on_leadership(lambda _: self._changed.beat())
 
     def register(
         self,
@@ -151,7 +145,7 @@ class Forwarder:
         if method.route in (Route.ANYWHERE, Route.ANYWHERE_IF_FOUND):
             return await self._call_locally(method, data, context)
         request = method.handler.request_deserializer(data)
-        check_managers(request, self._level())
+        check_managers(request, self.level())
         if method.admit is not None and not is_forwarded():
             await method.admit(request)
         if is_stale(request):
@@ -189,7 +183,7 @@ class Forwarder:
         return _serialized(method, response)
 
     async def _call_while_leading(self, method: _Method, data: bytes, context: _Context) -> bytes:
-        term = self._consensus.leadership().term
+        term = self.consensus.leadership().term
         request = method.handler.request_deserializer(data)
         if may_write(request):
             request.request_id = remembered_id(method.path, current_peer(), request)
@@ -277,7 +271,7 @@ class Forwarder:
 
     def _leader_cannot_help(self) -> bool:
         """Whether asking the leader cannot help: this member leads, there is no leader, or the call was forwarded."""
-        leadership = self._consensus.leadership()
+        leadership = self.consensus.leadership()
         return leadership.is_leader or is_forwarded() or not leadership.leader_id
 
     async def _stream_locally(self, method: _Method, data: bytes, context: _Context) -> AsyncGenerator[bytes, None]:
@@ -290,7 +284,7 @@ class Forwarder:
         self, method: _Method, data: bytes, context: _Context
     ) -> AsyncGenerator[bytes, None]:
         """This member's responses while it leads. The stream ends with its leadership, or it would show outdated data."""
-        term = self._consensus.leadership().term
+        term = self.consensus.leadership().term
         async with Pumped(self._stream_locally(method, data, context)) as responses:
             while True:
                 waiting = asyncio.ensure_future(_next(responses))
@@ -340,25 +334,25 @@ class Forwarder:
 
     async def _cancel_when_deposed(self, call: Any, leader: Member) -> None:
         """Waits for another leader: a stream may continue if there is none for a moment."""
-        await self._changed.wait_until(lambda: self._consensus.leadership().leader_id not in ("", leader.node_id))
+        await self._changed.wait_until(lambda: self.consensus.leadership().leader_id not in ("", leader.node_id))
         call.cancel()
 
     # ------------------------------------------------------------------------------------------------ finding the leader
 
     def _search(self) -> LeaderSearch:
-        return LeaderSearch(self._consensus, self._changed, self._rng, self._election_timeout)
+        return LeaderSearch(self.consensus, self._changed, self.rng, self.election_timeout)
 
     def _leads(self, term: int) -> bool:
-        leadership = self._consensus.leadership()
+        leadership = self.consensus.leadership()
         return leadership.is_leader and leadership.term == term
 
     async def _connected(self, leader: Member) -> grpc.aio.Channel:
         """Waits for a connection to the leader. If this fails, the call was certainly not sent."""
-        channel = self._channel_to(leader)
+        channel = self.channel_to(leader)
         ready = asyncio.ensure_future(channel.channel_ready())
         deposed = asyncio.ensure_future(self._until_deposed(leader))
         try:
-            await asyncio.wait((ready, deposed), timeout=self._connect_timeout, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((ready, deposed), timeout=self.connect_timeout, return_when=asyncio.FIRST_COMPLETED)
             if not ready.done():
                 raise LeaderLost(
                     Unavailable(f"the leader {leader.node_id} at {leader.address} is not reachable"), written=False
@@ -370,7 +364,7 @@ class Forwarder:
 
     async def _until_deposed(self, leader: Member) -> None:
         """Waits until this member learns of another leader, or that there is none."""
-        await self._changed.wait_until(lambda: self._consensus.leadership().leader_id != leader.node_id)
+        await self._changed.wait_until(lambda: self.consensus.leadership().leader_id != leader.node_id)
 
 
 def is_repeatable(request: Any) -> bool:

@@ -10,6 +10,7 @@ import asyncio
 import logging
 import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
+from dataclasses import dataclass
 from typing import Any
 
 import grpc
@@ -40,20 +41,16 @@ MAX_COMMAND = 200  # characters of a command in its event
 _ACTIONS = {"exec": "exec_start", "forward": "port-forward"}  # the other actions have the names of their commands
 
 
+@dataclass(eq=False)
 class InsideService(InsideServicer):
     """The servicer. `agent_channel` returns the connection to a node's agent. `record` writes an event."""
 
-    def __init__(
-        self,
-        store: Store,
-        consensus: Consensus,
-        agent_channel: AgentChannel,
-        record: Callable[[types_pb2.Event], Awaitable[None]],
-    ) -> None:
-        self._store = store
-        self._consensus = consensus
-        self._agent_channel = agent_channel
-        self._record = record
+    store: Store
+    consensus: Consensus
+    agent_channel: AgentChannel
+    record: Callable[[types_pb2.Event], Awaitable[None]]
+
+    def __post_init__(self) -> None:
         self._recording: set[asyncio.Task[None]] = set()
 
     def _note(self, event: types_pb2.Event) -> None:
@@ -66,7 +63,7 @@ class InsideService(InsideServicer):
 
     async def _recorded(self, event: types_pb2.Event) -> None:
         try:
-            await self._record(event)
+            await self.record(event)
         except SwarmError as error:
             raise_if_cancelled()
             action = action_without_arguments(event.action)
@@ -78,14 +75,14 @@ class InsideService(InsideServicer):
         first = await first_request(requests)
         opening = first.opening
         task = await self._task(opening.reference, ended=opening.resume)
-        node = self._store.snapshot().nodes.get(task.node_id)
+        node = self.store.snapshot().nodes.get(task.node_id)
         if node is None:
             raise NotFound(f"the node of task {name_of_task(task)} was removed")
         opened = inside.Opened(task_id=task.id, task_name=name_of_task(task), node_name=node_name(node))
         if not opening.resume:
-            self._note(access_event(current_peer().name, opening, task, self._store.snapshot()))
+            self._note(access_event(current_peer().name, opening, task, self.store.snapshot()))
         opening.reference = task.id
-        connect, agent = NodeInsideStub(self._agent_channel(node)).Connect, f'the agent of node "{opened.node_name}"'
+        connect, agent = NodeInsideStub(self.agent_channel(node)).Connect, f'the agent of node "{opened.node_name}"'
         async for response in relayed(connect, first, requests, agent, handshake=True):
             if response.HasField("opened"):
                 response.opened.CopyFrom(opened)
@@ -104,7 +101,7 @@ class InsideService(InsideServicer):
         for task in tasks:
             by_node.setdefault(task.node_id, []).append(task)
         if request.hosts and not request.references:
-            for node in self._store.snapshot().nodes:
+            for node in self.store.snapshot().nodes:
                 if node.status.state != types_pb2.NODE_STATE_DOWN:
                     by_node.setdefault(node.id, [])
         responses = await map_limited(by_node, lambda node_id: self._look(node_id, by_node[node_id], request))
@@ -116,11 +113,11 @@ class InsideService(InsideServicer):
     async def _running_tasks(self, references: Iterable[str]) -> Collection[types_pb2.Task]:
         """The running tasks that the references mean, or all running tasks if there are no references."""
         if not references:
-            return await in_thread(self._store.snapshot(), lambda snapshot: list(filter(_runs, snapshot.tasks)))
+            return await in_thread(self.store.snapshot(), lambda snapshot: list(filter(_runs, snapshot.tasks)))
         found: dict[str, types_pb2.Task] = {}
         for reference in references:
             first = await self._task(reference)
-            snapshot = self._store.snapshot()
+            snapshot = self.store.snapshot()
             service = snapshot.services.get(first.service_id)
             whole = service is not None and reference in (service.spec.name, service.id)
             tasks = snapshot.tasks.of_service(first.service_id) if whole else (first,)
@@ -128,14 +125,14 @@ class InsideService(InsideServicer):
         return found.values()
 
     async def _look(self, node_id: str, tasks: list[types_pb2.Task], wanted: inside.LookRequest) -> inside.LookResponse:
-        node = self._store.snapshot().nodes.get(node_id)
+        node = self.store.snapshot().nodes.get(node_id)
         if node is None:
             return inside.LookResponse()
         label = node_name(node)
         names = {task.id: name_of_task(task) for task in tasks}
         try:
             request = inside.LookRequest(references=list(names), processes=wanted.processes, hosts=wanted.hosts)
-            response: inside.LookResponse = await NodeInsideStub(self._agent_channel(node)).Look(
+            response: inside.LookResponse = await NodeInsideStub(self.agent_channel(node)).Look(
                 request, timeout=LOOK_TIMEOUT
             )
         except grpc.aio.AioRpcError as error:
@@ -150,16 +147,16 @@ class InsideService(InsideServicer):
     async def _task(self, reference: str, *, ended: bool = False) -> types_pb2.Task:
         """The task that a reference means. If `ended` is set, it may have ended."""
         try:
-            return running_task(self._store.snapshot(), reference, ended=ended)
+            return running_task(self.store.snapshot(), reference, ended=ended)
         except (NotFound, FailedPrecondition):
             # This manager's replica may be outdated.
-            if self._consensus.leadership().is_leader:
-                await self._consensus.read_barrier(timeout=READ_TIMEOUT)
-            elif not self._consensus.is_current():
+            if self.consensus.leadership().is_leader:
+                await self.consensus.read_barrier(timeout=READ_TIMEOUT)
+            elif not self.consensus.is_current():
                 raise Unavailable(
                     f'this manager has no leader and knows no running task "{reference}"; try again later'
                 ) from None
-            return running_task(self._store.snapshot(), reference, ended=ended)
+            return running_task(self.store.snapshot(), reference, ended=ended)
 
 
 def running_task(snapshot: Snapshot, reference: str, *, ended: bool = False) -> types_pb2.Task:

@@ -51,18 +51,18 @@ class ServiceCalls(Calls):
     async def CheckImages(
         self, request: control_pb2.CheckImagesRequest, context: Context
     ) -> control_pb2.CheckImagesResponse:
-        default = require_cluster(self._store.snapshot()).spec.default_registry
-        return await check_images(request.images, lambda image: self._resolve(image, ""), default_registry=default)
+        default = require_cluster(self.store.snapshot()).spec.default_registry
+        return await check_images(request.images, lambda image: self.resolve(image, ""), default_registry=default)
 
     async def CheckStack(
         self, request: control_pb2.CheckStackRequest, context: Context
     ) -> control_pb2.CheckStackResponse:
         snapshot = await self._read()
-        response = check_stack(snapshot, request, ids=self._ids)
+        response = check_stack(snapshot, request, ids=self.ids)
         used = {port_key(port) for service in snapshot.services for port in service.spec.ports}
         ports = [port for spec in request.services for port in spec.ports if port_key(port) not in used]
         try:
-            await check_ports_free(snapshot, ports, self._agent_channel)
+            await check_ports_free(snapshot, ports, self.agent_channel)
         except InUse as error:
             response.problems.append(str(error))
         return response
@@ -72,15 +72,15 @@ class ServiceCalls(Calls):
     ) -> control_pb2.CreateServiceResponse:
         check_service_spec(request.spec)
         if self._replayed(types_pb2.Service, request.request_id) is None:  # find errors before asking the registry
-            snapshot = self._store.snapshot()
-            services.create_service(snapshot, request.spec, ids=self._ids)
-            await check_ports_free(snapshot, request.spec.ports, self._agent_channel)
+            snapshot = self.store.snapshot()
+            services.create_service(snapshot, request.spec, ids=self.ids)
+            await check_ports_free(snapshot, request.spec.ports, self.agent_channel)
         warnings = self._check_login(request)
         warnings += await self._pin(request, None)
-        warnings += writer_warnings(self._store.snapshot(), request.spec, None)
+        warnings += writer_warnings(self.store.snapshot(), request.spec, None)
 
         def decide(snapshot: Snapshot) -> list[Change]:
-            changes = services.create_service(snapshot, request.spec, ids=self._ids)
+            changes = services.create_service(snapshot, request.spec, ids=self.ids)
             return with_service_login(snapshot, changes, "", request.login) if request.login.name else changes
 
         written = await self._write(types_pb2.Service, request.request_id, decide)
@@ -104,26 +104,26 @@ class ServiceCalls(Calls):
     ) -> control_pb2.UpdateServiceResponse:
         warnings = self._check_login(request)
         if request.version and not request.rollback:
-            current = find_service(self._store.snapshot(), request.reference)
+            current = find_service(self.store.snapshot(), request.reference)
             check_service_spec(request.spec)
             warnings += await self._pin(request, current.spec.task, current.id)
             new_ports = [port for port in request.spec.ports if port not in current.spec.ports]
-            await check_ports_free(self._store.snapshot(), new_ports, self._agent_channel)
-        now = self._clock.wall()
-        warnings += _writer_warnings(self._store.snapshot(), request)
+            await check_ports_free(self.store.snapshot(), new_ports, self.agent_channel)
+        now = self.clock.wall()
+        warnings += _writer_warnings(self.store.snapshot(), request)
         if request.dry_run:
-            preview = partial(services.preview_change, request=request, now=now, ids=self._ids)
+            preview = partial(services.preview_change, request=request, now=now, ids=self.ids)
             response = await in_thread(await self._read(), preview)
             response.warnings.extend(warnings)
             return response
 
         def decide(snapshot: Snapshot) -> list[Change]:
-            changes = services.change_service(snapshot, request, now, ids=self._ids)
+            changes = services.change_service(snapshot, request, now, ids=self.ids)
             service_id = find_service(snapshot, request.reference).id
             return with_service_login(snapshot, changes, service_id, request.login) if request.login.name else changes
 
         written = await self._write(types_pb2.Service, request.request_id, decide)
-        service = written or find_service(self._store.snapshot(), request.reference)
+        service = written or find_service(self.store.snapshot(), request.reference)
         return control_pb2.UpdateServiceResponse(service=service, warnings=warnings)
 
     async def SetServiceStopped(
@@ -135,13 +135,13 @@ class ServiceCalls(Calls):
             lambda snapshot: services.set_stopped(find_service(snapshot, request.reference), request.stopped),
         )
         return control_pb2.UpdateServiceResponse(
-            service=written or find_service(self._store.snapshot(), request.reference)
+            service=written or find_service(self.store.snapshot(), request.reference)
         )
 
     async def RebalanceServices(
         self, request: control_pb2.RebalanceServicesRequest, context: Context
     ) -> control_pb2.RebalanceServicesResponse:
-        now, response = self._clock.wall(), control_pb2.RebalanceServicesResponse()
+        now, response = self.clock.wall(), control_pb2.RebalanceServicesResponse()
 
         def decide(snapshot: Snapshot) -> list[Change]:
             plan = services.plan_of(snapshot, request.references, now)
@@ -150,7 +150,7 @@ class ServiceCalls(Calls):
             response.Clear()
             response.moves.extend(moves)
             response.unfinished = bool(plan.begin or plan.later or plan.under_way)
-            return [*begin_moves(snapshot, plan.begin[: len(moves)], now, self._ids)]
+            return [*begin_moves(snapshot, plan.begin[: len(moves)], now, self.ids)]
 
         if request.dry_run:
             decide(await self._read())
@@ -164,7 +164,7 @@ class ServiceCalls(Calls):
         response = control_pb2.MoveServiceResponse()
 
         def decide(snapshot: Snapshot) -> list[Change]:
-            changes, planned = moving.move(snapshot, request, self._clock.wall(), ids=self._ids)
+            changes, planned = moving.move(snapshot, request, self.clock.wall(), ids=self.ids)
             response.CopyFrom(planned)
             return changes
 
@@ -173,7 +173,7 @@ class ServiceCalls(Calls):
         else:
             await self._write(types_pb2.Volume, request.request_id, decide)
             if not response.HasField("service"):  # the request was repeated
-                decide(self._store.snapshot())
+                decide(self.store.snapshot())
         return response
 
     async def ListRevisions(
@@ -187,20 +187,18 @@ class ServiceCalls(Calls):
         current: types_pb2.TaskSpec | None,
         service_id: str = "",
     ) -> list[str]:
-        snapshot, task = self._store.snapshot(), request.spec.task
+        snapshot, task = self.store.snapshot(), request.spec.task
         default = require_cluster(snapshot).spec.default_registry
 
         async def resolve(image: str) -> ResolveImageResponse:
-            return await self._resolve(
-                image, own_auth(snapshot, service_id, request.login, registry_of(image, default))
-            )
+            return await self.resolve(image, own_auth(snapshot, service_id, request.login, registry_of(image, default)))
 
         asked = None if request.no_resolve_image else resolve
         warnings = await pin_image(task, current, asked, default_registry=default)
         return [*warnings, *fits_no_node(task, snapshot.nodes)]
 
     def _check_login(self, request: control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest) -> list[str]:
-        return check_service_login(self._store.snapshot(), request.login) if request.HasField("login") else []
+        return check_service_login(self.store.snapshot(), request.login) if request.HasField("login") else []
 
     async def RemoveService(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
         def decide(snapshot: Snapshot) -> list[Change]:
@@ -213,7 +211,7 @@ class ServiceCalls(Calls):
         self, request: control_pb2.WatchServiceRequest, context: Context
     ) -> AsyncIterator[control_pb2.ServiceProgress]:
         await self._read()
-        snapshot, watch = self._store.watch()
+        snapshot, watch = self.store.watch()
         with watch:
             service: types_pb2.Service | None = find_service(snapshot, request.reference)
             shown: control_pb2.ServiceProgress | None = None
@@ -221,7 +219,7 @@ class ServiceCalls(Calls):
                 # Clients of the first release do not send `before`. They determine by themselves how earlier updates ended.
                 before = request.before if request.HasField("before") else service.update_status
                 progress = await in_thread(
-                    snapshot, partial(measure, service=service, before=before, now=self._clock.wall())
+                    snapshot, partial(measure, service=service, before=before, now=self.clock.wall())
                 )
                 current = await in_thread(snapshot, partial(shown_progress, service=service, progress=progress))
                 if current != shown:
@@ -233,7 +231,7 @@ class ServiceCalls(Calls):
                     async with asyncio.timeout(progress.stable_in or (SLOW if under_way else None)):
                         snapshot = await views.next_change_of(watch, service.id)
                 except TimeoutError:  # the monitor period is over, or a task has taken long for a step
-                    snapshot = self._store.snapshot()
+                    snapshot = self.store.snapshot()
                 service = snapshot.services.get(service.id)
 
     async def ServiceLogs(
@@ -241,10 +239,10 @@ class ServiceCalls(Calls):
     ) -> AsyncIterator[control_pb2.LogRecord]:
         from orchestrator.api.services.logs import LogStream
 
-        async for record in LogStream(self._store, self._agent_channel, request, rng=self._rng).records():
+        async for record in LogStream(self.store, self.agent_channel, request, rng=self.rng).records():
             yield record
 
     async def ListServiceHealth(
         self, request: control_pb2.ListServiceHealthRequest, context: Context
     ) -> control_pb2.ListServiceHealthResponse:
-        return self._health.response(request.service_ids, self._clock.wall())
+        return self.health.response(request.service_ids, self.clock.wall())

@@ -13,7 +13,7 @@ import asyncio
 import math
 import random
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 
 import grpc
 from swarm.errors import NotFound, SwarmError, from_rpc
@@ -60,41 +60,36 @@ def has_log(task: types_pb2.Task) -> bool:
     return bool(task.node_id) and task.status.state >= types_pb2.TASK_STATE_STARTING
 
 
+@dataclass(eq=False)
 class LogStream:
     """One `ServiceLogs` call."""
 
-    def __init__(
-        self,
-        store: Store,
-        agent_channel: AgentChannel,
-        request: control_pb2.ServiceLogsRequest,
-        *,
-        rng: random.Random,
-        limits: Limits = _LIMITS,
-    ) -> None:
-        self._limits = limits
-        self._store = store
-        self._agent_channel = agent_channel
-        self._request = request
-        self._rng = rng
+    store: Store
+    agent_channel: AgentChannel
+    request: control_pb2.ServiceLogsRequest
+    _: KW_ONLY
+    rng: random.Random
+    limits: Limits = _LIMITS
+
+    def __post_init__(self) -> None:
         self._service_id = self._task_id = ""  # at most one is set; neither with filters
         self._concurrency = ConcurrencyLimit()
         self._begun: set[str] = set()  # ids of the tasks for which reading has begun
 
     async def records(self) -> AsyncIterator[control_pb2.LogRecord]:
         """Yields all records. With `follow`, ends when the services or the task are gone. Raises NotFound, InvalidArgument."""
-        self._find_subject(self._store.snapshot())
+        self._find_subject(self.store.snapshot())
         async with Pumped(self._lines()) as batches:
             async for batch in batches:
-                for record in records(batch, in_runs=self._request.in_runs):
+                for record in records(batch, in_runs=self.request.in_runs):
                     yield record
 
     def _find_subject(self, snapshot: Snapshot) -> None:
-        if self._request.filters:
+        if self.request.filters:
             if not self._services(snapshot):
                 raise NotFound("no service matches the filters; `swarmctl service ls` lists the services")
             return
-        reference = self._request.reference
+        reference = self.request.reference
         try:
             self._service_id = find_service(snapshot, reference).id
         except NotFound:
@@ -108,16 +103,16 @@ class LogStream:
 
     def _services(self, snapshot: Snapshot) -> list[str]:
         """The ids of the requested services that exist."""
-        if self._request.filters:
-            return [service.id for service in matching(snapshot.services, self._request.filters, SERVICE_FILTERS)]
+        if self.request.filters:
+            return [service.id for service in matching(snapshot.services, self.request.filters, SERVICE_FILTERS)]
         return [self._service_id] if self._service_id in snapshot.services else []
 
     async def _lines(self) -> AsyncIterator[list[Line]]:
         """Yields the existing lines of all nodes, oldest first. With `follow`, then yields new lines as they arrive."""
-        readers = await in_thread(self._store.snapshot(), self._new_readers)
+        readers = await in_thread(self.store.snapshot(), self._new_readers)
         async for batch in self._existing(readers):
             yield batch
-        if self._request.follow:
+        if self.request.follow:
             async for batch in self._following(readers):
                 yield batch
 
@@ -125,18 +120,18 @@ class LogStream:
         """Readers for the tasks that have none yet."""
         found = []
         unread = (task for task in self._tasks(snapshot) if task.id not in self._begun)
-        for node_id, tasks in _batches(unread, self._limits.tasks_per_call):
+        for node_id, tasks in _batches(unread, self.limits.tasks_per_call):
             self._begun.update(task.id for task in tasks)
             found.append(
                 NodeLogs(
-                    self._store,
-                    self._agent_channel,
-                    self._request,
+                    self.store,
+                    self.agent_channel,
+                    self.request,
                     node_id,
                     tasks,
                     concurrency=self._concurrency,
-                    agent_timeout=self._limits.agent_timeout,
-                    rng=self._rng,
+                    agent_timeout=self.limits.agent_timeout,
+                    rng=self.rng,
                 )
             )
         return found
@@ -173,7 +168,7 @@ class LogStream:
 
     async def _follow_all(self, readers: Sequence[NodeLogs], queue: Batches) -> None:
         """Follows the tasks, and those that start later. Ends when no more lines can come."""
-        snapshot, watch = self._store.watch()
+        snapshot, watch = self.store.watch()
         with watch:
             async with asyncio.TaskGroup() as group:
                 for reader in readers:
@@ -196,7 +191,7 @@ class LogStream:
         found: list[types_pb2.Task] = []
         for service_id in self._services(snapshot):
             tasks = list(snapshot.tasks.of_service(service_id))
-            found += [task for task in tasks if has_log(task)] if self._request.ended else _current(tasks)
+            found += [task for task in tasks if has_log(task)] if self.request.ended else _current(tasks)
         return found
 
     def _may_have_more(self, snapshot: Snapshot) -> bool:

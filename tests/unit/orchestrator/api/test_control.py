@@ -762,7 +762,7 @@ async def test_an_administrator_saves_snapshots_only_if_the_cluster_allows_it(ap
     async def chunks() -> AsyncIterator[bytes]:
         yield b"snapshot"
 
-    api.service._save_snapshot = chunks
+    api.service.save_snapshot = chunks
     servers._peer.set(Peer("Ann", Role.ADMIN, "cluster1"))
     with pytest.raises(PermissionDenied, match=r"holds the key of the swarm's CA.*swarm update --remote-snapshots"):
         await save()

@@ -79,9 +79,9 @@ def another_leader(api: Api) -> Notifier:
         api.log,
         api.observer,
         clock=api.clock,
-        rng=before._rng,
-        post=before._post,
-        pause=before._pause,
+        rng=before.rng,
+        post=before.post,
+        pause=before.pause,
     )
 
 

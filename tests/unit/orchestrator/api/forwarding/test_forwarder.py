@@ -568,8 +568,8 @@ async def test_a_connection_that_is_replaced_before_the_call_begins_is_asked_for
         manager = cluster.managers["m2"]
         replaced = open_channel(cluster.managers["m1"].member.address, manager.tls, "m1")
         await replaced.close()
-        given, connect = [replaced], manager.forwarder._channel_to
-        manager.forwarder._channel_to = lambda member: given.pop() if given else connect(member)
+        given, connect = [replaced], manager.forwarder.channel_to
+        manager.forwarder.channel_to = lambda member: given.pop() if given else connect(member)
         if streaming:
             call = stub.WatchService(control_pb2.WatchServiceRequest(), timeout=TIMEOUT)
             assert (await call.read()).summary.service.id == "m1"
