@@ -24,7 +24,6 @@ from swarm.v1 import control_pb2
 from swarm.v1.control_pb2_grpc import ControlServicer
 from swarm.v1.node_pb2 import ResolveImageResponse
 
-from orchestrator.api import views
 from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.health_history import HealthHistory
 from orchestrator.api.nodes.agents import AgentChannel
@@ -99,7 +98,8 @@ class Calls(ControlServicer):
         if snapshot.cluster is None:
             raise Unavailable("this manager has not received the cluster's state yet; ask another one")
         response = await in_thread(snapshot, show)
-        response.replica.CopyFrom(views.replica(snapshot, self.consensus.leadership(), self.node_id))
+        leader_id = self.consensus.leadership().leader_id
+        response.replica.CopyFrom(control_pb2.Replica(node_id=self.node_id, index=snapshot.index, leader_id=leader_id))
         return response
 
     async def _write(self, kind: type[ObjectT], request_id: str, decide: Decide) -> ObjectT | None:

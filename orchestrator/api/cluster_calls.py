@@ -25,7 +25,7 @@ from orchestrator.identity.certificates import (
 from orchestrator.identity.membership import join_host_port, manager_addresses, require_cluster, split_advertised
 from orchestrator.identity.signing import new_authority, sign
 from orchestrator.store import Change, Snapshot, Update, copy_of
-from orchestrator.validation import check_cluster_spec
+from orchestrator.validation.clusters import check_cluster_spec
 
 _CERTIFICATE_ROLES = {"admin": Role.ADMIN, "viewer": Role.VIEWER, "server": Role.SERVER}
 

@@ -25,7 +25,8 @@ from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.services.calls import ServiceCalls
 from orchestrator.api.volumes import backups, moves
 from orchestrator.store import Change, Snapshot, kinds
-from orchestrator.validation import check_network_spec, check_node_spec
+from orchestrator.validation.clusters import check_node_spec
+from orchestrator.validation.networks import check_network_spec
 
 _ROUTES = {
     "GetInfo": Route.ANYWHERE,
@@ -119,16 +120,15 @@ class ControlService(ClusterCalls, ServiceCalls):
         return await self._shown(request, show)
 
     async def RemoveNetwork(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
-        removed = request.reference
+        response = control_pb2.RemoveResponse(id=request.reference)
 
         def decide(snapshot: Snapshot) -> list[Change]:
-            nonlocal removed
             network = find_network(snapshot, request.reference)
-            removed = network.id
+            response.id = network.id
             return networks.remove_network(snapshot, network, force=request.force)
 
         await self._write(types_pb2.Network, request.request_id, decide)
-        return control_pb2.RemoveResponse(id=removed)
+        return response
 
     # ------------------------------------------------------------------------------------------ every other kind: plain calls
 
@@ -169,16 +169,15 @@ class ControlService(ClusterCalls, ServiceCalls):
 
     async def RemoveObject(self, request: control_pb2.RemoveRequest, context: Context) -> control_pb2.RemoveResponse:
         kind = generic.called("RemoveObject", request.kind)
-        removed = request.reference
+        response = control_pb2.RemoveResponse(id=request.reference)
 
         def decide(snapshot: Snapshot) -> list[Change]:
-            nonlocal removed
             found = find(snapshot, kind, request.reference)
-            removed = found.id
+            response.id = found.id
             return generic.remove_object(snapshot, kind, found)
 
         await self._write(kind.message, request.request_id, decide)
-        return control_pb2.RemoveResponse(id=removed)
+        return response
 
     async def CheckLogin(self, request: types_pb2.LoginSpec, context: Context) -> control_pb2.CheckLoginResponse:
         await ask_registry(request, self.agent_channel(find_node(self.store.snapshot(), self.node_id)))

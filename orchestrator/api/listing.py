@@ -7,7 +7,6 @@ name and id. The token of a page names its last object, so changes between two p
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
@@ -90,6 +89,6 @@ def _encode(key: tuple[str, str]) -> str:
 def _decode(token: str) -> tuple[str, str]:
     try:
         name, id_ = base64.urlsafe_b64decode(token.encode()).decode().split("\0")
-    except (ValueError, binascii.Error) as error:
+    except ValueError as error:
         raise InvalidArgument("page_token: this token was not handed out by a list") from error
     return name, id_

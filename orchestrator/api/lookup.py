@@ -7,6 +7,7 @@ them.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from swarm.errors import InvalidArgument, NotFound
 from swarm.names import some_of, task_name
@@ -47,6 +48,18 @@ def find_network(snapshot: Snapshot, reference: str) -> types_pb2.Network:
 def find_task(snapshot: Snapshot, reference: str) -> types_pb2.Task:
     """Finds a task by id or name. `web.1` means the current task of this slot. Raises what `find` raises."""
     return _find("task", reference, snapshot.tasks, _tasks_named(snapshot, reference))
+
+
+def find_service_or_task(snapshot: Snapshot, reference: str) -> types_pb2.Service | types_pb2.Task:
+    """A service takes precedence. Raises what `find` raises."""
+    with suppress(NotFound):
+        return find_service(snapshot, reference)
+    with suppress(NotFound):
+        return find_task(snapshot, reference)
+    raise NotFound(
+        f'there is no service and no task "{reference}"; `swarmctl service ls` lists the services, and '
+        "`swarmctl ps --node NODE` the standalone containers"
+    )
 
 
 def name_of_task(task: types_pb2.Task) -> str:

@@ -22,8 +22,10 @@ from swarm.v1.overview_pb2_grpc import OverviewServicer, OverviewStub, add_Overv
 from orchestrator.api.events import list_events
 from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.services.explain import explain_service
-from orchestrator.api.status import status_of
 from orchestrator.consensus import Consensus, Member
+from orchestrator.controllers.progress import TaskCounts
+from orchestrator.findings import Observed, all_findings
+from orchestrator.findings.managers import voters
 from orchestrator.findings.observer import Observer
 from orchestrator.notifications.notifier import Notifier
 from orchestrator.store import Snapshot, Store, Transactions
@@ -32,6 +34,7 @@ from orchestrator.store.threads import in_thread
 READ_TIMEOUT = 5.0  # seconds to confirm leadership with a majority
 RECORD_TIMEOUT = 5.0  # seconds for one attempt to record an event
 DEDUPLICATION_WINDOW = 60.0  # seconds
+MAX_FINDINGS = 1000
 _RECORDING = Backoff(first=0.1, maximum=2.0, attempts=8)
 Context = grpc.aio.ServicerContext[Any, Any]
 
@@ -131,3 +134,17 @@ class EventRecorder:
         except grpc.aio.AioRpcError as error:
             raise_if_cancelled()
             raise from_rpc(error, f"manager {leader.node_id}") from error
+
+
+def status_of(snapshot: Snapshot, observed: Observed, now: float) -> overview_pb2.GetStatusResponse:
+    """`now` is the wall-clock time."""
+    counts = TaskCounts(snapshot)
+    services = [service for service in snapshot.services if not service.removing]
+    return overview_pb2.GetStatusResponse(
+        findings=all_findings(snapshot, observed, now)[:MAX_FINDINGS],
+        leader=snapshot.nodes.name_of(observed.consensus.leader_id),
+        managers=len(voters(observed.consensus)),
+        nodes=len(snapshot.nodes),
+        services=len(services),
+        running_tasks=sum(counts.of(service).running for service in services),
+    )

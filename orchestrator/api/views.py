@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm.v1 import control_pb2, types_pb2
 
-from orchestrator.consensus import ConsensusStatus, Leadership
+from orchestrator.consensus import ConsensusStatus
 from orchestrator.store import Events, Snapshot, Watch, kinds
 
 
@@ -27,11 +27,6 @@ def info(snapshot: Snapshot, status: ConsensusStatus, node_id: str, version: str
         services=len(snapshot.services),
         tasks=len(snapshot.tasks),
     )
-
-
-def replica(snapshot: Snapshot, leadership: Leadership, node_id: str) -> control_pb2.Replica:
-    """Says which manager gave a stale response, and from which index."""
-    return control_pb2.Replica(node_id=node_id, index=snapshot.index, leader_id=leadership.leader_id)
 
 
 def members(status: ConsensusStatus) -> list[control_pb2.RaftMemberInfo]:

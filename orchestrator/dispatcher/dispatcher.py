@@ -28,7 +28,8 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.consensus import Leadership
 from orchestrator.dispatcher.assignments.large_services import Threshold
-from orchestrator.dispatcher.assignments.tracker import MirrorDiff, Mirrors
+from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
+from orchestrator.dispatcher.assignments.tracker import Mirrors
 from orchestrator.dispatcher.liveness import LEADERLESS_CHECKS, LeaderContact
 from orchestrator.dispatcher.sessions.outbox import Outbox
 from orchestrator.dispatcher.sessions.send_queue import BATCH, SendQueue
@@ -69,7 +70,7 @@ class Dispatcher:
         self.election_timeout = election_timeout
         self._is_current = is_current
         self._make_uplink = make_uplink
-        self._mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id)
+        self.mirrors = Mirrors(store.snapshot(), Threshold.configured(), seed=node_id)
         self._samples_changed = False
         self._implicit_acks_due = asyncio.Event()
         self._sessions: dict[str, Session] = {}
@@ -88,15 +89,11 @@ class Dispatcher:
     @property
     def snapshot(self) -> Snapshot:
         """The state that the sessions receive."""
-        return self._mirrors.snapshot
+        return self.mirrors.snapshot
 
     def store_snapshot(self) -> Snapshot:
         """The newest state. The sessions may not have received it yet."""
         return self._store.snapshot()
-
-    @property
-    def mirrors(self) -> Mirrors:
-        return self._mirrors
 
     @property
     def position(self) -> tuple[int, int]:
@@ -114,7 +111,7 @@ class Dispatcher:
         events = self._watch.take() if self._watch is not None else None
         if events is not None:
             self._apply_events(events)
-        return max(index, self._mirrors.index)
+        return max(index, self.mirrors.index)
 
     @property
     def session_count(self) -> int:
@@ -153,13 +150,13 @@ class Dispatcher:
         start = dispatcher.SessionStart(session_id=session_id, settings=settings, now=timestamp(self.clock.wall()))
         outbox = Outbox(start, lambda: self._complete(session), self._enqueue, terse=hello.HasField("holdings"))
         session: Session = Session(node_id, session_id, hello, outbox, settings=settings)
-        session.to_program = self._mirrors.index
+        session.to_program = self.mirrors.index
         for other in [self._sessions[id_] for id_ in self._by_node.get(node_id, ())]:
             if other.hello.boot_id == hello.boot_id:
                 other.outbox.end(dispatcher.SESSION_END_REASON_UNSPECIFIED, "the agent opened another session")
         self._sessions[session_id] = session
         self._by_node.setdefault(node_id, set()).add(session_id)
-        if self._watermark and self._mirrors.is_stopping(node_id):
+        if self._watermark and self.mirrors.is_stopping(node_id):
             session.outbox.watermark(self._watermark)
         if self._uplink is not None:
             self._uplink.session_started(session, resumed=False)
@@ -174,7 +171,7 @@ class Dispatcher:
         remaining.discard(session.session_id)
         if not remaining:
             del self._by_node[session.node_id]
-        self._mirrors.samples.forget(session.reader)
+        self.mirrors.samples.forget(session.reader)
         self.statuses.forget(session.reporter)
         if self._uplink is not None:
             self._uplink.session_ended(session)
@@ -219,12 +216,12 @@ class Dispatcher:
         """An agent has applied every change up to `index` to its tables."""
         session.acknowledged = max(session.acknowledged, index)
         if self._uplink is not None:
-            self._uplink.programmed(session.node_id, session.programmed(self._mirrors.index))
+            self._uplink.programmed(session.node_id, session.programmed(self.mirrors.index))
 
     def interested(self, session: Session, interest: dispatcher.Interest) -> None:
         """An agent wants all endpoints of these large services."""
         index = self.catch_up()
-        changes = self._mirrors.samples.want(session.reader, wanted_of(interest))
+        changes = self.mirrors.samples.want(session.reader, wanted_of(interest))
         if changes:
             session.outbox.add(self.position[0], index, changes)
 
@@ -273,7 +270,7 @@ class Dispatcher:
         if index <= self._watermark:
             return
         self._watermark = index
-        for session in self._sessions_of(self._mirrors.stopping_nodes):
+        for session in self._sessions_of(self.mirrors.stopping_nodes):
             session.outbox.watermark(index, urgent=not self._throttled)
 
     def end_session(self, session_id: str, end: dispatcher.SessionEnd) -> None:
@@ -312,15 +309,15 @@ class Dispatcher:
 
     def _apply_events(self, events: Events) -> None:
         keys = None if events.changes is None else [(change.kind, change.id) for change in events.changes]
-        diff = self._mirrors.apply(events.snapshot, keys)
+        diff = self.mirrors.apply(events.snapshot, keys)
         if diff is None:
             for session in self._sessions.values():
-                session.to_program = self._mirrors.index
+                session.to_program = self.mirrors.index
                 session.outbox.resynchronise()
         else:
             self._distribute(diff)
             self._samples_changed |= diff.sampled
-        if self._samples_changed and self._mirrors.stopping_nodes:
+        if self._samples_changed and self.mirrors.stopping_nodes:
             self._implicit_acks_due.set()
         if keys is None or any(kind in (kinds.CLUSTER, kinds.NODE, kinds.LOGIN) for kind, _ in keys):
             node_ids = None if keys is None else [id_ for kind, id_ in keys if kind is kinds.NODE]
@@ -347,7 +344,7 @@ class Dispatcher:
             bulk = (diff.may_wait(changes) and not throttled) if programs else throttled
             urgent = not bulk or session.node_id in diff.replacing
             session.outbox.add(epoch, diff.index, changes, urgent=urgent, same_endpoints=not programs)
-            if self._watermark and self._mirrors.is_stopping(session.node_id):
+            if self._watermark and self.mirrors.is_stopping(session.node_id):
                 session.outbox.watermark(self._watermark, urgent=urgent)
 
     @property
@@ -389,14 +386,14 @@ class Dispatcher:
                     self._uplink.programmed(session.node_id, session.programmed(index))
             await asyncio.sleep(IMPLICIT_ACK_INTERVAL)
             # The leader may have seen the changes in a batch with a later index.
-            if self._watermark < self._mirrors.index:
+            if self._watermark < self.mirrors.index:
                 self._samples_changed = True
-                if self._mirrors.index > index and self._mirrors.stopping_nodes:
+                if self.mirrors.index > index and self.mirrors.stopping_nodes:
                     self._implicit_acks_due.set()
 
     def _complete(self, session: Session) -> tuple[int, int, list[bytes]]:
         index = self.catch_up()
-        fragments = self._mirrors.complete(session.node_id, session.held, session.reader)
+        fragments = self.mirrors.complete(session.node_id, session.held, session.reader)
         if session.held:
             session.held = {}  # the digests describe the mirror before this set
         return self.position[0], index, fragments
@@ -453,7 +450,7 @@ class Dispatcher:
         self._uplink = uplink
         for session in self._sessions.values():
             uplink.session_started(session, resumed=True)
-            uplink.programmed(session.node_id, session.programmed(self._mirrors.index))
+            uplink.programmed(session.node_id, session.programmed(self.mirrors.index))
         if self.statuses:
             uplink.statuses_queued()
         await uplink.run()

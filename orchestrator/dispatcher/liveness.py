@@ -64,9 +64,7 @@ class Liveness:
     _deadlines: dict[str, float] = field(default_factory=dict)
     _via: dict[str, str] = field(default_factory=dict)
     _in_grace: set[str] = field(default_factory=set)  # nodes that got a grace period and were not heard since
-    _broken: dict[str, float] = field(
-        default_factory=dict
-    )  # when the node's connection broke, if it was not heard since
+    _broken: dict[str, float] = field(default_factory=dict)  # when the connection broke, if not heard since
     _many_slow: float = -math.inf  # when many nodes whose agents are alive were last silent
     _many_lost: float = -math.inf  # the same for all silent nodes
     _earliest: float = -math.inf  # no deadline is earlier, so most ticks look at none

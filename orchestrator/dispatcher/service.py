@@ -28,7 +28,7 @@ from orchestrator.store import Store, Transactions
 
 
 class DispatcherService:
-    """Call `register` before the server of the cluster port starts, then `run` for as long as the manager lives."""
+    """Call `register` before the server of the cluster port starts, then `hub.run` for as long as the manager lives."""
 
     def __init__(
         self,
@@ -70,15 +70,6 @@ class DispatcherService:
     def register(self, server: RpcServer) -> None:
         self._sessions.add_to(server.server)
         add_DispatcherRelayServicer_to_server(RelayServicer(self.hub, self._leading), server.server)
-
-    async def run(self) -> None:
-        """Runs until cancelled."""
-        await self.hub.run()
-
-    @property
-    def session_count(self) -> int:
-        """The number of agents with a session at this manager."""
-        return self.hub.session_count
 
     def _leading(self) -> LeaderSide | None:
         leadership = self._consensus.leadership()

@@ -111,9 +111,8 @@ def _networks(snapshot: Snapshot) -> Iterator[Finding]:
     for network in sorted(snapshot.networks, key=lambda network: network.spec.name):
         if not network.subnet:
             continue
-        room = max(
-            1, ipaddress.IPv4Network(network.subnet, strict=False).num_addresses - 3
-        )  # network, broadcast and gateway addresses
+        size = ipaddress.IPv4Network(network.subnet, strict=False).num_addresses
+        room = max(1, size - 3)  # without the network, broadcast and gateway addresses
         used = len(snapshot.tasks.addresses(network.id))
         if used >= room * CROWDED:
             name = network.spec.name

@@ -86,7 +86,7 @@ def _lost(snapshot: Snapshot, volume: types.Volume) -> Finding:
     is_leased = primary is None or report_of(primary, volume).leased
     fails_over = copy is not None and volume.spec.copies.HasField("failover") and is_leased
     if copy is not None and fails_over:
-        where += f"; the copy on {_name(copy)} will take over"
+        where += f"; the copy on {node_name(copy.node)} will take over"
         if since:
             where += f" at {show_time(since + max(TAKEOVER_DELAY, seconds_of(volume.spec.copies.failover)), '')}"
     severity = WARNING if fails_over else CRITICAL
@@ -118,7 +118,7 @@ def _late(snapshot: Snapshot, volume: types.Volume, now: float) -> Finding | Non
         return finding("volume", volume.spec.name, "copy-failed", f"was not copied: {problem}", _RETRIED)
     reason = f": {problem}" if problem else "" if len(volume.copies) >= wanted else ": no other node can hold one"
     is_busy = not reason and all(can_receive(snapshot.nodes.get(copy.node_id)) for copy in volume.copies)
-    newest = f", the newest of {_time(copies[0])} on {_name(copies[0])}" if copies else ""
+    newest = f", the newest of {_time(copies[0])} on {node_name(copies[0].node)}" if copies else ""
     return finding(
         "volume",
         volume.spec.name,
@@ -138,7 +138,7 @@ def _useless(snapshot: Snapshot, volume: types.Volume) -> Finding | None:
         return finding("volume", volume.spec.name, "copies-unusable", problem, advice, severity=NOTE)
     if copy is None or not (allow := to_allow_users(snapshot, volume, copy.node)):
         return None
-    problem = f"has its copy on {_name(copy)}, where constraints forbid its tasks"
+    problem = f"has its copy on {node_name(copy.node)}, where constraints forbid its tasks"
     return finding("volume", volume.spec.name, "copies-unusable", problem, f"to allow them: {allow}", severity=NOTE)
 
 
@@ -212,10 +212,6 @@ def _problem(snapshot: Snapshot, volume: types.Volume) -> str:
     node = snapshot.nodes.get(volume.home.node_id)
     held = node.description.volumes if node is not None else ()
     return next((each.problem for each in held if each.name == volume.spec.name), "")
-
-
-def _name(copy: Copy) -> str:
-    return copy.node.spec.name or copy.node.description.hostname
 
 
 def _time(copy: Copy) -> str:

@@ -108,7 +108,7 @@ class RootAuthority:
         ):
             raise InternalError("the cluster's CA certificate and private key do not belong together")
         self._key = key
-        self._certificate_pem = certificate_pem
+        self.certificate_pem = certificate_pem
         self._private_key_pem = private_key_pem
         self._cross_signed_pem = cross_signed_pem
         self.cluster_id = cluster_id
@@ -150,14 +150,10 @@ class RootAuthority:
         ca = cluster.ca
         return cls(cluster.id, ca.certificate_pem, ca.private_key_pem, ca.cross_signed_pem)
 
-    @property
-    def certificate_pem(self) -> bytes:
-        return self._certificate_pem
-
     def state(self) -> types_pb2.CertificateAuthorityState:
         """The form in which the cluster object stores this CA."""
         return types_pb2.CertificateAuthorityState(
-            certificate_pem=self._certificate_pem,
+            certificate_pem=self.certificate_pem,
             private_key_pem=self._private_key_pem,
             cross_signed_pem=self._cross_signed_pem,
         )
@@ -190,14 +186,10 @@ class RootAuthority:
         )
         return RootAuthority(
             self.cluster_id,
-            successor._certificate_pem + self._certificate_pem,
+            successor.certificate_pem + self.certificate_pem,
             successor._private_key_pem,
             cross_signed.public_bytes(serialization.Encoding.PEM),
         )
-
-    def token(self, secret: str) -> str:
-        """The join token for a secret."""
-        return join_token(self._certificate_pem, secret)
 
     def issue_node(
         self,
@@ -247,7 +239,7 @@ class RootAuthority:
             alternatives = x509.SubjectAlternativeName([_general_name(alternative) for alternative in names])
             builder = builder.add_extension(alternatives, critical=False)
         certificate = builder.sign(self._key, hashes.SHA256())
-        return certificate.public_bytes(serialization.Encoding.PEM) + self._cross_signed_pem + self._certificate_pem
+        return certificate.public_bytes(serialization.Encoding.PEM) + self._cross_signed_pem + self.certificate_pem
 
 
 def join_token(ca_pem: bytes, secret: str) -> str:

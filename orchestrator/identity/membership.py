@@ -27,7 +27,7 @@ from orchestrator.allocator.hosts import network_around
 from orchestrator.identity import unlock_key
 from orchestrator.identity.authority import NODE_VALIDITY, RootAuthority
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, features
-from orchestrator.validation import check_cluster_spec
+from orchestrator.validation.clusters import check_cluster_spec
 
 OVERLAY_DRIVER = "overlay"
 
@@ -150,12 +150,9 @@ def manager_addresses(snapshot: Snapshot) -> list[str]:
 
 def node_validity(cluster: types_pb2.Cluster) -> float:
     """The validity of nodes' certificates in seconds."""
-    spec = cluster.spec
-    return (
-        float(spec.node_certificate_validity.ToSeconds())
-        if spec.HasField("node_certificate_validity")
-        else (NODE_VALIDITY)
-    )
+    if cluster.spec.HasField("node_certificate_validity"):
+        return float(cluster.spec.node_certificate_validity.ToSeconds())
+    return NODE_VALIDITY
 
 
 def require_cluster(snapshot: Snapshot) -> types_pb2.Cluster:

@@ -17,6 +17,7 @@ A node that is down delays the last step until it returns, is removed, or its ce
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
@@ -116,11 +117,9 @@ class RotationKeeper:
                 if decision.changes:
                     await self._end(decision)
                     continue
-                try:
+                with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(None if decision.wake_at is None else decision.wake_at - now):
                         await watch.next()
-                except TimeoutError:
-                    continue
 
     async def _end(self, decision: Decision) -> None:
         try:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import os
 
 from swarm.errors import InvalidArgument
@@ -23,7 +22,7 @@ def parse(text: str) -> bytes:
     word = text.strip()
     try:
         key = base64.b64decode(word.removeprefix(PREFIX) + "=", validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         key = b""
     if not word.startswith(PREFIX) or len(key) != KEY_BYTES:
         raise InvalidArgument(

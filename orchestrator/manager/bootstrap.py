@@ -27,11 +27,6 @@ from orchestrator.store.changes import from_action, to_action
 log = logging.getLogger(__name__)
 
 BOOTSTRAP_REQUEST = "bootstrap"  # request id of the first transaction, so that it is committed only once
-_AVAILABILITY = {
-    "active": types_pb2.AVAILABILITY_ACTIVE,
-    "pause": types_pb2.AVAILABILITY_PAUSE,
-    "drain": types_pb2.AVAILABILITY_DRAIN,
-}
 
 
 class ClusterLost(FailedPrecondition):
@@ -63,7 +58,7 @@ def initialize(options: InitOptions, *, clock: Clock, ids: IdSource) -> dict[str
         node_id=node_id,
         hostname=options.hostname or socket.gethostname(),
         address=join_host_port(options.advertise, options.cluster_port),
-        availability=_AVAILABILITY[options.availability],
+        availability=types_pb2.Availability.Value(f"AVAILABILITY_{options.availability.upper()}"),
         ids=ids,
     )
     keys = new_key_and_request(options.hostname)

@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import KW_ONLY, dataclass
+from typing import Any
 
 from swarm.errors import SwarmError
 from swarm.rpc.cancellation import cancelled
@@ -32,7 +33,7 @@ class LeaderWork:
 
     leadership: Callable[[], Leadership]
     prepare: Callable[[], Awaitable[None]]
-    tasks: Sequence[Callable[[], Awaitable[None]]]
+    tasks: Sequence[Callable[[], Coroutine[Any, Any, None]]]
     _: KW_ONLY
     monotonic: Callable[[], float]
     rng: random.Random
@@ -69,7 +70,7 @@ class LeaderWork:
         await self.prepare()
         async with asyncio.TaskGroup() as group:
             for task in self.tasks:
-                group.create_task(_as_coroutine(task()))
+                group.create_task(task())
 
     async def _until(self, *, leading: bool) -> None:
         """Waits until this manager leads and is ready, or until its leadership or term ends."""
@@ -89,7 +90,3 @@ class LeaderWork:
             log.warning("the leader's work restarts: %s", result)
         elif isinstance(result, BaseException) and not isinstance(result, asyncio.CancelledError):
             log.error("the leader's work failed and restarts", exc_info=result)
-
-
-async def _as_coroutine(task: Awaitable[None]) -> None:
-    await task

@@ -34,7 +34,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.consensus import Member
 from orchestrator.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.identity import unlock_key
-from orchestrator.identity.membership import join_changes, join_host_port, require_cluster, split_advertised
+from orchestrator.identity.membership import join_host_port, new_node, require_cluster, split_advertised
 from orchestrator.identity.revocation import revoke
 from orchestrator.manager.keys import ManagerKeys, has_log
 from orchestrator.manager.options import ManagerPaths, OfflineOptions
@@ -282,9 +282,9 @@ def _own_node(snapshot: Snapshot, cluster: types.Cluster, cut: Cut) -> Iterable[
     """
     own = snapshot.nodes.get(cut.node_id)
     if own is None:
-        changes = join_changes(
-            snapshot,
+        node = new_node(
             node_id=cut.node_id,
+            number=cluster.next_node_number,
             role=types.NODE_ROLE_MANAGER,
             hostname=cut.hostname,
             address=cut.address,
@@ -294,7 +294,7 @@ def _own_node(snapshot: Snapshot, cluster: types.Cluster, cut: Cut) -> Iterable[
         kept = [revoked for revoked in cluster.revoked_nodes if revoked.node_id != cut.node_id]
         del cluster.revoked_nodes[:]
         cluster.revoked_nodes.extend(kept)
-        return [change for change in changes if isinstance(change, Create)]
+        return [Create(node)]
     changed = copy_of(own)
     changed.role = changed.spec.desired_role = types.NODE_ROLE_MANAGER
     changed.manager.address = cut.address

@@ -34,19 +34,3 @@ def locked(path: Path) -> Generator[None, None, None]:
             os.ftruncate(descriptor, 0)
     finally:
         os.close(descriptor)
-
-
-def running(path: Path) -> int | None:
-    """The process id of the running manager, or None if no manager runs."""
-    try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    except FileNotFoundError:
-        return None
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        content = os.pread(descriptor, 32, 0).decode(errors="replace").strip()
-        return int(content) if content.isdecimal() else None
-    finally:
-        os.close(descriptor)
-    return None

@@ -313,7 +313,7 @@ class Manager:
             await self.consensus.start()
             collector.exempt_store()
             coroutines = [
-                self._dispatcher.run(),
+                self._dispatcher.hub.run(),
                 self._leader_work.run(),
                 Joining(self.consensus, options.join, self._tls, self._rng).run(),
                 self._health.watch(self.store, self._clock),
@@ -388,7 +388,7 @@ class Manager:
             options.metrics,
             self.store,
             self.consensus,
-            lambda: self._dispatcher.session_count,
+            lambda: self._dispatcher.hub.session_count,
             self._observer,
             now=self._clock.wall(),
             token_file=options.metrics_token,

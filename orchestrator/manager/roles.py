@@ -13,6 +13,7 @@ for `RoleKeeper`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from dataclasses import dataclass
 
@@ -123,11 +124,9 @@ class RoleKeeper:
         with self._store.changes(kinds.NODE) as watch:
             while True:
                 await self._reconcile()
-                try:
+                with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(CHECK_INTERVAL):
                         await watch.next()
-                except TimeoutError:
-                    continue
 
     async def _reconcile(self) -> None:
         """Takes steps until none is left or one fails. The next check retries a failed step."""

@@ -115,10 +115,8 @@ class ScheduledBackups:
         if node is None:
             return None
         try:
-            request, agent = (
-                repository(snapshot, volume.spec.backups, volume.spec.name),
-                NodeVolumesStub(self.agent_channel(node)),
-            )
+            request = repository(snapshot, volume.spec.backups, volume.spec.name)
+            agent = NodeVolumesStub(self.agent_channel(node))
             listed = await call_agent(node, lambda _: agent.ListBackups(request, timeout=CHECK_TIMEOUT))
         except SwarmError:
             return None

@@ -1,4 +1,4 @@
-"""Checks the settings of a cluster."""
+"""Checks the settings of a cluster and of its nodes."""
 
 from __future__ import annotations
 
@@ -55,3 +55,14 @@ def _check_pools(spec: types_pb2.ClusterSpec) -> None:
             raise refuse("subnet_prefix_length", f"{spec.subnet_prefix_length} is larger than the pool {pool}")
     if spec.subnet_prefix_length:
         check_range("subnet_prefix_length", spec.subnet_prefix_length, 8, LONGEST_PREFIX)
+
+
+def check_node_spec(spec: types_pb2.NodeSpec) -> None:
+    """Raises InvalidArgument for the first invalid field."""
+    if spec.name:
+        check_name("name", spec.name, dots=True)
+    check_labels("labels", spec.labels)
+    if spec.desired_role not in (types_pb2.NODE_ROLE_WORKER, types_pb2.NODE_ROLE_MANAGER):
+        raise refuse("desired_role", "say worker or manager")
+    if spec.availability not in types_pb2.Availability.values():
+        raise refuse("availability", "say active, pause or drain")

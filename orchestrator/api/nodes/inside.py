@@ -23,7 +23,7 @@ from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import types_pb2
 from swarm.v1.inside_pb2_grpc import InsideServicer, NodeInsideStub
 
-from orchestrator.api.lookup import find_service, find_task, name_of_task
+from orchestrator.api.lookup import find_service_or_task, name_of_task
 from orchestrator.api.nodes.agents import AgentChannel, map_limited
 from orchestrator.consensus import Consensus
 from orchestrator.store import Snapshot, Store
@@ -166,21 +166,13 @@ def running_task(snapshot: Snapshot, reference: str, *, ended: bool = False) -> 
 
     If `ended` is set, the named task may have ended. Raises NotFound, InvalidArgument (ambiguous), FailedPrecondition (not
     running)."""
-    try:
-        service = find_service(snapshot, reference)
-    except NotFound:
-        try:
-            task = find_task(snapshot, reference)
-        except NotFound:
-            raise NotFound(
-                f'there is no service and no task "{reference}"; `swarmctl service ls` lists the services, and '
-                "`swarmctl ps --node NODE` the standalone containers"
-            ) from None
-        if ended or _runs(task):
-            return task
-        state = types_pb2.TaskState.Name(task.status.state).removeprefix("TASK_STATE_").lower()
-        raise FailedPrecondition(f"task {name_of_task(task)} does not run: it is {state}") from None
-    running = [task for task in snapshot.tasks.of_service(service.id) if _runs(task) and _is_up(snapshot, task)]
+    found = find_service_or_task(snapshot, reference)
+    if isinstance(found, types_pb2.Task):
+        if ended or _runs(found):
+            return found
+        state = types_pb2.TaskState.Name(found.status.state).removeprefix("TASK_STATE_").lower()
+        raise FailedPrecondition(f"task {name_of_task(found)} does not run: it is {state}")
+    running = [task for task in snapshot.tasks.of_service(found.id) if _runs(task) and _is_up(snapshot, task)]
     if not running:
         raise FailedPrecondition(
             f'service "{reference}" has no task that runs; `swarmctl service ps {reference}` says why'

@@ -10,6 +10,7 @@ from functools import partial
 from swarm.errors import InUse, SwarmError
 from swarm.specs.ports import port_key
 from swarm.specs.registries import registry_of
+from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.node_pb2 import ResolveImageResponse
 
@@ -32,7 +33,6 @@ from orchestrator.controllers.stall_reason import SLOW
 from orchestrator.identity.membership import require_cluster
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
-from orchestrator.validation import check_service_spec
 
 WATCH_DELAY_PER_TASK = 1e-4  # seconds between updates for each task of the service, so once a second for 10,000 tasks
 

@@ -14,6 +14,7 @@ from swarm.ids import IdSource
 from swarm.names import PREDEFINED_NETWORKS, capability_name, is_capability, is_container_sysctl
 from swarm.specs.modes import mode_name, replicas_of, set_replicas
 from swarm.specs.ports import PortKey, port_key
+from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api.listing import fitting
@@ -25,7 +26,6 @@ from orchestrator.controllers.rebalancing import Move, Plan, plan_moves
 from orchestrator.store import Change, Create, Snapshot, Update, copy_of, kinds
 from orchestrator.store.states import is_paused
 from orchestrator.store.tables import node_name
-from orchestrator.validation import check_service_spec
 
 MAX_PREVIEWED = 1000  # replaced or removed tasks in the response to a dry run
 
@@ -68,10 +68,10 @@ def update_service(
     if current is not None and current.spec.task == stored.task:
         if stored.ports != service.spec.ports and is_paused(service):
             changed.ClearField("update_status")  # a paused update would keep the new ports from the tasks
-        if _was_rolled_back(service) and replicas_of(stored) == replicas_of(service.spec):
-            changed.ClearField(
-                "update_status"
-            )  # the user requested the spec that runs, so the rollback is no problem any more
+        rolled_back = service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_COMPLETED
+        if rolled_back and replicas_of(stored) == replicas_of(service.spec):
+            # The user requested the spec that runs, so the rollback is no problem any more.
+            changed.ClearField("update_status")
         return [Update(changed)] if changed != service else []
     number = 1 + max((revision.number for revision in snapshot.revisions.of_service(service.id)), default=0)
     revision = types_pb2.ServiceRevision(id=ids(), service_id=service.id, number=number, spec=stored)
@@ -99,10 +99,6 @@ def _check_kernel_names(spec: types_pb2.ServiceSpec, *, known: types_pb2.Service
                 f'service "{spec.name}": a container cannot set the sysctl "{name[:80]}"; it has only net.…, fs.mqueue.…, '
                 "kernel.msg…, kernel.sem, kernel.shm… and kernel.domainname, so set others on the host"
             )
-
-
-def _was_rolled_back(service: types_pb2.Service) -> bool:
-    return service.update_status.state == types_pb2.UPDATE_STATE_ROLLBACK_COMPLETED
 
 
 def _check_name_free(snapshot: Snapshot, name: str) -> None:

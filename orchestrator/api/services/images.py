@@ -13,11 +13,10 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 
 from swarm.errors import DeadlineExceeded, NotFound, SwarmError
 from swarm.specs.platforms import runs_on, show_platforms
+from swarm.specs.references import parse_image_reference
 from swarm.v1.control_pb2 import CheckImagesResponse
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.types_pb2 import Node, TaskSpec
-
-from orchestrator.validation import parse_image_reference
 
 Resolver = Callable[[str], Awaitable[ResolveImageResponse]]  # takes an image reference and asks its registry
 

@@ -27,7 +27,7 @@ from swarm.v1.node_pb2_grpc import NodeAgentStub
 
 from orchestrator.api.listing import matching
 from orchestrator.api.lists import SERVICE_FILTERS
-from orchestrator.api.lookup import find_service, find_task, name_of_task
+from orchestrator.api.lookup import find_service_or_task, name_of_task
 from orchestrator.api.nodes.agents import AgentChannel, ConcurrencyLimit
 from orchestrator.store import Snapshot, Store
 from orchestrator.store.states import is_live, is_wanted
@@ -89,17 +89,11 @@ class LogStream:
             if not self._services(snapshot):
                 raise NotFound("no service matches the filters; `swarmctl service ls` lists the services")
             return
-        reference = self.request.reference
-        try:
-            self._service_id = find_service(snapshot, reference).id
-        except NotFound:
-            try:
-                self._task_id = find_task(snapshot, reference).id
-            except NotFound:
-                raise NotFound(
-                    f'there is no service and no task "{reference}"; `swarmctl service ls` lists the services, and '
-                    "`swarmctl ps --node NODE` the standalone containers"
-                ) from None
+        found = find_service_or_task(snapshot, self.request.reference)
+        if isinstance(found, types_pb2.Task):
+            self._task_id = found.id
+        else:
+            self._service_id = found.id
 
     def _services(self, snapshot: Snapshot) -> list[str]:
         """The ids of the requested services that exist."""

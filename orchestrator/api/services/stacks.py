@@ -12,13 +12,14 @@ from swarm.ids import IdSource
 from swarm.packing import packed
 from swarm.specs.files import keyed_digest
 from swarm.specs.ports import port_key
+from swarm.specs.services import check_service_spec
 from swarm.v1 import control_pb2, types_pb2
 
 from orchestrator.api import generic, networks
 from orchestrator.api.services import changes as services
 from orchestrator.store import Change, Create, Remove, Snapshot, copy_of, kinds
-from orchestrator.validation import check_network_spec, check_service_spec
 from orchestrator.validation.files import MAX_CONFIG_BYTES
+from orchestrator.validation.networks import check_network_spec
 
 
 def check_stack(

@@ -47,8 +47,6 @@ from orchestrator.dispatcher.assignments.volumes import VolumeLocations
 from orchestrator.dispatcher.assignments.wire import Fragments
 from orchestrator.store import Key, Kind, Snapshot, kinds
 
-__all__ = ["MirrorDiff", "Mirrors"]
-
 
 class Mirrors:
     """The mirrors of all nodes at one snapshot."""
@@ -60,14 +58,10 @@ class Mirrors:
 
     @property
     def index(self) -> int:
-        return self._snapshot.index
-
-    @property
-    def snapshot(self) -> Snapshot:
-        return self._snapshot
+        return self.snapshot.index
 
     def _rebuild(self, snapshot: Snapshot) -> None:
-        self._snapshot = snapshot
+        self.snapshot = snapshot
         self._ingress_id, self._default_id = _special_networks(snapshot)
         self._needs = Needs()
         self._contents = Contents()
@@ -75,9 +69,8 @@ class Mirrors:
         self._tasks = TaskRecords(self._needs, self._contents)
         self._service_networks: dict[str, tuple[str, ...]] = {}
         self._peers: dict[str, Section] = {}  # by name
-        self._attachments: dict[
-            str, frozenset[tuple[str, str]]
-        ] = {}  # node → its standalone containers, with their networks
+        # node → its standalone containers, with their networks
+        self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
         self._volume_places = VolumeLocations()
         followed: tuple[Kind[Any], ...] = (kinds.NODE, kinds.VOLUME, kinds.SERVICE, kinds.TASK)
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
@@ -95,10 +88,10 @@ class Mirrors:
             touched.setdefault(kind, []).append(id_)
         special = self._ingress_id, self._default_id
         if keys is None or (kinds.NETWORK in touched and _special_networks(snapshot) != special):
-            if snapshot is not self._snapshot:
+            if snapshot is not self.snapshot:
                 self._rebuild(snapshot)
             return None
-        self._snapshot = snapshot
+        self.snapshot = snapshot
         diff = MirrorDiff(snapshot.index)
         for kind, ids in touched.items():
             if kind.named_by is not None or kind is kinds.SERVICE_LOGINS:
@@ -121,7 +114,7 @@ class Mirrors:
         network_ids = sorted(self.networks_of(node_id))
         fragments = self.samples.complete(reader, network_ids, held) if reader is not None else []
         for network_id in network_ids:
-            fragments.append(fragment_of(self._snapshot, (kinds.NETWORK, network_id)))
+            fragments.append(fragment_of(self.snapshot, (kinds.NETWORK, network_id)))
             fragments += self._contents.shared(network_id).complete(held)
         own = peer_section(node_id)
         for name, peers in self._peers.items():
@@ -129,7 +122,7 @@ class Mirrors:
         for key in self._needs.of(node_id):
             if key[0] is not kinds.NETWORK:
                 fragments += self._content(key).values()
-        fragments += [wire.changed_task(task) for task in self._snapshot.tasks.on_node(node_id) if is_assigned(task)]
+        fragments += [wire.changed_task(task) for task in self.snapshot.tasks.on_node(node_id) if is_assigned(task)]
         return fragments
 
     def networks_of(self, node_id: str) -> set[str]:
@@ -157,10 +150,10 @@ class Mirrors:
         self._follow_volumes(touched.get(kinds.VOLUME, ()), node_ids)
         for service_id in touched.get(kinds.SERVICE, ()):
             self._follow_service(service_id)
-        self._tasks.apply(self._snapshot, touched.get(kinds.TASK, ()), node_ids, diff)
+        self._tasks.apply(self.snapshot, touched.get(kinds.TASK, ()), node_ids, diff)
 
     def _follow_peer(self, node_id: str, diff: MirrorDiff | None) -> None:
-        node = self._snapshot.nodes.get(node_id)
+        node = self.snapshot.nodes.get(node_id)
         peer = peer_of(node) if node is not None else None
         fragment = wire.changed(dispatcher.AssignedObject(peer=peer)) if peer is not None else None
         name, key = peer_section(node_id), wire.peer_key(node_id)
@@ -170,7 +163,7 @@ class Mirrors:
 
     def _follow_attachments(self, node_id: str) -> None:
         """Updates the standalone containers of this node. The node needs their networks."""
-        node = self._snapshot.nodes.get(node_id)
+        node = self.snapshot.nodes.get(node_id)
         found = {(one.network_id, one.task_id): (one, name) for one, name in attached_containers(node)} if node else {}
         before, after = self._attachments.pop(node_id, frozenset()), frozenset(found)
         for network_id, container_id in sorted(before - after):
@@ -186,14 +179,14 @@ class Mirrors:
 
     def _follow_volumes(self, volume_ids: Iterable[str], node_ids: Iterable[str]) -> None:
         """Updates which nodes need the given volumes and those that the given nodes report."""
-        for volume_id, (before, after) in self._volume_places.observe(self._snapshot, volume_ids, node_ids).items():
+        for volume_id, (before, after) in self._volume_places.observe(self.snapshot, volume_ids, node_ids).items():
             for node_id in before - after:
                 self._needs.remove(node_id, [(kinds.VOLUME, volume_id)])
             for node_id in after - before:
                 self._needs.add(node_id, [(kinds.VOLUME, volume_id)])
 
     def _follow_service(self, service_id: str) -> None:
-        service = self._snapshot.services.get(service_id)
+        service = self.snapshot.services.get(service_id)
         found = (
             {one.network_id: one for one in service_endpoints_of(service, self._ingress_id, self._default_id)}
             if service is not None and not service.removing  # its name and ports are free already
@@ -210,11 +203,11 @@ class Mirrors:
         """Sends a changed or removed object to the nodes that hold it."""
         holders = self._needs.holders(key)
         if holders:
-            _send({wire_key(key): fragment_of(self._snapshot, key)}, holders, diff)
+            _send({wire_key(key): fragment_of(self.snapshot, key)}, holders, diff)
 
     def _send_networks(self, changed_ids: Iterable[str], diff: MirrorDiff) -> None:
         for network_id in changed_ids:
-            fragment = fragment_of(self._snapshot, (kinds.NETWORK, network_id))
+            fragment = fragment_of(self.snapshot, (kinds.NETWORK, network_id))
             diff.networks.setdefault(network_id, {})[wire.network_key(network_id)] = fragment
         if self._ingress_id in diff.networks:
             diff.all_nodes.update(diff.networks.pop(self._ingress_id))
@@ -233,7 +226,7 @@ class Mirrors:
 
     def _nodes_on(self, network_id: str) -> Collection[str]:
         if network_id == self._ingress_id:
-            return list(self._snapshot.nodes.ids())
+            return list(self.snapshot.nodes.ids())
         return self._needs.holders((kinds.NETWORK, network_id))
 
     def _send_needs(self, diff: MirrorDiff) -> Moves:
@@ -258,9 +251,9 @@ class Mirrors:
 
     def _content(self, key: Key) -> Fragments:
         """The object itself and, for a network, its endpoints and services. Only few services have registry credentials."""
-        if key[0] is kinds.SERVICE_LOGINS and self._snapshot.get(*key) is None:
+        if key[0] is kinds.SERVICE_LOGINS and self.snapshot.get(*key) is None:
             return {}
-        content = {wire_key(key): fragment_of(self._snapshot, key)}
+        content = {wire_key(key): fragment_of(self.snapshot, key)}
         if key[0] is kinds.NETWORK:
             content.update(self._contents.shared(key[1]).fragments)
         return content

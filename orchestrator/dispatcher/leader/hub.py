@@ -11,9 +11,8 @@ managers announce their sessions to it.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Protocol
 
@@ -22,10 +21,10 @@ from swarm.names import NODE_LEFT
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.dispatcher.assignments.tracker import MirrorDiff
+from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.leader.leases import LeaseGranter, Reply
-from orchestrator.dispatcher.leader.nodes import Cloned, Down, NodeIntents, Ready
+from orchestrator.dispatcher.leader.nodes import Cloned, Down, NodeIntent, NodeIntents, Ready
 from orchestrator.dispatcher.leader.registry import Claim, SessionRegistry
 from orchestrator.dispatcher.leader.slow_nodes import SlowNodes
 from orchestrator.dispatcher.leader.watermark import AcknowledgementTable
@@ -62,7 +61,6 @@ class RelayedManager(Protocol):
 
     def close(self) -> None:
         """Ends the connection. The follower then opens another one."""
-        ...
 
 
 class LeaderSide:
@@ -105,11 +103,6 @@ class LeaderSide:
     def period(self) -> float:
         """The current heartbeat period in seconds."""
         return self._liveness.period
-
-    @property
-    def session_count(self) -> int:
-        """The number of sessions in the whole cluster."""
-        return len(self._registry)
 
     # ------------------------------------------------------------------------------------------ this manager's sessions
 
@@ -163,8 +156,7 @@ class LeaderSide:
             self._end(verdict.loser, end)
             if verdict.reason == dispatcher.SESSION_END_REASON_CLONED:
                 log.warning("node %s: %s", node_id, verdict.message)
-                self._intents.put(node_id, Cloned(verdict.message))
-                self._intents_waiting.set()
+                self._intend(node_id, Cloned(verdict.message))
         if not verdict.accepted:
             return
         self._liveness.heard(node_id, self._hub.clock.monotonic(), via)
@@ -172,8 +164,7 @@ class LeaderSide:
         self._acknowledgements.expect(node_id, self._hub.mirrors.index)
         self._down.discard(node_id)
         self._leaving.discard(node_id)
-        self._intents.put(node_id, Ready(hello.boot_id, hello.description))
-        self._intents_waiting.set()
+        self._intend(node_id, Ready(hello.boot_id, hello.description))
 
     def unregister_session(self, node_id: str, session_id: str) -> None:
         """A session ended. The node still counts as alive until it has been silent for too long."""
@@ -196,16 +187,14 @@ class LeaderSide:
         self._liveness.forget(node_id)
         self._acknowledgements.drop(node_id)
         self._watermark_stale.set()
-        self._intents.put(node_id, Down(NODE_LEFT))
-        self._intents_waiting.set()
+        self._intend(node_id, Down(NODE_LEFT))
 
     def update_description(self, node_id: str, session_id: str, description: types.NodeDescription) -> None:
         """The node of this session changed its description."""
         holder = self._registry.holder(node_id)
         if holder is not None and holder.session_id == session_id and node_id not in self._leaving:
             self.heard(node_id, holder.via)
-            self._intents.put(node_id, Ready(holder.boot_id, description))
-            self._intents_waiting.set()
+            self._intend(node_id, Ready(holder.boot_id, description))
 
     def request_lease(self, node_id: str, session_id: str, request: int, reply: Reply) -> None:
         """The node requested leases in this session. A host that only has a copy of its state directory gets none."""
@@ -224,8 +213,7 @@ class LeaderSide:
             self._acknowledgements.expect(node_id, self._hub.mirrors.index)
             node = self._hub.snapshot.nodes.get(node_id)
             if node is not None:
-                self._intents.put(node_id, Ready(holder.boot_id, node.description))
-                self._intents_waiting.set()
+                self._intend(node_id, Ready(holder.boot_id, node.description))
 
     def relay_opened(self, relay: RelayedManager) -> None:
         """A follower connected. This replaces an older connection of the same follower."""
@@ -246,6 +234,10 @@ class LeaderSide:
         for claim in self._registry.end_via(relay.manager_id):
             self._acknowledgements.drop(claim.node_id)
         self._watermark_stale.set()
+
+    def _intend(self, node_id: str, intent: NodeIntent) -> None:
+        self._intents.put(node_id, intent)
+        self._intents_waiting.set()
 
     def _end(self, loser: Claim, end: dispatcher.SessionEnd) -> None:
         if loser.via == "":
@@ -288,8 +280,7 @@ class LeaderSide:
                 self._down.add(node_id)
                 self._acknowledgements.drop(node_id)
                 self._expected.pop(node_id, None)
-                self._intents.put(node_id, Down(why))
-                self._intents_waiting.set()
+                self._intend(node_id, Down(why))
             for node_id in [node_id for node_id, until in self._expected.items() if until <= now]:
                 del self._expected[node_id]
                 self._acknowledgements.drop(node_id)
@@ -343,25 +334,14 @@ class LeaderSide:
                 await asyncio.sleep(max(0.0, next_write_at - now()))
                 batch = queue.take()
                 next_write_at = now() + STATUS_BATCH_DELAY
-                with self._requeued_unless_done(batch) as done:
-                    if await self._commit(status_changes(self._hub.snapshot, batch)):
-                        done()
-                        self._acknowledge(batch)
-
-    @contextlib.contextmanager
-    def _requeued_unless_done(self, batch: StatusBatch) -> Generator[Callable[[], None], None, None]:
-        """Returns the batch to the queue unless it was committed, even if the leadership ends meanwhile."""
-        committed = False
-
-        def done() -> None:
-            nonlocal committed
-            committed = True
-
-        try:
-            yield done
-        finally:
-            if not committed:
-                self._hub.statuses.requeue(batch)
+                committed = False
+                try:
+                    committed = await self._commit(status_changes(self._hub.snapshot, batch))
+                finally:  # also if the leadership ends meanwhile
+                    if not committed:
+                        queue.requeue(batch)
+                if committed:
+                    self._acknowledge(batch)
 
     async def _commit(self, changes: Sequence[Change]) -> bool:
         """Whether all changes were written. Writing a status twice does no harm."""

@@ -46,9 +46,6 @@ class NodeIntents:
         self._states: dict[str, Ready | Down] = {}
         self._clones: dict[str, Cloned] = {}
 
-    def __bool__(self) -> bool:
-        return bool(self._states or self._clones)
-
     def put(self, node_id: str, intent: NodeIntent) -> None:
         if isinstance(intent, Cloned):
             self._clones[node_id] = intent

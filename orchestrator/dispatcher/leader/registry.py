@@ -114,9 +114,6 @@ class SessionRegistry:
     def forget(self, node_id: str) -> None:
         self._nodes.pop(node_id, None)
 
-    def __len__(self) -> int:
-        return sum(1 for history in self._nodes.values() if history.holder is not None)
-
 
 def _superseded(accepted: bool, loser: Claim, same_boot: bool) -> Verdict:
     if same_boot:  # not a conflict: the agent changed managers, and may reconnect at once

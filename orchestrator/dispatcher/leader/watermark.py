@@ -73,9 +73,6 @@ class AcknowledgementTable:
             if not self._held[index]:
                 del self._held[index]
 
-    def waiting_for(self) -> frozenset[str]:
-        return frozenset(self._pending)
-
     def watermark(self, index: int) -> int:
         """The highest index that every live node has programmed. `index` is the store's current index. Never decreases."""
         held = min(self._held, default=index)

@@ -34,7 +34,7 @@ from swarm.rpc.retry import Backoff
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1.dispatcher_pb2_grpc import DispatcherRelayStub
 
-from orchestrator.dispatcher.assignments.tracker import MirrorDiff
+from orchestrator.dispatcher.assignments.mirror_diff import MirrorDiff
 from orchestrator.dispatcher.dispatcher import Dispatcher
 from orchestrator.dispatcher.liveness import relay_interval
 from orchestrator.dispatcher.sessions.session import Session

@@ -124,9 +124,10 @@ class RelayServicer(DispatcherRelayServicer):
             while True:
                 following = asyncio.ensure_future(anext(messages))
                 try:
-                    while not (await asyncio.wait({following}, timeout=SILENT_TICKS * relay_interval(leader.period)))[
-                        0
-                    ]:
+                    while True:
+                        done, _ = await asyncio.wait({following}, timeout=SILENT_TICKS * relay_interval(leader.period))
+                        if done:
+                            break
                         leader.relay_silent(connection.manager_id)
                     message = following.result()
                 finally:

@@ -116,10 +116,6 @@ class Outbox:
         """Call this when the stream has ended. Drops `complete`, whose reference cycle would keep the session in memory."""
         del self._make_complete
 
-    @property
-    def ended(self) -> bool:
-        return self._end is not None
-
     async def next(self) -> list[bytes]:
         """Waits until there are messages that may be sent. Returns an empty list after the end was sent."""
         while not self._ended:

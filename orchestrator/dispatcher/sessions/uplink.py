@@ -23,39 +23,31 @@ class Uplink(Protocol):
 
     async def run(self) -> None:
         """Runs until cancelled."""
-        ...
 
     def session_started(self, session: Session, *, resumed: bool) -> None:
         """A session began. `resumed` is set if it began before this uplink existed."""
-        ...
 
     def session_ended(self, session: Session) -> None: ...
 
     def leaving(self, session: Session) -> None:
         """The node announced in this session that it leaves the swarm."""
-        ...
 
     def description_changed(self, session: Session) -> None:
         """The node's description changed during the session."""
-        ...
 
     def alive(self, node_id: str) -> None: ...
 
     def lease_requested(self, session: Session, request: int) -> None:
         """The node asks for leases of its volumes."""
-        ...
 
     def programmed(self, node_id: str, index: int) -> None:
         """The node has applied every change up to `index`."""
-        ...
 
     def mirrors_changed(self, diff: MirrorDiff | None) -> None:
         """The mirrors changed. `diff` is None if they were rebuilt."""
-        ...
 
     def statuses_queued(self) -> None:
         """The status queue is not empty."""
-        ...
 
 
 async def for_leadership(

@@ -105,7 +105,7 @@ class Manager:
 
     async def start(self) -> None:
         await self.server.start()
-        self.task = asyncio.create_task(self.service.run())
+        self.task = asyncio.create_task(self.service.hub.run())
 
     async def stop(self) -> None:
         if self.task is None:

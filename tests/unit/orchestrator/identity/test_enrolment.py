@@ -49,7 +49,7 @@ from orchestrator.api.forwarding.channels import PeerChannels
 from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.consensus import Leadership, Member
 from orchestrator.identity import enrolment as enrolment_module
-from orchestrator.identity.authority import RootAuthority
+from orchestrator.identity.authority import RootAuthority, join_token
 from orchestrator.identity.enrolment import CertificatesService, EnrolmentService
 from orchestrator.identity.membership import bootstrap_objects, require_cluster, with_role
 from orchestrator.identity.revocation import is_revoked
@@ -144,7 +144,7 @@ class Cluster:
         cluster = self.store.snapshot().cluster
         assert cluster is not None
         secrets = cluster.join_secrets
-        return self.authority.token(secrets.manager if role == MANAGER else secrets.worker)
+        return join_token(self.authority.certificate_pem, secrets.manager if role == MANAGER else secrets.worker)
 
 
 @asynccontextmanager
@@ -377,7 +377,7 @@ async def test_a_follower_turns_a_wrong_secret_away_by_itself(tmp_path: Path) ->
         await leader.stop()
         try:
             with pytest.raises(Unauthenticated, match="not valid"):
-                await joining(follower, cluster.authority.token(new_secret()), tmp_path)
+                await joining(follower, join_token(cluster.authority.certificate_pem, new_secret()), tmp_path)
         finally:
             await follower.stop()
 

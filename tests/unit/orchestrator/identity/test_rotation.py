@@ -188,7 +188,7 @@ def test_a_node_that_is_down_can_come_back_until_its_certificate_has_expired(beg
 
 def test_join_tokens_name_the_ca_that_all_members_trust(begun: Snapshot, former: RootAuthority) -> None:
     assert begun.cluster is not None
-    before = former.token(begun.cluster.join_secrets.worker)
+    before = join_token(former.certificate_pem, begun.cluster.join_secrets.worker)
     assert join_token(begun.cluster.ca.certificate_pem, begun.cluster.join_secrets.worker) == before
     both = renew(renew(begun, "m1"), "w1")
     ended = both.with_changes(step(both, NOW, SECRET).changes).cluster

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import json
 import os
 import signal
@@ -114,3 +115,19 @@ class Host:
         )
         assert await self.start(",".join(joined.managers)) == b"ready\n"
         return joined.node_id
+
+
+def running(path: Path) -> int | None:
+    """The process id of the running manager, or None if no manager runs."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except FileNotFoundError:
+        return None
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        content = os.pread(descriptor, 32, 0).decode(errors="replace").strip()
+        return int(content) if content.isdecimal() else None
+    finally:
+        os.close(descriptor)
+    return None

@@ -25,8 +25,9 @@ from orchestrator.manager.__main__ import main
 from orchestrator.manager.backups import Backups
 from orchestrator.manager.keys import CertificateSource
 from orchestrator.manager.options import InitOptions, RunOptions, parse
-from orchestrator.manager.pidfile import locked, running
+from orchestrator.manager.pidfile import locked
 from orchestrator.store import features
+from tests.unit.orchestrator.manager.processes import running
 
 
 def test_a_renewed_certificate_is_used_at_once_and_a_missing_one_not_at_all(tmp_path: Path) -> None:

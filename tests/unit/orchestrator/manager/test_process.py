@@ -17,8 +17,7 @@ from swarm.v1 import control_pb2, types_pb2
 from swarm.v1.control_pb2_grpc import ControlStub
 
 from orchestrator.manager.__main__ import EXIT_DAMAGED
-from orchestrator.manager.pidfile import running
-from tests.unit.orchestrator.manager.processes import DEADLINE, Host
+from tests.unit.orchestrator.manager.processes import DEADLINE, Host, running
 
 pytestmark = pytest.mark.slow
 

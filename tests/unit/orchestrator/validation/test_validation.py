@@ -9,17 +9,13 @@ from google.protobuf.duration_pb2 import Duration
 from hypothesis import given
 from hypothesis import strategies as st
 from swarm.errors import InvalidArgument
-from swarm.specs.services import new_spec
+from swarm.specs.references import parse_image_reference
+from swarm.specs.services import check_service_spec, new_spec
 from swarm.specs.setting import SettingContext
 from swarm.v1 import types_pb2
 
-from orchestrator.validation import (
-    check_cluster_spec,
-    check_network_spec,
-    check_node_spec,
-    check_service_spec,
-    parse_image_reference,
-)
+from orchestrator.validation.clusters import check_cluster_spec, check_node_spec
+from orchestrator.validation.networks import check_network_spec
 from tests.unit.orchestrator.api.support import web
 
 HEX = "0123456789abcdef" * 4

@@ -75,7 +75,7 @@ def test_sessions_of_a_lost_manager_no_longer_count() -> None:
     registry.claim(mine)
     assert registry.end_via("m1") == [mine]
     assert registry.holder("n1") is None
-    assert len(registry) == 0
+    assert not any(map(registry.holder, registry.known()))
     assert registry.claim(claim("s2", "a", 1, via="m2")).loser is None
 
 

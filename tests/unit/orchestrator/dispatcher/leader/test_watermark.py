@@ -71,7 +71,7 @@ def test_strangers_are_ignored() -> None:
     acks.acknowledged("nobody", 99)
     acks.changed(["nobody"], 99)
     assert acks.watermark(11) == 11
-    assert acks.waiting_for() == frozenset()
+    assert not acks._pending
 
 
 def test_a_batch_of_entries_holds_the_watermark_before_its_first() -> None:
