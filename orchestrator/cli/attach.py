@@ -18,7 +18,6 @@ from orchestrator.client import detach_keys
 from orchestrator.client.exec_session import RESUME_TIMEOUT
 from orchestrator.client.failover import Outage
 
-KEYS = "ctrl-p,ctrl-q"
 WAIT_TIMEOUT = 30.0  # seconds for the node to start watching, and to report the exit after the output has closed
 
 
@@ -80,7 +79,7 @@ def attach_terminal(
     *,
     start: bool = False,
     stdin: bool = True,
-    keys: str = KEYS,
+    keys: str,
     forward_signals: bool = True,
 ) -> int:
     """Returns the container's exit code, or 0 if the user detached. With `start`, starts the container and misses nothing of

@@ -10,7 +10,7 @@ import typer
 from swarm.escaping import is_word
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from orchestrator.client.session import Session
 
@@ -21,7 +21,7 @@ def names_of(kind: str) -> Callable[[typer.Context, str], list[str]]:
     """Completes the names of one kind of objects."""
 
     def complete(ctx: typer.Context, incomplete: str) -> list[str]:
-        return _names(ctx, incomplete, _FETCH.get(kind) or (lambda control: _plain_names(control, kind)))
+        return _found(ctx, incomplete, lambda client: _names(client, kind))
 
     return complete
 
@@ -48,7 +48,7 @@ def hosts(ctx: typer.Context, incomplete: str) -> list[str]:
     try:
         lab = ctx.find_root().params.get("lab") or implied(target.LAB_DIRECTORY) or ""
         names = [str(host.get("name")) for host in read_hosts(lab, target.LAB_DIRECTORY)]
-    except Exception:  # noqa: BLE001 – as in `_names`
+    except Exception:  # noqa: BLE001 – as in `_found`
         return []
     return sorted(name for name in names if name.startswith(incomplete))
 
@@ -72,71 +72,37 @@ def containers_and_services(ctx: typer.Context, incomplete: str) -> list[str]:
     return sorted({*containers(ctx, incomplete), *names_of("service")(ctx, incomplete)})
 
 
-def _service_names(control: Any) -> list[str]:
-    from swarm.v1.control_pb2 import ListRequest
-
-    response = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=COMPLETION_TIMEOUT)
-    return [summary.service.spec.name for summary in response.services]
-
-
-def _node_names(control: Any) -> list[str]:
-    from swarm.v1.control_pb2 import ListRequest
-
-    response = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=COMPLETION_TIMEOUT)
-    return [node.spec.name or node.description.hostname or node.id for node in response.nodes]
-
-
-def _images(control: Any) -> list[str]:
-    """The images of the cluster's services."""
-    from swarm.v1.control_pb2 import ListRequest
-
-    response = control.call(lambda stub: stub.ListServices, ListRequest(), timeout=COMPLETION_TIMEOUT)
-    return list({summary.service.spec.task.container.image for summary in response.services})
-
-
-def _constraints(control: Any) -> list[str]:
-    """The constraints that at least one node meets now."""
-    from swarm.v1.control_pb2 import ListRequest
-
-    response = control.call(lambda stub: stub.ListNodes, ListRequest(), timeout=COMPLETION_TIMEOUT)
-    found = {"node.role==manager", "node.role==worker"}
-    for node in response.nodes:
-        found.add(f"node.hostname=={node.description.hostname}")
-        found.update(f"node.labels.{key}=={value}" for key, value in node.spec.labels.items())
-    return list(found)
-
-
-def _network_names(control: Any) -> list[str]:
-    from swarm.v1.control_pb2 import ListRequest
-
-    response = control.call(lambda stub: stub.ListNetworks, ListRequest(), timeout=COMPLETION_TIMEOUT)
-    return [network.spec.name for network in response.networks]
-
-
-def _plain_names(control: Any, kind: str) -> list[str]:
+def _names(client: Session, kind: str) -> Iterable[str]:
+    """`image`: the images of the cluster's services. `constraint`: the constraints that at least one node meets now."""
     from swarm.packing import unpacked
     from swarm.v1.control_pb2 import ListRequest
 
-    response = control.call(lambda stub: stub.ListObjects, ListRequest(kind=kind), timeout=COMPLETION_TIMEOUT)
-    found: list[Any] = [unpacked(one) for one in response.objects]
-    return [obj.spec.name for obj in found]
+    def first_page(method: Callable[[Any], Any], kind: str = "") -> Any:
+        return client.control(stale=True).call(method, ListRequest(kind=kind), timeout=COMPLETION_TIMEOUT)
+
+    match kind:
+        case "service":
+            return [summary.service.spec.name for summary in first_page(lambda stub: stub.ListServices).services]
+        case "image":
+            services = first_page(lambda stub: stub.ListServices).services
+            return {summary.service.spec.task.container.image for summary in services}
+        case "node":
+            nodes = first_page(lambda stub: stub.ListNodes).nodes
+            return [node.spec.name or node.description.hostname or node.id for node in nodes]
+        case "constraint":
+            constraints = {"node.role==manager", "node.role==worker"}
+            for node in first_page(lambda stub: stub.ListNodes).nodes:
+                constraints.add(f"node.hostname=={node.description.hostname}")
+                constraints.update(f"node.labels.{key}=={value}" for key, value in node.spec.labels.items())
+            return constraints
+        case "network":
+            return [network.spec.name for network in first_page(lambda stub: stub.ListNetworks).networks]
+        case _:
+            objects: list[Any] = [unpacked(one) for one in first_page(lambda stub: stub.ListObjects, kind).objects]
+            return [obj.spec.name for obj in objects]
 
 
-# These have their own functions. All other kinds use the generic calls.
-_FETCH = {
-    "service": _service_names,
-    "node": _node_names,
-    "network": _network_names,
-    "image": _images,
-    "constraint": _constraints,
-}
-
-
-def _names(ctx: typer.Context, incomplete: str, fetch: Callable[[Any], list[str]]) -> list[str]:
-    return _found(ctx, incomplete, lambda client: fetch(client.control(stale=True)))
-
-
-def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], list[str]]) -> list[str]:
+def _found(ctx: typer.Context, incomplete: str, fetch: Callable[[Session], Iterable[str]]) -> list[str]:
     from orchestrator.client.session import Session
     from orchestrator.client.target import Target
 

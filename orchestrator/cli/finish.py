@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import Managers
 from orchestrator.cli.objects import Changed, network_names
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 DRY_RUN = "Show what would change and which tasks would be replaced, and change nothing"
 
 
-def finish(managers: Caller[ControlStub], name: str, changed: Changed, options: WaitFlags, *, dry_run: bool) -> None:
+def finish(managers: Managers, name: str, changed: Changed, options: WaitFlags, *, dry_run: bool) -> None:
     """Prints the result of a dry run. Otherwise waits until the change has finished, unless the flags say not to."""
     if dry_run:
         from orchestrator.cli.formatting.spec_diff import print_preview

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import typer
 from swarm.packing import packed, unpacked
@@ -27,6 +27,7 @@ from orchestrator.cli.formatting.output import InspectOptions, SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
     FilterFlag,
+    Managers,
     filters,
     for_each,
     inspect_each,
@@ -36,11 +37,6 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.lazy import takes
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 Command = Callable[..., None]
 CommandT = TypeVar("CommandT", bound=Command)
@@ -170,11 +166,11 @@ class ObjectCommands:
         request = control.CreateObjectRequest(kind=self._kind, spec=packed(spec))
         return unpacked(session(context).control().call(lambda stub: stub.CreateObject, request).object)
 
-    def get(self, managers: Caller[ControlStub], reference: str) -> Any:
+    def get(self, managers: Managers, reference: str) -> Any:
         request = control.GetRequest(kind=self._kind, reference=reference)
         return unpacked(managers.call(lambda stub: stub.GetObject, request).object)
 
-    def change(self, managers: Caller[ControlStub], reference: str, change: Callable[[Any], None]) -> Any:
+    def change(self, managers: Managers, reference: str, change: Callable[[Any], None]) -> Any:
         """Reads an object, calls `change` on its spec, and writes it. Returns the new object."""
 
         def attempt() -> Any:

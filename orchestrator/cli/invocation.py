@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypeAlias, TypeVar
 
 import typer
 
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 ALL_NODES_TIMEOUT = 60.0  # seconds for a call that makes the manager ask all nodes; 3,000 take about ten
 
 T = TypeVar("T")
+Managers: TypeAlias = "Caller[ControlStub]"  # a string, so that gRPC is not imported before the first call
 PAGE_SIZE = 1000
 MAX_CONFLICTS = 5  # attempts to change an object that others change at the same time
 MAX_PAGES = 10_000  # protects against a server whose list never ends
@@ -34,6 +35,7 @@ Service = Annotated[
 Services = Annotated[
     list[str], typer.Argument(metavar="SERVICE…", help="Names or ids", autocompletion=completion.names_of("service"))
 ]
+Node = Annotated[str, typer.Argument(metavar="NODE", help="Name or id", autocompletion=completion.names_of("node"))]
 Nodes = Annotated[
     list[str], typer.Argument(metavar="NODE…", help="Names or ids", autocompletion=completion.names_of("node"))
 ]
@@ -61,6 +63,10 @@ ContainerOrTask = Annotated[
         metavar="CONTAINER|SERVICE|TASK", help="Name or id", autocompletion=completion.containers_and_services
     ),
 ]
+DetachKeys = Annotated[str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")]
+DETACH_KEYS = "ctrl-p,ctrl-q"
+JsonFormat = Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")]
+NoConfirmation = Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")]
 FilterFlag = Annotated[
     list[str] | None,
     typer.Option("--filter", "-f", metavar="KEY=VALUE", help="Show only what matches; may be repeated"),
@@ -88,7 +94,7 @@ def new_session(context: typer.Context) -> Session:
     return Session((target if isinstance(target, Target) else Target()).find(), on_retry=output.waiting)
 
 
-def reading(context: typer.Context, stale: bool) -> Caller[ControlStub]:
+def reading(context: typer.Context, stale: bool) -> Managers:
     """Returns the caller for a command that only reads. With `stale`, the command ends with a note on how old the
     response may be."""
     managers = session(context).control(stale=stale)
@@ -117,6 +123,15 @@ def filters(words: Iterable[str] | None) -> list[Filter]:
             raise typer.BadParameter(f"{word!r} is not KEY=VALUE, as in name=web", param_hint="'--filter'")
         found.append(Filter(key=key, value=value))
     return found
+
+
+def one_of(known: Mapping[str, T], word: str, flag: str) -> T:
+    """The value of a flag's word. Raises InvalidArgument."""
+    from swarm.errors import InvalidArgument
+
+    if word not in known:
+        raise InvalidArgument(f"{flag} {word!r} is not known; write one of {', '.join(known)}")
+    return known[word]
 
 
 def pages(fetch: Callable[[str], T]) -> Iterator[T]:
@@ -156,7 +171,7 @@ def pages_ahead(fetch: Callable[[str], T]) -> Iterator[T]:
 
 
 def listed(
-    managers: Caller[ControlStub],
+    managers: Managers,
     method: Callable[[ControlStub], grpc.UnaryUnaryMultiCallable[ListRequest, T]],
     filters: Iterable[Filter] = (),
     *,

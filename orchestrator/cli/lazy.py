@@ -48,7 +48,7 @@ class Group:
     commands: Mapping[str, Entry]
 
 
-def object_group(help_: str, module: str, noun: str, *, prefix: str = "", update: bool = True) -> Group:
+def object_group(help_: str, module: str, noun: str, *, prefix: str = "") -> Group:
     """The usual commands for objects that are called `noun` (see `cli.generic`). If their module has commands for several
     kinds, their names begin with `prefix`."""
     commands = {
@@ -58,8 +58,6 @@ def object_group(help_: str, module: str, noun: str, *, prefix: str = "", update
         "update": Entry(f"{module}:{prefix}update", f"Change {noun}s"),
         "rm": Entry(f"{module}:{prefix}rm", f"Remove {noun}s"),
     }
-    if not update:
-        del commands["update"]
     return Group(help_, commands)
 
 

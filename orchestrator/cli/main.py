@@ -13,6 +13,7 @@ import io
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Annotated, Any
 
@@ -410,10 +411,8 @@ def main() -> None:
     """The entry point."""
     streams.set_up()
     code = run(sys.argv[1:])
-    try:
+    with suppress(BrokenPipeError):
         sys.stdout.flush()
         sys.stderr.flush()
-    except BrokenPipeError:
-        code = code or 0
     # Exit without the slow shutdown of gRPC's threads and the interpreter. All output is written already.
     os._exit(code)

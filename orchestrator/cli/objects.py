@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -11,33 +11,59 @@ from swarm.log_lines import Line, lines_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.invocation import listed, retry_conflicts
+from orchestrator.cli.invocation import Managers, listed, retry_conflicts
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, show_warnings
 
 if TYPE_CHECKING:
     from swarm.v1 import node_pb2
-    from swarm.v1.control_pb2_grpc import ControlStub
 
     from orchestrator.client.caller import Caller
 
 SELF = "self"
+AVAILABILITIES = {
+    "active": types.AVAILABILITY_ACTIVE,
+    "pause": types.AVAILABILITY_PAUSE,
+    "drain": types.AVAILABILITY_DRAIN,
+}
 
 
-def self_id(managers: Caller[ControlStub]) -> str:
+def get_node(managers: Managers, reference: str) -> types.Node:
+    return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
+
+
+def get_service(managers: Managers, reference: str) -> types.Service:
+    return managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference)).summary.service
+
+
+def list_services(managers: Managers, wanted: Iterable[control.Filter] = ()) -> list[types.Service]:
+    pages = listed(managers, lambda stub: stub.ListServices, wanted)
+    return [summary.service for page in pages for summary in page.services]
+
+
+def list_networks(managers: Managers, wanted: Iterable[control.Filter] = ()) -> list[types.Network]:
+    return [network for page in listed(managers, lambda stub: stub.ListNetworks, wanted) for network in page.networks]
+
+
+def network_names(managers: Managers) -> dict[str, str]:
+    """The networks' names by their ids."""
+    return {network.id: network.spec.name for network in list_networks(managers)}
+
+
+def self_id(managers: Managers) -> str:
     """The node that serves our requests."""
     return managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).node_id
 
 
-def resolve_self(managers: Caller[ControlStub], reference: str) -> str:
+def resolve_self(managers: Managers, reference: str) -> str:
     return self_id(managers) if reference == SELF else reference
 
 
-def change_node(managers: Caller[ControlStub], reference: str, change: Callable[[types.NodeSpec], None]) -> types.Node:
+def change_node(managers: Managers, reference: str, change: Callable[[types.NodeSpec], None]) -> types.Node:
     """Reads a node, changes its spec and writes it with the version read."""
     reference = resolve_self(managers, reference)
 
     def attempt() -> types.Node:
-        read = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
+        read = get_node(managers, reference)
         request = control.UpdateNodeRequest(reference=read.id, spec=read.spec, version=read.meta.version)
         change(request.spec)
         return managers.call(lambda stub: stub.UpdateNode, request).node
@@ -53,7 +79,7 @@ class Changed(NamedTuple):
 
 
 def change_service(
-    managers: Caller[ControlStub],
+    managers: Managers,
     reference: str,
     change: Callable[[types.ServiceSpec], types.ServiceSpec],
     *,
@@ -65,7 +91,7 @@ def change_service(
     meanwhile. `login`: the service's new login for the image's registry; without it, the service keeps its logins."""
 
     def attempt() -> Changed:
-        read = _read(managers, reference)
+        read = get_service(managers, reference)
         request = control.UpdateServiceRequest(
             reference=read.id,
             spec=change(read.spec),
@@ -81,26 +107,16 @@ def change_service(
     return changed
 
 
-def roll_back(managers: Caller[ControlStub], reference: str, *, revision: int = 0, dry_run: bool = False) -> Changed:
+def roll_back(managers: Managers, reference: str, *, revision: int = 0, dry_run: bool = False) -> Changed:
     """Returns a service to its previous revision, or to the given one."""
-    read = _read(managers, reference) if dry_run else types.Service()
+    read = get_service(managers, reference) if dry_run else types.Service()
     request = control.UpdateServiceRequest(reference=reference, rollback=True, revision=revision, dry_run=dry_run)
     response = managers.call(lambda stub: stub.UpdateService, request)
     show_warnings(response.warnings)
     return Changed(read, response)
 
 
-def _read(managers: Caller[ControlStub], reference: str) -> types.Service:
-    return managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference)).summary.service
-
-
-def network_names(managers: Caller[ControlStub]) -> dict[str, str]:
-    """The networks' names by their ids."""
-    pages = listed(managers, lambda stub: stub.ListNetworks)
-    return {network.id: network.spec.name for page in pages for network in page.networks}
-
-
-def wait_until_gone(managers: Caller[ControlStub], service_id: str) -> None:
+def wait_until_gone(managers: Managers, service_id: str) -> None:
     """Returns when a service that is being removed has no tasks any more."""
     request = control.WatchServiceRequest(reference=service_id)
     with suppress(NotFound):

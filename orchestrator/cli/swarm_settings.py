@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import FailedPrecondition
@@ -14,14 +14,8 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import retry_conflicts
+from orchestrator.cli.invocation import Managers, retry_conflicts
 from orchestrator.client.session import Session
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
-
 
 _MAX_UINT32 = 2**32 - 1
 
@@ -95,7 +89,7 @@ class ClusterFlags:
         spec.labels.update(labels(self.label_add or (), "--label-add"))
 
 
-def change_cluster(managers: Caller[ControlStub], options: ClusterFlags) -> None:
+def change_cluster(managers: Managers, options: ClusterFlags) -> None:
     """Applies the given flags, and keeps concurrent changes of other settings."""
 
     def attempt() -> None:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from swarm.clock import seconds_of
@@ -19,12 +19,7 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.rows import problem_of
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import PAGE_SIZE, pages_ahead
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
+from orchestrator.cli.invocation import PAGE_SIZE, Managers, pages_ahead
 
 COLUMNS = ("ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS")
 MAX_ERROR = 240  # characters of an error in a table; --no-trunc shows the whole error
@@ -47,7 +42,7 @@ class Line:
     history: bool
 
 
-def print_tasks(managers: Caller[ControlStub], wanted: list[control.Filter], options: TaskListOptions) -> None:
+def print_tasks(managers: Managers, wanted: list[control.Filter], options: TaskListOptions) -> None:
     """Fetches the matching tasks and prints them."""
 
     def fetch(token: str) -> control.ListTasksResponse:

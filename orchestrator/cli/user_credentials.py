@@ -16,11 +16,9 @@ from swarm.specs.registries import registry_of
 from swarm.v1.types_pb2 import LoginSpec
 
 from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import Managers
 
 if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
     from orchestrator.client.session import Session
 
 
@@ -34,7 +32,7 @@ def has_logins(config: dict[str, object]) -> bool:
     return any(config.get(key) for key in ("auths", "credHelpers", "credsStore"))
 
 
-def service_login(managers: Caller[ControlStub], image: str) -> LoginSpec | None:
+def service_login(managers: Managers, image: str) -> LoginSpec | None:
     """The user's credentials for the image of a service, for `--with-registry-auth`. Raises what `own_login` raises."""
     from swarm.v1.control_pb2 import GetClusterRequest
 

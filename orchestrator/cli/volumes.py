@@ -3,22 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from swarm.names import is_superseded_volume
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import (
-    ALL_NODES_TIMEOUT,
-    pages,
-)
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
-
+from orchestrator.cli.invocation import ALL_NODES_TIMEOUT, Managers, pages
 
 SIZES_TIMEOUT = 300.0
 
@@ -29,7 +20,7 @@ REMOVE_TIMEOUT = 600.0
 ANONYMOUS = "anonymous."
 
 
-def remove_everywhere(managers: Caller[ControlStub], name: str, node: str = "") -> int:
+def remove_everywhere(managers: Managers, name: str, node: str = "") -> int:
     """Removes a volume from all nodes, or from one. Returns how many bytes it had."""
     request = control.RemoveVolumeRequest(name=name, node=node)
     response = managers.call(lambda stub: stub.RemoveVolume, request, timeout=REMOVE_TIMEOUT)
@@ -38,7 +29,7 @@ def remove_everywhere(managers: Caller[ControlStub], name: str, node: str = "") 
     return response.reclaimed_bytes
 
 
-def unused(managers: Caller[ControlStub], wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
+def unused(managers: Managers, wanted: Iterable[control.Filter], *, every: bool) -> list[str]:
     """The names of the volumes that no task and no service uses: the anonymous ones, or with `every` all.
 
     Superseded contents may exist nowhere else. They are left out, with a note."""
@@ -61,7 +52,7 @@ class Copy(NamedTuple):
         return f"{self.volume} (only its unused copy on {self.node_name})"
 
 
-def unused_copies(managers: Caller[ControlStub], wanted: Sequence[control.Filter]) -> list[Copy]:
+def unused_copies(managers: Managers, wanted: Sequence[control.Filter]) -> list[Copy]:
     """The copies that can be removed without losing data. The filter `node` means the node of the copy."""
     nodes = {each.value for each in wanted if each.key == "node"}
     volumes = all_volumes(managers, [each for each in wanted if each.key != "node"], sizes=False, quiet=True)
@@ -73,14 +64,14 @@ def unused_copies(managers: Caller[ControlStub], wanted: Sequence[control.Filter
     ]
 
 
-def remove_copy(managers: Caller[ControlStub], copy: Copy) -> int:
+def remove_copy(managers: Managers, copy: Copy) -> int:
     """Returns how many bytes the copy had. Raises FailedPrecondition if it is needed by now."""
     request = control.RemoveVolumeRequest(name=copy.volume, node=copy.node_id)
     return managers.call(lambda stub: stub.RemoveVolumeCopy, request, timeout=REMOVE_TIMEOUT).reclaimed_bytes
 
 
 def all_volumes(
-    managers: Caller[ControlStub], wanted: list[control.Filter], *, sizes: bool, quiet: bool = False
+    managers: Managers, wanted: list[control.Filter], *, sizes: bool, quiet: bool = False
 ) -> list[control.VolumeSummary]:
     """All volumes that pass the filters. Names the nodes that did not respond, unless it is `quiet`."""
     timeout = SIZES_TIMEOUT if sizes else ALL_NODES_TIMEOUT
@@ -95,13 +86,13 @@ def all_volumes(
     return [volume for response in responses for volume in response.volumes]
 
 
-def summary_of(managers: Caller[ControlStub], name: str) -> control.VolumeSummary:
+def summary_of(managers: Managers, name: str) -> control.VolumeSummary:
     """What the swarm knows of a volume. Empty if there is none."""
     request = control.ListVolumesRequest(filters=[control.Filter(key="name", value=name)])
     found = managers.call(lambda stub: stub.ListVolumes, request, timeout=ALL_NODES_TIMEOUT).volumes
     return next((volume for volume in found if volume.spec.name == name), control.VolumeSummary())
 
 
-def of_service(managers: Caller[ControlStub], service: str) -> list[str]:
+def of_service(managers: Managers, service: str) -> list[str]:
     """The names of the volumes that a service uses."""
     return [volume.spec.name for volume in all_volumes(managers, [], sizes=False) if service in volume.services]

@@ -13,7 +13,7 @@ from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import for_each, inspect_each
+from orchestrator.cli.invocation import JsonFormat, for_each, inspect_each
 from orchestrator.cli.lazy import takes
 from orchestrator.client import contexts
 from orchestrator.client.contexts import Context
@@ -138,7 +138,7 @@ def inspect(
         list[str] | None,
         typer.Argument(metavar="[CONTEXT]…", help="Default: the one in use", autocompletion=completion.contexts),
     ] = None,
-    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")] = "json",
+    form: JsonFormat = "json",
 ) -> None:
     """Show details of contexts."""
     output.check_format(form, ("json",), templates=True)

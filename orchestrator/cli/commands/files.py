@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from swarm.errors import InvalidArgument
@@ -16,17 +16,12 @@ from orchestrator.cli import completion
 from orchestrator.cli.finish import finish
 from orchestrator.cli.formatting import output
 from orchestrator.cli.generic import ChangeFlags, Command, NewFlags, ObjectCommands, change_labels
-from orchestrator.cli.invocation import for_each, listed, session
+from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import change_service
+from orchestrator.cli.objects import change_service, list_services
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
 from orchestrator.cli.text_files import read_content
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 
 @dataclass
@@ -108,13 +103,11 @@ class FileCommands(ObjectCommands):
         update.__annotations__["name"] = Annotated[str, argument]
         return takes(FileChanges)(update)
 
-    def _services(self, managers: Caller[ControlStub], file: Any) -> list[types.Service]:
+    def _services(self, managers: Managers, file: Any) -> list[types.Service]:
         """The services that use any version of the file."""
-        pages = listed(managers, lambda stub: stub.ListServices)
-        found = [summary.service for page in pages for summary in page.services]
         return [
             service
-            for service in found
+            for service in list_services(managers)
             if any(used.name == file.spec.name for used in self._used(service.spec.task.container))
         ]
 
@@ -122,7 +115,7 @@ class FileCommands(ObjectCommands):
         """Whether new content replaces the service's tasks. Tasks of jobs keep their secrets, and a scheduled job its tasks."""
         return not is_job(service.spec) or (self._kind == "config" and not service.spec.schedule.cron)
 
-    def _list_tasks(self, managers: Caller[ControlStub], file: Any) -> None:
+    def _list_tasks(self, managers: Managers, file: Any) -> None:
         services = list(filter(self._replaces_tasks, self._services(managers, file)))
         if services:
             wanted = [control.Filter(key="service", value=service.id) for service in services]
@@ -130,7 +123,7 @@ class FileCommands(ObjectCommands):
         else:
             output.note(f'New content of {self._kind} "{file.spec.name}" would replace no task.')
 
-    def _roll(self, managers: Caller[ControlStub], file: Any, options: WaitFlags) -> None:
+    def _roll(self, managers: Managers, file: Any, options: WaitFlags) -> None:
         """Updates every service that uses an older version to this one, by its update policy."""
 
         def take_newest(spec: types.ServiceSpec) -> types.ServiceSpec:

@@ -6,7 +6,7 @@ import asyncio
 import os
 import subprocess
 from collections.abc import Callable, Coroutine
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
 from swarm.errors import InvalidArgument
@@ -17,7 +17,6 @@ from orchestrator.client import contexts, labs
 from orchestrator.client.labs import DEFAULT_LAB
 from orchestrator.lab.layout import LabHost, LabLayout, load
 
-T = TypeVar("T")
 DEFAULT_MANAGERS, DEFAULT_WORKERS = 3, 2
 
 app = typer.Typer(
@@ -62,10 +61,6 @@ Hosts = Annotated[
 ]
 
 
-def _run(work: Coroutine[Any, Any, T]) -> T:
-    return asyncio.run(work)
-
-
 def _layout(name: str | None) -> LabLayout:
     """The named lab, or without a name the only possible one. Raises NotFound, or FailedPrecondition if several are
     possible."""
@@ -80,7 +75,7 @@ def _to_each(
     name: str | None, references: list[str], action: Callable[[LabLayout, LabHost], Coroutine[Any, Any, None]]
 ) -> None:
     layout = _layout(name)
-    for_each(references, lambda reference: _run(action(layout, layout.host(reference))))
+    for_each(references, lambda reference: asyncio.run(action(layout, layout.host(reference))))
 
 
 @app.command(short_help="Build a lab, or start its stopped hosts")
@@ -110,7 +105,7 @@ def up(
     if workers is None:
         workers = len(there.hosts) - len(there.managers) if there is not None else DEFAULT_WORKERS
     with Reminders(output.line) as steps:
-        layout = _run(lab.up(name, managers, workers, steps.begin, log_level=log_level))
+        layout = asyncio.run(lab.up(name, managers, workers, steps.begin, log_level=log_level))
     output.line(f"Lab {name!r} is up: {', '.join(f'{host.name} {host.address}' for host in layout.hosts)}")
     if (current := contexts.current()) != contexts.DEFAULT:
         output.note(f'Commands still go to the context "{current}". For this lab: export SWARM_LAB={name}')
@@ -179,7 +174,7 @@ def status(name: Found = None, output_format: Format = "table") -> None:
             "manager": entry.manager,
             "state": entry.state,
         }
-        for entry in _run(lab.status(_layout(name)))
+        for entry in asyncio.run(lab.status(_layout(name)))
     ]
     if output_format == "json":
         output.print_json(rows)
@@ -259,4 +254,4 @@ def down(name: Named = DEFAULT_LAB) -> None:
     """Remove a lab and everything that belongs to it."""
     from orchestrator.lab import lab
 
-    _run(lab.down(name, output.line))
+    asyncio.run(lab.down(name, output.line))

@@ -26,16 +26,17 @@ from orchestrator.cli.invocation import (
     Container,
     FilterFlag,
     Networks,
+    NoConfirmation,
     OnNode,
     PruneFilterFlag,
     filters,
     for_each,
     inspect_each,
-    listed,
     reading,
     session,
 )
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.objects import list_networks
 from orchestrator.client.session import Session
 
 T = TypeVar("T")
@@ -114,10 +115,7 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, node: OnNode = "",
     """List the networks of the swarm and of this host, or only those of a node."""
     wanted, client = filters(filter_), session(context)
     alone = bool(node) or not client.has_managers
-    found: list[types.Network] = []
-    if not alone:
-        pages = listed(reading(context, options.stale), lambda stub: stub.ListNetworks, wanted)
-        found += [network for page in pages for network in page.networks]
+    found = [] if alone else list_networks(reading(context, options.stale), wanted)
     found += bridges.networks(ContainerHost(client, node), wanted, alone=alone)
     output.print_list(
         options,
@@ -208,12 +206,11 @@ def rm(
 def prune(
     context: typer.Context,
     filter_: PruneFilterFlag = None,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")] = False,
+    force: NoConfirmation = False,
 ) -> None:
     """Remove the networks that no service uses."""
     managers = session(context).control()
-    pages = listed(managers, lambda stub: stub.ListNetworks, filters(filter_))
-    found = [network for page in pages for network in page.networks]
+    names = {network.id: network.spec.name for network in list_networks(managers, filters(filter_))}
     if not force:
         typer.confirm("This removes all networks that no service uses. Continue?", abort=True, err=True)
 
@@ -222,7 +219,6 @@ def prune(
             managers.call(lambda stub: stub.RemoveNetwork, control.RemoveRequest(reference=network_id))
             output.line(names[network_id])
 
-    names = {network.id: network.spec.name for network in found}
     for_each(names, remove)
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import typer
-from swarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
+from swarm.errors import NotFound, SwarmError, Unavailable
 from swarm.names import NODE_LEFT
 from swarm.specs.fields import labels
 from swarm.v1 import control_pb2 as control
@@ -22,34 +22,25 @@ from orchestrator.cli.formatting.pretty import node_lines
 from orchestrator.cli.formatting.rows import manager_statuses, name_of, node_row
 from orchestrator.cli.invocation import (
     FilterFlag,
+    Managers,
+    Node,
     Nodes,
     filters,
     for_each,
     inspect_each,
     listed,
+    one_of,
     reading,
     session,
 )
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import SELF, change_node, resolve_self, self_id
+from orchestrator.cli.objects import AVAILABILITIES, SELF, change_node, get_node, resolve_self, self_id
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
-
-T = TypeVar("T")
 
 COLUMNS = ("ID", "HOSTNAME", "STATUS", "AVAILABILITY", "MANAGER STATUS", "ENGINE VERSION", "ADDRESS")
 DEMOTION_TIMEOUT = 30.0  # seconds to wait until a demoted manager is a worker
 POLL_INTERVAL = 0.2
-_AVAILABILITIES = {
-    "active": types.AVAILABILITY_ACTIVE,
-    "pause": types.AVAILABILITY_PAUSE,
-    "drain": types.AVAILABILITY_DRAIN,
-}
 _ROLES = {"worker": types.NODE_ROLE_WORKER, "manager": types.NODE_ROLE_MANAGER}
 
 
@@ -99,8 +90,7 @@ def inspect(context: typer.Context, nodes: Nodes, *, options: InspectOptions) ->
     managers = reading(context, options.stale)
 
     def get(reference: str) -> types.Node:
-        wanted = control.GetRequest(reference=resolve_self(managers, reference))
-        return managers.call(lambda stub: stub.GetNode, wanted).node
+        return get_node(managers, resolve_self(managers, reference))
 
     # The status of a manager is not part of the node. The list of nodes has it for all managers.
     statuses = manager_statuses(managers.call(lambda stub: stub.ListNodes, control.ListRequest(page_size=1)))
@@ -133,12 +123,8 @@ def ps(
     """List the tasks on nodes."""
     wanted = filters(filter_)
     managers = reading(context, options.stale)
-    chosen = []
-    for reference in nodes or [SELF]:
-        request = control.GetRequest(reference=resolve_self(managers, reference))
-        node = managers.call(lambda stub: stub.GetNode, request).node
-        chosen.append(control.Filter(key="node", value=node.id))
-    print_tasks(managers, [*chosen, *wanted], options)
+    found = [get_node(managers, resolve_self(managers, reference)) for reference in nodes or [SELF]]
+    print_tasks(managers, [*(control.Filter(key="node", value=node.id) for node in found), *wanted], options)
 
 
 @dataclass
@@ -157,12 +143,7 @@ class NodeFlags:
 
 
 @takes(NodeFlags)
-def update(
-    context: typer.Context,
-    node: Annotated[str, typer.Argument(metavar="NODE", help="Name or id", autocompletion=completion.names_of("node"))],
-    *,
-    options: NodeFlags,
-) -> None:
+def update(context: typer.Context, node: Node, *, options: NodeFlags) -> None:
     """Change a node's availability, role, name or labels."""
     changed = _changer(options)
     managers = session(context).control()
@@ -174,8 +155,10 @@ def update(
 
 def _changer(options: NodeFlags) -> Callable[[types.NodeSpec], None]:
     """The change of a spec that the flags describe. Raises InvalidArgument before any call."""
-    availability = _word(options.availability, _AVAILABILITIES, "--availability")
-    role = _word(options.role, _ROLES, "--role")
+    availability = (
+        None if options.availability is None else one_of(AVAILABILITIES, options.availability, "--availability")
+    )
+    role = None if options.role is None else one_of(_ROLES, options.role, "--role")
     added = labels(options.label_add or (), "--label-add")
 
     def change(spec: types.NodeSpec) -> None:
@@ -190,12 +173,6 @@ def _changer(options: NodeFlags) -> Callable[[types.NodeSpec], None]:
         spec.labels.update(added)
 
     return change
-
-
-def _word(text: str | None, known: Mapping[str, T], where: str) -> T | None:
-    if text is not None and text not in known:
-        raise InvalidArgument(f"{where} {text!r} is not known; write one of {', '.join(known)}")
-    return None if text is None else known[text]
 
 
 def promote(context: typer.Context, nodes: Nodes) -> None:
@@ -227,7 +204,7 @@ def _set_role(context: typer.Context, nodes: list[str], role: int, done: str) ->
     for_each(_own_last(managers, nodes) if role == types.NODE_ROLE_WORKER else nodes, change)
 
 
-def _until_worker(managers: Caller[ControlStub], node: types.Node) -> None:
+def _until_worker(managers: Managers, node: types.Node) -> None:
     """Waits until a demoted manager has left the Raft group and its host knows this, at most for DEMOTION_TIMEOUT seconds."""
     deadline = time.monotonic() + DEMOTION_TIMEOUT
     while node.role == types.NODE_ROLE_MANAGER or _host_is_manager(node):
@@ -239,7 +216,7 @@ def _until_worker(managers: Caller[ControlStub], node: types.Node) -> None:
             return
         time.sleep(POLL_INTERVAL)
         try:
-            node = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=node.id)).node
+            node = get_node(managers, node.id)
         except (NotFound, Unavailable):  # it was removed; or it is the manager that we talk to, which has stopped
             return
 
@@ -249,7 +226,7 @@ def _host_is_manager(node: types.Node) -> bool:
     return node.status.state == types.NODE_STATE_READY and node.description.role == types.NODE_ROLE_MANAGER
 
 
-def _own_last(managers: Caller[ControlStub], nodes: list[str]) -> list[str]:
+def _own_last(managers: Managers, nodes: list[str]) -> list[str]:
     """Sorts the nodes: the manager that we talk to comes last, because it may not forward requests after its demotion."""
     if len(nodes) < 2:
         return nodes
@@ -259,7 +236,7 @@ def _own_last(managers: Caller[ControlStub], nodes: list[str]) -> list[str]:
         if reference in (SELF, own):
             return True
         try:
-            return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node.id == own
+            return get_node(managers, reference).id == own
         except SwarmError:
             return False  # the command for this node will report the error
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from orchestrator.cli.container_host import container_named, session_caller
-from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
+from orchestrator.cli.invocation import DETACH_KEYS, ContainerOrTask, DetachKeys, OnNode, session
 from orchestrator.cli.lazy import takes
 
 if TYPE_CHECKING:
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
 @dataclass
 class ExecFlags:
-    """The flags of `exec`."""
-
     interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Forward standard input")] = False
     tty: Annotated[bool, typer.Option("--tty", "-t", help="Allocate a pseudo-terminal")] = False
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Leave the command running in the background")] = False
@@ -33,9 +31,7 @@ class ExecFlags:
     ] = None
     user: Annotated[str, typer.Option("--user", "-u", metavar="NAME|UID[:GROUP|GID]", help="Run as this user")] = ""
     workdir: Annotated[str, typer.Option("--workdir", "-w", metavar="DIR", help="Working directory")] = ""
-    detach_keys: Annotated[str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")] = (
-        "ctrl-p,ctrl-q"
-    )
+    detach_keys: DetachKeys = DETACH_KEYS
     privileged: Annotated[
         bool, typer.Option("--privileged", help="Run with all capabilities; for tasks, use `debug`")
     ] = False
@@ -79,9 +75,7 @@ def attach(
         bool, typer.Option("--sig-proxy/--no-sig-proxy", help="Forward Ctrl-C and other signals, instead of detaching")
     ] = True,
     no_stdin: Annotated[bool, typer.Option("--no-stdin", help="Do not forward standard input")] = False,
-    detach_keys: Annotated[
-        str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")
-    ] = "ctrl-p,ctrl-q",
+    detach_keys: DetachKeys = DETACH_KEYS,
     node: OnNode = "",
 ) -> None:
     """Attach to a running task or container: show its new output, forward signals, and exit with its exit code.

@@ -16,7 +16,16 @@ from swarm.v1 import containers_pb2 as containers
 
 from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import output, words
-from orchestrator.cli.invocation import Container, Containers, OnNode, for_each, session
+from orchestrator.cli.invocation import (
+    DETACH_KEYS,
+    Container,
+    Containers,
+    DetachKeys,
+    NoConfirmation,
+    OnNode,
+    for_each,
+    session,
+)
 from orchestrator.cli.lazy import takes
 from orchestrator.docker.containers import is_up
 from orchestrator.docker.run_settings import changed_limits, limit_flags
@@ -70,9 +79,7 @@ def start(
     *,
     attach: Annotated[bool, typer.Option("--attach", "-a", help="Show its output until it exits")] = False,
     interactive: Annotated[bool, typer.Option("--interactive", "-i", help="Forward standard input")] = False,
-    detach_keys: Annotated[
-        str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")
-    ] = "ctrl-p,ctrl-q",
+    detach_keys: DetachKeys = DETACH_KEYS,
     node: OnNode = "",
 ) -> None:
     """Start stopped or newly created containers."""
@@ -263,7 +270,7 @@ def export(
 def prune(
     context: typer.Context,
     *,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")] = False,
+    force: NoConfirmation = False,
     node: OnNode = "",
 ) -> None:
     """Remove all stopped containers."""

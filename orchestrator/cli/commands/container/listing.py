@@ -17,7 +17,16 @@ from orchestrator.cli.container_host import CALL_TIMEOUT, ContainerHost
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import Container, Containers, FilterFlag, OnNode, filters, inspect_each, session
+from orchestrator.cli.invocation import (
+    Container,
+    Containers,
+    FilterFlag,
+    JsonFormat,
+    OnNode,
+    filters,
+    inspect_each,
+    session,
+)
 from orchestrator.cli.invocation import listed as listed_objects
 from orchestrator.cli.lazy import takes
 from orchestrator.client.session import Session
@@ -31,8 +40,6 @@ _KINDS = ("C", "A", "D")  # changed, added, deleted
 
 @dataclass
 class PsFlags(ListOptions):
-    """The flags of `ps`."""
-
     every: Annotated[bool, typer.Option("--all", "-a", help="Include stopped containers")] = False
     filter: FilterFlag = None
     last: Annotated[
@@ -152,7 +159,7 @@ def inspect(
     context: typer.Context,
     references: Containers,
     *,
-    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")] = "json",
+    form: JsonFormat = "json",
     size: Annotated[bool, typer.Option("--size", "-s", help="Show the size of the writable layer")] = False,
     kind: Annotated[
         str, typer.Option("--type", metavar="container", help="Other objects: `service inspect` …")

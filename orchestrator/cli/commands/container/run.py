@@ -16,7 +16,7 @@ from swarm.v1 import node_pb2 as node
 from orchestrator.cli import completion
 from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import OnNode, session
+from orchestrator.cli.invocation import DETACH_KEYS, DetachKeys, OnNode, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.text_files import read_text
 from orchestrator.docker.run_settings import flags, new_container
@@ -56,9 +56,7 @@ class RunFlags(CreateFlags):
     """The same for `run`."""
 
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Run it in the background and print its id")] = False
-    detach_keys: Annotated[str, typer.Option("--detach-keys", metavar="KEYS", help="Key sequence for detaching")] = (
-        "ctrl-p,ctrl-q"
-    )
+    detach_keys: DetachKeys = DETACH_KEYS
     sig_proxy: Annotated[bool, typer.Option("--sig-proxy", help="Forward Ctrl-C and other signals")] = True
 
 

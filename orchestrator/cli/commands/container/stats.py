@@ -51,8 +51,6 @@ def top(context: typer.Context, target: ContainerOrTask, *, node: OnNode = "") -
 
 @dataclass
 class StatsFlags:
-    """The flags of `stats`."""
-
     no_stream: Annotated[bool, typer.Option("--no-stream", help="Show one result and exit")] = False
     format: Annotated[str, typer.Option("--format", metavar=output.LIST_FORMATS, help="Output format")] = "table"
     node: OnNode = ""

@@ -20,8 +20,6 @@ from orchestrator.cli.lazy import takes
 
 @dataclass
 class BuildFlags:
-    """The flags of `image build`."""
-
     tag: Annotated[list[str] | None, typer.Option("--tag", "-t", metavar="NAME[:TAG]", help="Name of the image")] = None
     file: Annotated[
         str | None, typer.Option("--file", "-f", metavar="FILE", help="Default: DIR/Containerfile, DIR/Dockerfile")

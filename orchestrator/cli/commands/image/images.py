@@ -8,8 +8,7 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO
 
@@ -22,7 +21,7 @@ from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.images import TRANSFER_TIMEOUT, Push, chunks, has_own_registry, registry_auth, show, write_archive
-from orchestrator.cli.invocation import for_each, inspect_each, session
+from orchestrator.cli.invocation import JsonFormat, NoConfirmation, for_each, inspect_each, session
 from orchestrator.cli.lazy import takes
 
 PRUNE_TIMEOUT = 600.0
@@ -44,30 +43,27 @@ Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print the result onl
 
 def pull(context: typer.Context, images: Images, creds: Credentials = None, quiet: Quiet = False) -> None:
     """Pull images from a registry."""
-    client = session(context)
-    caller = client.images()
-    creds = with_password(creds)
-
-    def pull_one(reference: str) -> None:
-        request = node.ImageRequest(reference=reference, registry_auth=registry_auth(client, reference, creds))
-        last = show(caller.stream(lambda stub: stub.Pull, lambda: request, timeout=TRANSFER_TIMEOUT), quiet)
-        output.line(pinned(last.reference or reference, last.digest))
-
-    for_each(images, pull_one)
+    _transfer(context, lambda stub: stub.Pull, images, creds, quiet)
 
 
 def push(context: typer.Context, images: Images, creds: Credentials = None, quiet: Quiet = False) -> None:
     """Push images to a registry."""
+    _transfer(context, lambda stub: stub.Push, images, creds, quiet)
+
+
+def _transfer(
+    context: typer.Context, method: Callable[[Any], Any], images: list[str], creds: str | None, quiet: bool
+) -> None:
     client = session(context)
     caller = client.images()
     creds = with_password(creds)
 
-    def push_one(reference: str) -> None:
+    def transfer_one(reference: str) -> None:
         request = node.ImageRequest(reference=reference, registry_auth=registry_auth(client, reference, creds))
-        last = show(caller.stream(lambda stub: stub.Push, lambda: request, timeout=TRANSFER_TIMEOUT), quiet)
+        last = show(caller.stream(method, lambda: request, timeout=TRANSFER_TIMEOUT), quiet)
         output.line(pinned(last.reference or reference, last.digest))
 
-    for_each(images, push_one)
+    for_each(images, transfer_one)
 
 
 def pinned(reference: str, digest: str) -> str:
@@ -147,7 +143,7 @@ def prune(
     every: Annotated[
         bool, typer.Option("--all", "-a", help="All images that no container uses, not only those without a tag")
     ] = False,
-    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")] = False,
+    force: NoConfirmation = False,
 ) -> None:
     """Remove unused images from a host."""
     kind = "all images that no container of this host uses" if every else "all images without a tag"
@@ -242,25 +238,15 @@ def opened(path: str) -> Iterator[BinaryIO]:
         yield stream
 
 
-@dataclass
-class ImageInspectOptions:
-    """The flags of `image inspect`."""
-
-    format: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")] = "json"
-
-    def __post_init__(self) -> None:
-        output.check_format(self.format, ("json",), templates=True)
-
-
-@takes(ImageInspectOptions)
-def inspect(context: typer.Context, images: Named, *, options: ImageInspectOptions) -> None:
+def inspect(context: typer.Context, images: Named, *, form: JsonFormat = "json") -> None:
     """Show details of a host's images: names, digest, size, platform, layers and configuration."""
+    output.check_format(form, ("json",), templates=True)
     caller = session(context).images()
 
     def get(reference: str) -> node.InspectImageResponse:
         return caller.call(lambda stub: stub.Inspect, node.InspectImageRequest(reference=reference), timeout=60.0)
 
-    inspect_each(images, get, document=document, form=options.format)
+    inspect_each(images, get, document=document, form=form)
 
 
 def document(response: node.InspectImageResponse) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import AlreadyExists, InvalidArgument, NotFound
@@ -22,22 +22,24 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.generic import ObjectCommands
-from orchestrator.cli.invocation import FilterFlag, filters, for_each, listed, reading, retry_conflicts, session
+from orchestrator.cli.invocation import (
+    FilterFlag,
+    Managers,
+    filters,
+    for_each,
+    listed,
+    reading,
+    retry_conflicts,
+    session,
+)
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress.flags import CHECK_TIMEOUT
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 LOGINS = ObjectCommands("login")
 
 
 @dataclass
 class LoginFlags:
-    """The flags of `login`."""
-
     username: Annotated[str | None, typer.Option("--username", "-u", metavar="USER", help="User name")] = None
     password: Annotated[
         str | None,
@@ -99,7 +101,7 @@ def ask(what: str, *, hidden: bool = False) -> str:
     return str(typer.prompt(what, hide_input=hidden, err=True))
 
 
-def store(managers: Caller[ControlStub], wanted: LoginSpec) -> None:
+def store(managers: Managers, wanted: LoginSpec) -> None:
     """Creates or replaces the credentials for a registry."""
 
     def replace(spec: LoginSpec) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from itertools import count
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import AlreadyExists
@@ -14,16 +14,12 @@ from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import listed, session
+from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.objects import list_services
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, ChangeFlags, show_warnings, wait_seconds
 from orchestrator.cli.text_files import read_text
 from orchestrator.cli.user_credentials import service_login
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 
 @takes(ChangeFlags, flags(new=True))
@@ -62,10 +58,9 @@ def create(
         wait.wait(managers, response.service, quiet=options.quiet, timeout=seconds)
 
 
-def _rename(managers: Caller[ControlStub], request: control.CreateServiceRequest) -> bool:
+def _rename(managers: Managers, request: control.CreateServiceRequest) -> bool:
     """Numbers the name that came from the image, as in `busybox-2`. False if that name is free, so something else is taken."""
-    summaries = (summary for page in listed(managers, lambda stub: stub.ListServices) for summary in page.services)
-    taken = {summary.service.spec.name for summary in summaries}
+    taken = {service.spec.name for service in list_services(managers)}
     name = request.spec.name
     if name not in taken:
         return False

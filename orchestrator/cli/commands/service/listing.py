@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import NotFound
@@ -15,6 +15,7 @@ from orchestrator.cli.formatting.rows import service_row
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import (
     FilterFlag,
+    Managers,
     Services,
     filters,
     for_each,
@@ -24,13 +25,8 @@ from orchestrator.cli.invocation import (
     session,
 )
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import network_names, wait_until_gone
+from orchestrator.cli.objects import get_service, network_names, wait_until_gone
 from orchestrator.cli.task_table import MAX_ERROR, TaskListOptions, print_tasks
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 COLUMNS = ("ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS")
 
@@ -41,7 +37,7 @@ def ls(context: typer.Context, filter_: FilterFlag = None, *, options: SwarmList
     print_services(reading(context, options.stale), filters(filter_), options)
 
 
-def print_services(managers: Caller[ControlStub], wanted: list[control.Filter], options: SwarmListOptions) -> None:
+def print_services(managers: Managers, wanted: list[control.Filter], options: SwarmListOptions) -> None:
     """The table of `service ls`."""
     pages = listed(managers, lambda stub: stub.ListServices, wanted)
     found = [summary for page in pages for summary in page.services]
@@ -110,8 +106,7 @@ def rm(
         if volumes:
             from orchestrator.cli.volumes import of_service
 
-            found = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=reference))
-            left.extend(of_service(managers, found.summary.service.spec.name))
+            left.extend(of_service(managers, get_service(managers, reference).spec.name))
         response = managers.call(lambda stub: stub.RemoveService, control.RemoveRequest(reference=reference))
         output.line(reference)
         if volumes:

@@ -5,9 +5,8 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Annotated, TextIO
+from typing import Annotated
 
 import typer
 from swarm.clock import rfc3339_fixed
@@ -25,9 +24,6 @@ from orchestrator.cli.invocation import ContainerOrTask, OnNode, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import resumed_logs
 from orchestrator.cli.times import moment
-
-if TYPE_CHECKING:
-    pass
 
 _COLOURS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # ANSI colours; each task gets the next one
 
@@ -121,16 +117,15 @@ def _request(options: LogFlags) -> control.ServiceLogsRequest:
 class Printer:
     """Labels lines and writes them: what a task wrote to stderr goes to stderr."""
 
-    def __init__(self, options: LogFlags, *, colour: bool, streams: Callable[[], tuple[TextIO, TextIO]] | None = None):
+    def __init__(self, options: LogFlags, *, colour: bool) -> None:
         self._options = options
         self._colour = colour
-        self._streams = streams or (lambda: (sys.stdout, sys.stderr))
         self._colours: dict[str, int] = {}
         self._width = 0
         self._prefixes: dict[Source, str] = {}
 
     def show(self, line: Line) -> None:
-        stdout, stderr = self._streams()
+        stdout, stderr = sys.stdout, sys.stderr
         if line.source.notice:
             stdout.flush()
             stderr.write(f"Note: {visible(line.source.notice)}\n")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.clock import seconds_of
@@ -20,17 +20,12 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli import completion
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.generic import ObjectCommands
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import Managers, Node, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import change_node
+from orchestrator.cli.objects import change_node, get_node, get_service
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 from orchestrator.cli.volumes import all_volumes, summary_of
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 POLL_INTERVAL = 0.5  # seconds
 MIN_RATE = 64 << 10  # bytes per second
@@ -39,8 +34,6 @@ _VOLUMES = ObjectCommands("volume")
 
 @dataclass
 class MoveFlags(WaitFlags):
-    """The flags of `service move`."""
-
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would move, and move nothing")] = False
     rate: Annotated[
         str,
@@ -91,12 +84,7 @@ def move(
 
 
 @takes(WaitFlags)
-def drain(
-    context: typer.Context,
-    node: Annotated[str, typer.Argument(metavar="NODE", help="Name or id", autocompletion=completion.names_of("node"))],
-    *,
-    options: WaitFlags,
-) -> None:
+def drain(context: typer.Context, node: Node, *, options: WaitFlags) -> None:
     """Move all tasks away from a node, and wait for those that take volumes along.
 
     `swarmctl node update --availability active NODE` ends the drain.
@@ -108,7 +96,9 @@ def drain(
     for volume in all_volumes(managers, [control.Filter(key="node", value=drained.id)], sizes=False):
         if volume.home.node_id == drained.id and volume.home.next_node_id:
             moving.append(volume)
-            output.line(f"volume {volume.spec.name} → {_node(managers, volume.home.next_node_id).description.hostname}")
+            output.line(
+                f"volume {volume.spec.name} → {get_node(managers, volume.home.next_node_id).description.hostname}"
+            )
         elif volume.services and volume.home.node_id in ("", drained.id) and binds(volume.spec):
             if (users := [each.node_id for each in volume.nodes if each.tasks]) and drained.id not in users:
                 continue  # only older contents are here
@@ -118,20 +108,16 @@ def drain(
     if not options.detach:
         _wait_for(managers, moving, deadline, quiet=options.quiet)
         for name in sorted({name for volume in moving for name in volume.services}):
-            service = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=name)).summary.service
+            service = get_service(managers, name)
             if mode_name(service.spec) == "replicated" and not service.stopped:
                 wait.wait(managers, service, quiet=options.quiet, timeout=seconds)
                 output.line(f"{name} was down for {_downtime(managers, service) or 0:.1f}s")
     output.line(node)
 
 
-def _node(managers: Caller[ControlStub], node_id: str) -> types.Node:
-    return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=node_id)).node
-
-
-def _state(managers: Caller[ControlStub], name: str, primary: types.VolumeHome) -> str:
+def _state(managers: Managers, name: str, primary: types.VolumeHome) -> str:
     """The progress of a move."""
-    reports = _node(managers, primary.node_id).description.volumes
+    reports = get_node(managers, primary.node_id).description.volumes
     held = next((each for each in reports if each.name == name), types.HeldVolume())
     if held.problem:
         return f"{held.problem}; retrying"
@@ -141,15 +127,29 @@ def _state(managers: Caller[ControlStub], name: str, primary: types.VolumeHome) 
 
 
 def _wait_for(
-    managers: Caller[ControlStub],
+    managers: Managers,
     volumes: Sequence[types.Volume | control.VolumeSummary],
     deadline: float,
     *,
     quiet: bool,
 ) -> None:
     """Waits until the volumes have their new primary nodes. Raises FailedPrecondition if the managers aborted a move."""
+    shown: dict[str, str] = {}
+    moving = list(volumes)
     try:
-        _follow(managers, volumes, deadline, quiet=quiet)
+        while moving:
+            time.sleep(POLL_INTERVAL)
+            for volume in tuple(moving):
+                name, primary = volume.spec.name, _VOLUMES.get(managers, volume.id).home
+                if primary.node_id == volume.home.next_node_id:
+                    moving.remove(volume)
+                elif primary.next_node_id != volume.home.next_node_id:
+                    raise FailedPrecondition(_failure_message(managers, name, volume.home))
+                elif time.monotonic() > deadline:
+                    raise DeadlineExceeded(f"volume {name} is still being copied; the move continues")
+                elif not quiet and (state := _state(managers, name, primary)) != shown.get(name):
+                    shown[name] = state
+                    output.note(f"volume {name}: {state}")
     except KeyboardInterrupt:
         output.note(
             "Stopped waiting; the move continues. To abort it, end the drain, or move the service to the node where it is"
@@ -157,33 +157,9 @@ def _wait_for(
         raise
 
 
-def _follow(
-    managers: Caller[ControlStub],
-    volumes: Sequence[types.Volume | control.VolumeSummary],
-    deadline: float,
-    *,
-    quiet: bool,
-) -> None:
-    shown: dict[str, str] = {}
-    moving = list(volumes)
-    while moving:
-        time.sleep(POLL_INTERVAL)
-        for volume in tuple(moving):
-            name, primary = volume.spec.name, _VOLUMES.get(managers, volume.id).home
-            if primary.node_id == volume.home.next_node_id:
-                moving.remove(volume)
-            elif primary.next_node_id != volume.home.next_node_id:
-                raise FailedPrecondition(_failure_message(managers, name, volume.home))
-            elif time.monotonic() > deadline:
-                raise DeadlineExceeded(f"volume {name} is still being copied; the move continues")
-            elif not quiet and (state := _state(managers, name, primary)) != shown.get(name):
-                shown[name] = state
-                output.note(f"volume {name}: {state}")
-
-
-def _failure_message(managers: Caller[ControlStub], name: str, planned: types.VolumeHome) -> str:
+def _failure_message(managers: Managers, name: str, planned: types.VolumeHome) -> str:
     """Says why a move was aborted, and what the service does now."""
-    source, target = _node(managers, planned.node_id), _node(managers, planned.next_node_id)
+    source, target = get_node(managers, planned.node_id), get_node(managers, planned.next_node_id)
     if source.status.state == types.NODE_STATE_DOWN:
         return (
             f"volume {name} could not move, because its node {source.description.hostname} is down; "
@@ -194,7 +170,7 @@ def _failure_message(managers: Caller[ControlStub], name: str, planned: types.Vo
     return f"volume {name} did not move, and the service keeps running where it was; {why}"
 
 
-def _downtime(managers: Caller[ControlStub], service: types.Service) -> float | None:
+def _downtime(managers: Managers, service: types.Service) -> float | None:
     """How many seconds the slot of the service's newest task had no running task."""
     request = control.ListTasksRequest(filters=[control.Filter(key="service", value=service.id)])
     tasks = managers.call(lambda stub: stub.ListTasks, request).tasks

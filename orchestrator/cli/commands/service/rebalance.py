@@ -15,6 +15,7 @@ from orchestrator.cli import completion
 from orchestrator.cli.formatting import output
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.objects import get_service
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, wait_seconds
 
@@ -23,8 +24,6 @@ STALL_TIMEOUT = 60  # seconds to wait if no further task can move yet
 
 @dataclass
 class RebalanceFlags(WaitFlags):
-    """The flags of `service rebalance`."""
-
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show which tasks would move, and move none")] = False
 
 
@@ -55,8 +54,7 @@ def rebalance(
         if options.dry_run or options.detach or not response.unfinished:
             break
         for service_id in sorted({move.task.service_id for move in response.moves}):
-            found = managers.call(lambda stub: stub.GetService, control.GetRequest(reference=service_id))
-            wait.wait(managers, found.summary.service, quiet=True, timeout=seconds)
+            wait.wait(managers, get_service(managers, service_id), quiet=True, timeout=seconds)
         seconds_left = STALL_TIMEOUT if response.moves else seconds_left - 1
         if not response.moves:
             threading.Event().wait(1)  # wait for old tasks that are still stopping

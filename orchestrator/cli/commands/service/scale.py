@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import InvalidArgument
@@ -15,16 +15,11 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.finish import DRY_RUN, finish
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import Service, Services, for_each, session
+from orchestrator.cli.invocation import Managers, Service, Services, for_each, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.objects import roll_back
 from orchestrator.cli.progress import wait
 from orchestrator.cli.progress.flags import WaitFlags, show_warnings, wait_seconds
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 
 @takes(WaitFlags)
@@ -60,8 +55,6 @@ def scale(
 
 @dataclass
 class RollbackFlags(WaitFlags):
-    """The flags of `service rollback`."""
-
     to: Annotated[
         int | None, typer.Option("--to", metavar="REVISION", min=1, help="As in `service history` (default: previous)")
     ] = None
@@ -103,7 +96,7 @@ def _set_stopped(context: typer.Context, services: list[str], stopped: bool, opt
 
 
 def _change_each(
-    managers: Caller[ControlStub],
+    managers: Managers,
     names: Iterable[str],
     change_one: Callable[[str], None],
     changed: Mapping[str, types.Service],

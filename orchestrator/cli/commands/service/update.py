@@ -16,7 +16,7 @@ from swarm.v1 import control_pb2 as control
 from orchestrator.cli.finish import DRY_RUN, finish
 from orchestrator.cli.invocation import Service, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.objects import change_service, roll_back
+from orchestrator.cli.objects import change_service, get_service, roll_back
 from orchestrator.cli.progress.flags import ChangeFlags, wait_seconds
 from orchestrator.cli.user_credentials import service_login
 
@@ -52,8 +52,7 @@ def update(context: typer.Context, service: Service, *, options: UpdateFlags, gi
         setting_context = SettingContext(os.environ, network_id=network_id)
         login = None
         if options.with_registry_auth:
-            request = control.GetRequest(reference=service)
-            present = managers.call(lambda stub: stub.GetService, request).summary.service.spec
+            present = get_service(managers, service).spec
             login = service_login(managers, changed_spec(present, given, setting_context).task.container.image)
         changed = change_service(
             managers,

@@ -28,8 +28,6 @@ from orchestrator.stacks.plan import plan
 
 @dataclass
 class DeployFlags(FileFlags, WaitFlags):
-    """The flags of `deploy`."""
-
     prune: Annotated[
         bool, typer.Option("--prune", help="Remove objects that the files no longer name, except volumes")
     ] = False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 from google.protobuf.message import Message
@@ -17,22 +17,15 @@ from orchestrator.cli.commands.stack.files import FileFlags, StackName, read_sta
 from orchestrator.cli.commands.stack.present import check_with_managers, read_present
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.spec_diff import shown_differences
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.stacks.model import KINDS, Kind, Present, Stack
 from orchestrator.stacks.plan import Create, Plan, Remove, Step, Update, plan, removals
 
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
-
 
 @dataclass
 class DiffFlags(FileFlags):
-    """The flags of `diff`."""
-
     prune: Annotated[bool, typer.Option("--prune", help="Show what `deploy --prune` would change")] = False
 
 
@@ -58,7 +51,7 @@ def diff(context: typer.Context, name: StackName, *, options: DiffFlags) -> None
         output.finished_line(line)
 
 
-def _checked(managers: Caller[ControlStub], stack: Stack, planned: Plan) -> control.CheckStackResponse:
+def _checked(managers: Managers, stack: Stack, planned: Plan) -> control.CheckStackResponse:
     """The managers' check of the stack. If they cannot check it, secrets count as unchanged."""
     try:
         checked, reason = (check_with_managers(managers, stack, planned), "the managers are too old for that")
@@ -70,7 +63,7 @@ def _checked(managers: Caller[ControlStub], stack: Stack, planned: Plan) -> cont
 
 
 def _same_content(
-    managers: Caller[ControlStub], stack: Stack, present: Present, checked: control.CheckStackResponse
+    managers: Managers, stack: Stack, present: Present, checked: control.CheckStackResponse
 ) -> Iterator[tuple[Kind, str]]:
     """Only the managers can compare secrets. Configs are compared here, so that this also works for viewers."""
     yield from (("secret", spec.name) for spec in stack.secrets if f"secret {spec.name}" not in checked.changed)

@@ -96,9 +96,8 @@ def read_swarm(host: str) -> DockerSwarm:
         one["Target"] for service in found.services for one in service["Spec"]["TaskTemplate"].get("Networks") or ()
     }
     listed = {network["Id"] for network in found.networks}
-    found.networks += [
-        _get(host, f"/networks/{id_}") for id_ in sorted(used - listed)
-    ]  # the swarm's `host` is in no list
+    # The swarm's `host` is in no list.
+    found.networks += [_get(host, f"/networks/{id_}") for id_ in sorted(used - listed)]
     return found
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarm.clock import seconds_of
 from swarm.errors import InUse, NotFound
@@ -14,21 +14,17 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output
+from orchestrator.cli.invocation import Managers
 from orchestrator.cli.objects import change_service
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT, show_warnings
 from orchestrator.stacks.plan import Create, Release, Remove, Step, Update, merged
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 LEAVE_TIMEOUT = 60.0  # seconds for tasks to leave a network, in addition to draining and their stop grace period
 RETRY_DELAY = 0.25  # seconds between attempts to remove the network
 
 
 def execute(
-    managers: Caller[ControlStub],
+    managers: Managers,
     steps: Sequence[Step],
     resolving: Mapping[str, str],
     logins: Mapping[str, types.LoginSpec | None],
@@ -60,7 +56,7 @@ def execute(
     return services
 
 
-def remove(managers: Caller[ControlStub], step: Remove) -> None:
+def remove(managers: Managers, step: Remove) -> None:
     """Does not wait for the tasks of a service to stop."""
     if step.kind == "service" and step.stored.removing:
         return
@@ -76,7 +72,7 @@ def remove(managers: Caller[ControlStub], step: Remove) -> None:
     output.line(f"Removing {step.kind} {step.stored.spec.name}")
 
 
-def _remove_when_unused(managers: Caller[ControlStub], step: Remove, deadline: float) -> None:
+def _remove_when_unused(managers: Managers, step: Remove, deadline: float) -> None:
     while True:
         try:
             return remove(managers, step)
@@ -86,7 +82,7 @@ def _remove_when_unused(managers: Caller[ControlStub], step: Remove, deadline: f
             time.sleep(RETRY_DELAY)
 
 
-def _create(managers: Caller[ControlStub], step: Create) -> None:
+def _create(managers: Managers, step: Create) -> None:
     if step.kind == "network":
         managers.call(lambda stub: stub.CreateNetwork, control.CreateNetworkRequest(spec=step.spec))
     else:
@@ -96,7 +92,7 @@ def _create(managers: Caller[ControlStub], step: Create) -> None:
     output.line(f"Creating {step.kind} {step.spec.name}")
 
 
-def _update(managers: Caller[ControlStub], step: Update) -> None:
+def _update(managers: Managers, step: Update) -> None:
     """Prints nothing if the managers find that the content of a secret or config is unchanged."""
     stored = step.stored
     request = control.UpdateObjectRequest(
@@ -108,7 +104,7 @@ def _update(managers: Caller[ControlStub], step: Update) -> None:
 
 
 def _write_service(
-    managers: Caller[ControlStub], step: Create | Update, resolve: str, login: types.LoginSpec | None
+    managers: Managers, step: Create | Update, resolve: str, login: types.LoginSpec | None
 ) -> types.Service:
     spec = step.spec
     if isinstance(step, Create):

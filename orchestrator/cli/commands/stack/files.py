@@ -13,7 +13,7 @@ from typing import Annotated, Any
 import typer
 from swarm.errors import InvalidArgument
 
-from orchestrator.cli.formatting import output
+from orchestrator.cli.progress.flags import show_warnings
 from orchestrator.cli.text_files import read_content, read_text_if_there
 from orchestrator.stacks.compose.converting import converted
 from orchestrator.stacks.compose.loading import Project, Workspace, load
@@ -70,8 +70,7 @@ def reported_problems() -> Iterator[Problems]:
     try:
         yield problems
     finally:
-        for warning in problems.warnings:
-            output.note(f"Warning: {warning}")
+        show_warnings(problems.warnings)
 
 
 def find_files(path: str) -> dict[str, int]:

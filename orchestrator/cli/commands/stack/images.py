@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from swarm.errors import NotFound
 from swarm.specs.references import parse_image_reference
@@ -16,16 +15,12 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.build_context import build_image
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images import has_own_registry
+from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
 from orchestrator.cli.text_files import read_text_if_there
 from orchestrator.client.session import Session
 from orchestrator.stacks.model import Build, Present, Stack
 from orchestrator.stacks.plan import BUILT
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 
 def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapping[str, str]:
@@ -75,7 +70,7 @@ def note_build(spec: types.ServiceSpec, built: Mapping[str, str], resolve: str) 
     return "never"
 
 
-def check_images(managers: Caller[ControlStub], stack: Stack, resolving: Mapping[str, str], present: Present) -> None:
+def check_images(managers: Managers, stack: Stack, resolving: Mapping[str, str], present: Present) -> None:
     """Raises NotFound if registries lack images of the stack. `resolving`: see the flag --resolve-image, for each service."""
     used = {name: service.spec.task.container.image for name, service in present.by_name("service").items()}
     images = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import NotFound
@@ -22,24 +22,18 @@ from orchestrator.cli.commands.stack.files import (
     read_project,
     reported_problems,
 )
-from orchestrator.cli.commands.stack.present import of_stack, read_services
+from orchestrator.cli.commands.stack.present import of_stack
 from orchestrator.cli.formatting import output
 from orchestrator.cli.formatting.output import SwarmListOptions
-from orchestrator.cli.invocation import FilterFlag, filters, reading
+from orchestrator.cli.invocation import FilterFlag, Managers, filters, reading
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.objects import list_services
 from orchestrator.cli.task_table import TaskListOptions, print_tasks
 from orchestrator.stacks.compose.nodes import plain
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 
 @dataclass
 class ConfigFlags(FileFlags):
-    """The flags of `config`."""
-
     format: Annotated[str, typer.Option("--format", metavar="yaml|json", help="Output format")] = "yaml"
 
     def __post_init__(self) -> None:
@@ -47,7 +41,7 @@ class ConfigFlags(FileFlags):
 
 
 @takes(ConfigFlags)
-def config(context: typer.Context, *, options: ConfigFlags) -> None:
+def config(*, options: ConfigFlags) -> None:
     """Print the merged Compose files, with variables filled in and every key in its long form."""
     with reported_problems() as problems:
         project = read_project(options, problems)
@@ -62,7 +56,7 @@ def config(context: typer.Context, *, options: ConfigFlags) -> None:
 @takes(SwarmListOptions)
 def ls(context: typer.Context, *, options: SwarmListOptions) -> None:
     """List stacks."""
-    names = [service.spec.labels.get(STACK_LABEL, "") for service in read_services(reading(context, options.stale), ())]
+    names = [service.spec.labels.get(STACK_LABEL, "") for service in list_services(reading(context, options.stale))]
     output.print_list(
         options,
         ("NAME", "SERVICES"),
@@ -99,9 +93,9 @@ def logs(context: typer.Context, name: StackName, *, options: LogFlags) -> None:
         raise NotFound(f"nothing found in stack: {name}") from error
 
 
-def _present_services(managers: Caller[ControlStub], name: str) -> list[types.Service]:
+def _present_services(managers: Managers, name: str) -> list[types.Service]:
     """Raises NotFound if the stack has no services."""
-    found = [service for service in read_services(managers, [of_stack(name)]) if not service.removing]
+    found = [service for service in list_services(managers, [of_stack(name)]) if not service.removing]
     if not found:
         raise NotFound(f"nothing found in stack: {name}")
     return found

@@ -3,23 +3,17 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from swarm.names import STACK_LABEL
 from swarm.packing import unpacked
 from swarm.specs.files import keyed_digest
 from swarm.v1 import control_pb2 as control
-from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.invocation import listed
+from orchestrator.cli.invocation import Managers, listed
+from orchestrator.cli.objects import list_networks, list_services
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import Create, Plan, Remove
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 CHECKS_STACKS = 4  # the first feature level at which managers can check a stack
 CHECK_TIMEOUT = 30.0  # seconds; the managers ask the nodes about published ports
@@ -30,12 +24,7 @@ def of_stack(name: str) -> control.Filter:
     return control.Filter(key="label", value=f"{STACK_LABEL}={name}")
 
 
-def read_services(managers: Caller[ControlStub], wanted: Sequence[control.Filter]) -> list[types.Service]:
-    pages = listed(managers, lambda stub: stub.ListServices, wanted)
-    return [summary.service for page in pages for summary in page.services]
-
-
-def read_present(managers: Caller[ControlStub], *wanted: control.Filter) -> Present:
+def read_present(managers: Managers, *wanted: control.Filter) -> Present:
     """The objects that match the filters. Compares no contents."""
 
     def objects(kind: str) -> list[Any]:
@@ -43,15 +32,15 @@ def read_present(managers: Caller[ControlStub], *wanted: control.Filter) -> Pres
         return [unpacked(one) for page in pages for one in page.objects]
 
     return Present(
-        services=read_services(managers, wanted),
-        networks=[one for page in listed(managers, lambda stub: stub.ListNetworks, wanted) for one in page.networks],
+        services=list_services(managers, wanted),
+        networks=list_networks(managers, wanted),
         volumes=objects("volume"),
         secrets=objects("secret"),
         configs=objects("config"),
     )
 
 
-def check_with_managers(managers: Caller[ControlStub], stack: Stack, plan: Plan) -> control.CheckStackResponse | None:
+def check_with_managers(managers: Managers, stack: Stack, plan: Plan) -> control.CheckStackResponse | None:
     """What the managers would refuse, and which contents differ. None if the managers are too old to check that."""
     cluster = managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest()).cluster
     if cluster.feature_level < CHECKS_STACKS:

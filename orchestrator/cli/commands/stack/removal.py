@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import SwarmError
 
 from orchestrator.cli.commands.stack.execution import remove
-from orchestrator.cli.commands.stack.present import of_stack, read_present, read_services
+from orchestrator.cli.commands.stack.present import of_stack, read_present
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import for_each, session
-from orchestrator.cli.objects import wait_until_gone
+from orchestrator.cli.invocation import Managers, for_each, session
+from orchestrator.cli.objects import list_services, wait_until_gone
 from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import Remove, removals
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 
 def rm(
@@ -40,15 +35,15 @@ def rm(
     for_each(stopping, finish)
 
 
-def begin_removal(managers: Caller[ControlStub], stack: Stack) -> list[Remove]:
+def begin_removal(managers: Managers, stack: Stack) -> list[Remove]:
     """Starts to remove the services that `stack` does not name, and returns these steps."""
-    steps = removals(stack, Present(services=read_services(managers, [of_stack(stack.name)])))
+    steps = removals(stack, Present(services=list_services(managers, [of_stack(stack.name)])))
     for step in steps:
         remove(managers, step)
     return steps
 
 
-def finish_removal(managers: Caller[ControlStub], stack: Stack, services: Sequence[Remove]) -> bool:
+def finish_removal(managers: Managers, stack: Stack, services: Sequence[Remove]) -> bool:
     """Waits until the services are gone, then removes the other objects. Returns whether there was anything to remove.
 
     Removes what it can. Then raises the errors of the rest, as one."""

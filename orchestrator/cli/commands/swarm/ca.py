@@ -4,22 +4,17 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import InvalidArgument
 from swarm.v1 import control_pb2 as control
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.swarm_settings import ClusterFlags, change_cluster
 from orchestrator.cli.text_files import read_text
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 POLL_INTERVAL = 0.5  # seconds between two checks of a rotation's progress
 _END = "-----END CERTIFICATE-----\n"
@@ -72,7 +67,7 @@ def ca(context: typer.Context, *, options: AuthorityFlags) -> None:
         output.line(certificates.partition(_END)[0] + _END.rstrip("\n"))
 
 
-def _rotate(managers: Caller[ControlStub], options: AuthorityFlags) -> None:
+def _rotate(managers: Managers, options: AuthorityFlags) -> None:
     request = control.RotateAuthorityRequest(
         certificate_pem=read_text(str(options.ca_cert)).encode() if options.ca_cert else b"",
         private_key_pem=read_text(str(options.ca_key)).encode() if options.ca_key else b"",
@@ -94,7 +89,7 @@ def _rotate(managers: Caller[ControlStub], options: AuthorityFlags) -> None:
         raise
 
 
-def _wait(managers: Caller[ControlStub], quiet: bool) -> None:
+def _wait(managers: Managers, quiet: bool) -> None:
     """Waits until the swarm trusts only the new CA."""
     shown = None
     while True:
@@ -112,5 +107,5 @@ def _wait(managers: Caller[ControlStub], quiet: bool) -> None:
         )
 
 
-def _get_cluster(managers: Caller[ControlStub]) -> control.GetClusterResponse:
+def _get_cluster(managers: Managers) -> control.GetClusterResponse:
     return managers.call(lambda stub: stub.GetCluster, control.GetClusterRequest())

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.clock import rfc3339
@@ -21,13 +21,8 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 ROLES = ("admin", "viewer", "server")
 COLUMNS = ("SERIAL", "NAME", "ROLE", "ISSUED", "EXPIRES", "STATUS")
@@ -77,14 +72,12 @@ def issue(
         output.note(f"Use it with: swarmctl --host {where} --tls {directory} service ls")
 
 
-def _manager_addresses(managers: Caller[ControlStub]) -> str:
+def _manager_addresses(managers: Managers) -> str:
     """The addresses of all managers, in the format of `--host`."""
     try:
         members = managers.call(lambda stub: stub.GetInfo, control.GetInfoRequest()).raft.members
-    except SwarmError:
-        return (
-            f"HOST-OF-A-MANAGER:{CLUSTER_PORT}"  # not an error: the certificate exists, and the address is only a hint
-        )
+    except SwarmError:  # not an error: the certificate exists, and the address is only a hint
+        return f"HOST-OF-A-MANAGER:{CLUSTER_PORT}"
     return ",".join(member.address for member in members)
 
 

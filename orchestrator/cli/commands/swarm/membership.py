@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import InvalidArgument, ManagerLocked
@@ -15,8 +15,9 @@ from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.backup_flags import BackupFlags
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import one_of, session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.objects import AVAILABILITIES
 from orchestrator.cli.swarm_settings import (
     Advertise,
     ClusterFlags,
@@ -28,18 +29,10 @@ from orchestrator.cli.swarm_settings import (
 from orchestrator.client.reminders import Reminders
 from orchestrator.client.session import Session
 
-if TYPE_CHECKING:
-    pass
-
 # Seconds. Both are longer than swarmd's own timeouts, so that swarmd can report its error.
 MEMBERSHIP_TIMEOUT = 900.0  # for `init` and `join` on a slow host
 RECOVERY_TIMEOUT = 420.0  # seconds for the manager to read the whole log and serve again
 LEAVE_TIMEOUT = 500.0  # for demoting the node and stopping its tasks
-_AVAILABILITIES = {
-    "active": types.AVAILABILITY_ACTIVE,
-    "pause": types.AVAILABILITY_PAUSE,
-    "drain": types.AVAILABILITY_DRAIN,
-}
 
 Availability = Annotated[
     str, typer.Option("--availability", metavar="active|pause|drain", help="Whether this host accepts tasks")
@@ -48,8 +41,6 @@ Availability = Annotated[
 
 @dataclass
 class InitFlags(ClusterFlags):
-    """The flags of `swarm init`."""
-
     advertise_addr: Advertise = ""
     listen_addr: Listen = ""
     availability: Availability = "active"
@@ -87,7 +78,7 @@ def init(context: typer.Context, *, options: InitFlags) -> None:
         advertise_address=options.advertise_addr,
         listen_address=options.listen_addr,
         spec=spec,
-        availability=_availability(options.availability),
+        availability=one_of(AVAILABILITIES, options.availability, "--availability"),
     )
     with Reminders(output.note, "initializing the swarm"):
         response = session(context).local().call(lambda stub: stub.Init, request, timeout=MEMBERSHIP_TIMEOUT)
@@ -109,8 +100,6 @@ def join_command(token: str, address: str) -> str:
 
 @dataclass
 class JoinFlags:
-    """The flags of `swarm join`."""
-
     token: Annotated[str, typer.Option("--token", metavar="TOKEN", help="Token from `swarm join-token`, or @FILE")]
     advertise_addr: Advertise = ""
     listen_addr: Listen = ""
@@ -137,7 +126,7 @@ def join(
         addresses=addresses,
         advertise_address=options.advertise_addr,
         listen_address=options.listen_addr,
-        availability=_availability(options.availability),
+        availability=one_of(AVAILABILITIES, options.availability, "--availability"),
     )
     with Reminders(output.note, "joining the swarm"):
         response = session(context).local().call(lambda stub: stub.Join, request, timeout=MEMBERSHIP_TIMEOUT)
@@ -189,8 +178,6 @@ def leave(
 
 @dataclass
 class UpdateFlags(BackupFlags, ClusterFlags):
-    """The flags of `swarm update`."""
-
     autolock: Annotated[
         str | None,
         typer.Option("--autolock", metavar="true|false", help="Whether managers that restart wait for the unlock key"),
@@ -213,12 +200,6 @@ def update(context: typer.Context, *, options: UpdateFlags) -> None:
     output.line("Swarm updated.")
     if options.autolock == "true":
         show_unlock_key(session(context))
-
-
-def _availability(word: str) -> types.Availability.ValueType:
-    if word not in _AVAILABILITIES:
-        raise InvalidArgument(f"--availability {word!r} is not known; write one of {', '.join(_AVAILABILITIES)}")
-    return _AVAILABILITIES[word]
 
 
 def recover(

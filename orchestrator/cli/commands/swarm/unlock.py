@@ -26,10 +26,7 @@ def unlock(context: typer.Context) -> None:
         try:
             client.control().call(lambda stub: stub.GetInfo, control.GetInfoRequest())
             return
-        except (
-            Unavailable,
-            ManagerLocked,
-        ) as error:  # the manager is still starting, or still reports that it is locked
+        except (Unavailable, ManagerLocked) as error:  # the manager is still starting, or still reports the lock
             if time.monotonic() > deadline:
                 raise Unavailable(f"the manager is unlocked and does not serve yet: {error}") from error
             time.sleep(0.2)

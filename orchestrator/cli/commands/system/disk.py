@@ -16,7 +16,7 @@ from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import NodesOrAll, filters, session
+from orchestrator.cli.invocation import NoConfirmation, NodesOrAll, filters, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.times import moment
 from orchestrator.cli.volumes import remove_copy, remove_everywhere, unused, unused_copies
@@ -26,26 +26,20 @@ COLUMNS = ("NODE", "TYPE", "TOTAL", "ACTIVE", "SIZE", "RECLAIMABLE")
 ITEM_COLUMNS = ("NODE", "TYPE", "NAME", "SIZE", "CREATED", "USED BY")
 
 
-@dataclass
-class DiskFlags:
-    """The flags of `system df`."""
-
-    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="Output format")] = "table"
-    verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Show each image, container, volume and log")] = False
-
-
-@takes(DiskFlags)
 def df(
     context: typer.Context,
     nodes: NodesOrAll = None,
     *,
-    options: DiskFlags,
+    form: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="Output format")] = "table",
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="Show each image, container, volume and log")
+    ] = False,
 ) -> None:
     """Show what takes disk space on the nodes, and how much `system prune --all` can free."""
-    how = ListOptions(format=options.format)
-    request = system.DiskUsageRequest(nodes=nodes, items=options.verbose)
+    how = ListOptions(format=form)
+    request = system.DiskUsageRequest(nodes=nodes, items=verbose)
     response = session(context).system().call(lambda stub: stub.GetDiskUsage, request, timeout=TIMEOUT)
-    if options.verbose:
+    if verbose:
         output.print_list(
             how, ITEM_COLUMNS, list(_items(response.usage)),
             row=lambda one: _item_row(*one), identity=lambda one: one[1].name, document=lambda one: as_json(one[1]),
@@ -82,8 +76,6 @@ def _item_row(usage: system.DiskUsage, item: system.DiskItem) -> list[str | Cell
 
 @dataclass
 class PruneFlags:
-    """The flags of `system prune`."""
-
     all: Annotated[
         bool, typer.Option("--all", "-a", help="All images that no task uses, not only those without a tag")
     ] = False
@@ -94,7 +86,7 @@ class PruneFlags:
         list[str] | None,
         typer.Option("--filter", metavar="KEY=VALUE", help="until=TIME or AGE, label=KEY[=VALUE], node=NODE"),
     ] = None
-    force: Annotated[bool, typer.Option("--force", "-f", help="Do not ask for confirmation")] = False
+    force: NoConfirmation = False
 
 
 @takes(PruneFlags)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Annotated
 
 import typer
@@ -14,34 +13,25 @@ from orchestrator.cli.formatting.findings import EXIT_PROBLEMS, finding_lines, t
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
 from orchestrator.cli.invocation import NodesOrAll, session
-from orchestrator.cli.lazy import takes
 
 TIMEOUT = 90.0  # seconds
 COLUMNS = ("NODE", "CHECK", "PROBLEM", "ADVICE")
 
 
-@dataclass
-class DoctorFlags:
-    """The flags of `doctor`."""
-
-    fix: Annotated[bool, typer.Option("--fix", help="Repair networks that differ from their desired state")] = False
-    format: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="Output format")] = "table"
-
-
-@takes(DoctorFlags)
 def doctor(
     context: typer.Context,
     nodes: NodesOrAll = None,
     *,
-    options: DoctorFlags,
+    fix: Annotated[bool, typer.Option("--fix", help="Repair networks that differ from their desired state")] = False,
+    form: Annotated[str, typer.Option("--format", metavar=LIST_FORMATS, help="Output format")] = "table",
 ) -> None:
     """Check the hosts for problems: kernel, binaries, cgroups, disk, clock, firewall, the ports and packets between
     hosts, and networks that were changed externally.
 
     Exits with code 1 if problems are left.
     """
-    how = ListOptions(format=options.format)
-    request = system.DiagnoseRequest(nodes=nodes, fix=options.fix)
+    how = ListOptions(format=form)
+    request = system.DiagnoseRequest(nodes=nodes, fix=fix)
     response = session(context).system().call(lambda stub: stub.Diagnose, request, timeout=TIMEOUT)
     problems = sum(not finding.note for finding in response.findings)
     if how.is_table:

@@ -22,8 +22,6 @@ from orchestrator.cli.times import moment
 
 @dataclass
 class EventFlags:
-    """The flags of `events`."""
-
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Stream new events; add --since for past ones too")] = (
         False
     )
@@ -56,21 +54,16 @@ def events(context: typer.Context, *, options: EventFlags) -> None:
         only_new=options.follow and options.since is None,
     )
     managers = session(context).overview()
-    show = printer(options)
+    line_of = docker_line if options.no_trunc or not output.is_terminal() else short_line
     responses: Any = managers.stream(lambda stub: stub.ListEvents, lambda: request)
     for response in responses:
         request.after = response.index  # after a lost connection, continue from here
         for event in response.events:
-            show(event)
+            if options.format == "text":
+                output.line(line_of(event))
+            else:
+                output.print_records(options.format, [record(event)], {})
         sys.stdout.flush()
-
-
-def printer(options: EventFlags) -> Any:
-    """Returns the function that prints one event."""
-    if options.format == "text":
-        whole = options.no_trunc or not output.is_terminal()
-        return lambda event: output.line(docker_line(event) if whole else short_line(event))
-    return lambda event: output.print_records(options.format, [record(event)], {})
 
 
 def docker_line(event: types.Event) -> str:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
-from typing import IO, TYPE_CHECKING, Annotated, Any
+from typing import IO, Annotated, Any
 
 import typer
 from swarm.errors import FailedPrecondition, InternalError, InUse, InvalidArgument, NotFound, SwarmError
@@ -26,16 +26,12 @@ from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import ListOptions
 from orchestrator.cli.generic import ObjectCommands
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.objects import get_node, get_service
 from orchestrator.cli.progress import wait
 from orchestrator.cli.times import moment
 from orchestrator.cli.volumes import summary_of
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
 
 TRANSFER_TIMEOUT = 7 * 86400.0  # seconds
 LIST_TIMEOUT = 150.0
@@ -104,8 +100,6 @@ def _exact(copy: control.VolumeCopyOnNode) -> str:
 
 @dataclass
 class BackupListOptions(ListOptions):
-    """The flags of `volume backups`."""
-
     now: Annotated[bool, typer.Option("--now", help="First make a backup, and wait for it")] = False
     node: Annotated[str, typer.Option("--node", metavar="NODE", help="Access the backup target from this node")] = ""
 
@@ -126,7 +120,7 @@ def backups(context: typer.Context, volume: Name, *, options: BackupListOptions)
     )
 
 
-def _back_up_now(managers: Caller[ControlStub], name: str) -> None:
+def _back_up_now(managers: Managers, name: str) -> None:
     request = control.RequestBackupRequest(volume=name)
     volume: Any = unpacked(managers.call(lambda stub: stub.RequestBackup, request).object)
     number = volume.backup.requested
@@ -142,7 +136,7 @@ def _back_up_now(managers: Caller[ControlStub], name: str) -> None:
         raise FailedPrecondition(f'the backup of volume "{name}" failed: {volume.backup.problem}')
 
 
-def _backups(managers: Caller[ControlStub], volume: str, node: str) -> Sequence[control.Backup]:
+def _backups(managers: Managers, volume: str, node: str) -> Sequence[control.Backup]:
     request = control.ListBackupsRequest(volume=volume, node=node)
     return managers.call(lambda stub: stub.ListBackups, request, timeout=LIST_TIMEOUT).backups
 
@@ -196,7 +190,7 @@ def restore(
     summary = summary_of(managers, volume)
     start = control.VolumeTransfer.Start(name=volume, node=node, restore=True, backup_of=source)
     start.staged = bool(at or restart or summary.home.node_id)
-    node_id = _node(managers, node).id if node else summary.home.node_id
+    node_id = get_node(managers, node).id if node else summary.home.node_id
     counts = summary.home.node_id in ("", node_id) or _is_lost(managers, _VOLUMES.get(managers, summary.id))
     elsewhere = _used_elsewhere(summary, node_id)
     running = _running(managers, summary.services) if start.staged and counts and not elsewhere else []
@@ -228,10 +222,9 @@ def restore(
         output.note(f"Tasks do not use these contents: {volume} is in use on another node")
     elif elsewhere:
         output.note(f"Tasks that used {volume} on {' or '.join(elsewhere)} stay there, without these contents")
-        request = control.GetRequest(reference=summary.services[0])
-        service = managers.call(lambda stub: stub.GetService, request).summary.service.spec
+        service = get_service(managers, summary.services[0]).spec
         if service.mode.replicated.replicas == 1:  # the constraint would take other slots from their data
-            constraint = f"node.hostname=={_node(managers, node_id).description.hostname}"
+            constraint = f"node.hostname=={get_node(managers, node_id).description.hostname}"
             output.note(f"To use them: swarmctl service update --constraint-add {constraint} {service.name}")
     output.line(volume)
 
@@ -244,14 +237,12 @@ def _used_elsewhere(summary: control.VolumeSummary, node_id: str) -> list[str]:
     return [*(each.node_name for each in summary.nodes if each.node_id != node_id), *summary.down_nodes]
 
 
-def _running(managers: Caller[ControlStub], services: Sequence[str]) -> list[str]:
+def _running(managers: Managers, services: Sequence[str]) -> list[str]:
     """The names of the services that are not stopped."""
-    requests = (control.GetRequest(reference=name) for name in services)
-    found = (managers.call(lambda stub: stub.GetService, request).summary.service for request in requests)
-    return [service.spec.name for service in found if not service.stopped]
+    return [name for name in services if not get_service(managers, name).stopped]
 
 
-def _stop(managers: Caller[ControlStub], services: Sequence[str], cleanup: ExitStack) -> None:
+def _stop(managers: Managers, services: Sequence[str], cleanup: ExitStack) -> None:
     """Stops services until `cleanup` is closed."""
 
     def set_stopped(name: str, stopped: bool) -> types.Service:
@@ -267,7 +258,7 @@ def _stop(managers: Caller[ControlStub], services: Sequence[str], cleanup: ExitS
         wait.wait(managers, service, quiet=True, timeout=STOP_TIMEOUT)
 
 
-def _make_primary(managers: Caller[ControlStub], summary: control.VolumeSummary, node_id: str) -> types.Volume:
+def _make_primary(managers: Managers, summary: control.VolumeSummary, node_id: str) -> types.Volume:
     """Promotes the node if the volume's primary node is lost. Returns the volume, or an empty one if it has no
     primary node."""
     if not summary.home.node_id:
@@ -281,14 +272,10 @@ def _make_primary(managers: Caller[ControlStub], summary: control.VolumeSummary,
     return promoted(managers, control.PromoteVolumeRequest(reference=summary.spec.name, node=node_id, empty=empty))
 
 
-def _node(managers: Caller[ControlStub], reference: str) -> types.Node:
-    return managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=reference)).node
-
-
-def _is_lost(managers: Caller[ControlStub], volume: types.Volume) -> bool:
+def _is_lost(managers: Managers, volume: types.Volume) -> bool:
     """Also true if the primary node's contents conflict with others."""
     try:
-        return volume.home.conflict or has_lost(_node(managers, volume.home.node_id), volume)
+        return volume.home.conflict or has_lost(get_node(managers, volume.home.node_id), volume)
     except NotFound:
         return True
 

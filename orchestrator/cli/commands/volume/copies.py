@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, cast
+from typing import Annotated, Any, cast
 
 import typer
 from swarm.clock import seconds_of
@@ -24,13 +24,9 @@ from orchestrator.cli import completion
 from orchestrator.cli.backup_flags import BackupFlags
 from orchestrator.cli.formatting import output
 from orchestrator.cli.generic import ChangeFlags, ObjectCommands, change_labels
-from orchestrator.cli.invocation import for_each, session
+from orchestrator.cli.invocation import Managers, for_each, session
 from orchestrator.cli.lazy import takes
-
-if TYPE_CHECKING:
-    from swarm.v1.control_pb2_grpc import ControlStub
-
-    from orchestrator.client.caller import Caller
+from orchestrator.cli.objects import get_node
 
 NONE = "none"  # as a value of --failover
 POLL_INTERVAL = 0.5  # seconds
@@ -165,22 +161,20 @@ def promote(
     if not force:
         confirm_off(managers, volume)
     primary = promoted(managers, control.PromoteVolumeRequest(reference=volume, node=node, empty=empty, own=own)).home
-    name = managers.call(
-        lambda stub: stub.GetNode, control.GetRequest(reference=primary.node_id)
-    ).node.description.hostname
+    name = get_node(managers, primary.node_id).description.hostname
     at = seconds_of(primary.contents_at)
     contents = f"with its contents of {show_time(at, '')}" if at else "empty"
     output.line(f"{volume} continues on {name}, {'with the contents of that node' if primary.keeps_own else contents}")
 
 
-def confirm_off(managers: Caller[ControlStub], reference: str) -> None:
+def confirm_off(managers: Managers, reference: str) -> None:
     """Asks the user if the volume's primary node is down, and no lease stops its tasks. Raises FailedPrecondition,
     typer.Abort."""
     try:
         volume: types.Volume = _VOLUMES.get(managers, reference)
         if not volume.home.node_id:
             return
-        node = managers.call(lambda stub: stub.GetNode, control.GetRequest(reference=volume.home.node_id)).node
+        node = get_node(managers, volume.home.node_id)
     except NotFound:
         return  # the managers explain an unknown volume, and the operator who removed the node has given it up
     is_leased = any(held.name == volume.spec.name and held.leased for held in node.description.volumes)
@@ -193,7 +187,7 @@ def confirm_off(managers: Caller[ControlStub], reference: str) -> None:
     typer.confirm(visible(f"{danger}.\nIs {name} off, or are its tasks stopped?"), abort=True, err=True)
 
 
-def promoted(managers: Caller[ControlStub], request: control.PromoteVolumeRequest) -> types.Volume:
+def promoted(managers: Managers, request: control.PromoteVolumeRequest) -> types.Volume:
     """Gives a volume another primary node, and waits until it has it. Raises SwarmError."""
     before: Any = unpacked(managers.call(lambda stub: stub.PromoteVolume, request).object)
     if not before.home.promoted_node_id:  # the volume had no primary node, so there is nothing to wait for

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 from swarm.errors import AlreadyExists, NotFound
@@ -23,6 +23,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.generic import NewFlags, ObjectCommands
 from orchestrator.cli.invocation import (
     FilterFlag,
+    JsonFormat,
     PruneFilterFlag,
     filters,
     for_each,
@@ -31,9 +32,6 @@ from orchestrator.cli.invocation import (
 )
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.volumes import all_volumes, remove_copy, remove_everywhere, unused, unused_copies
-
-if TYPE_CHECKING:
-    pass
 
 COLUMNS = ("DRIVER", "VOLUME NAME", "NODES", "USED BY")
 
@@ -59,8 +57,6 @@ class VolumeFlags(NewFlags, BackupFlags, CopyFlags):
 
 @dataclass
 class VolumeListOptions(ListOptions):
-    """The flags of `volume ls`."""
-
     size: Annotated[bool, typer.Option("--size", "-s", help="Include the sizes, which can be slow")] = False
 
 
@@ -146,7 +142,7 @@ def _use(node: control.VolumeOnNode, volume: control.VolumeSummary) -> str:
 def inspect(
     context: typer.Context,
     volumes: Names,
-    form: Annotated[str, typer.Option("--format", "-f", metavar="json|TEMPLATE", help="Output format")] = "json",
+    form: JsonFormat = "json",
 ) -> None:
     """Show volumes in full."""
     output.check_format(form, ("json",), templates=True)
