@@ -32,7 +32,6 @@ from swarm.host.unpacking import EXACT, SHARED, Unpacker
 
 from agent.host import mount_calls
 
-_CLONE_NEWNS = 0x00020000  # setns(2)
 _CP_ACTIONS = ("pack", "follow", "unpack", "extract")
 _KINDS: dict[type[OSError], type[SwarmError]] = {
     FileNotFoundError: NotFound,
@@ -43,14 +42,13 @@ _KINDS: dict[type[OSError], type[SwarmError]] = {
 
 def enter_process(pid: int, cgroup: str) -> None:
     """Enters the mount namespace and root directory of a running container. `cgroup` shows whether the pid was reused."""
-    libc = ctypes.CDLL(None, use_errno=True)
     namespace = os.open(f"/proc/{pid}/ns/mnt", os.O_RDONLY)
     root = os.open(f"/proc/{pid}/root", os.O_RDONLY | os.O_DIRECTORY)
     with open(f"/proc/{pid}/cgroup") as file:  # noqa: PTH123
         if cgroup not in file.read():
             raise ProcessLookupError(errno.ESRCH, "the container has exited")
     sys.meta_path.clear()
-    if libc.setns(namespace, _CLONE_NEWNS) != 0:
+    if mount_calls.libc.setns(namespace, mount_calls.CLONE_NEWNS) != 0:
         raise OSError(ctypes.get_errno(), "the container's files cannot be entered")
     os.fchdir(root)
     os.chroot(".")

@@ -55,11 +55,9 @@ class Sessions:
         If the program cannot run, the holder reports why. Raises InvalidArgument if the id is malformed or
         already in use, and ResourceExhausted if no process can be started.
         """
-        orders = self._orders(session_id, stdin, terminal)._replace(
-            command=[*program.arguments], in_container=program.process is not None
-        )
+        orders = self._orders(session_id, stdin, terminal)._replace(command=[*program.arguments])
         if program.process is not None:
-            orders = orders._replace(command=_runtime_command(program, orders))
+            orders = orders._replace(command=_runtime_command(program, orders), in_container=True)
         return await self._start_session(orders, process=program.process)
 
     async def attend(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import os
 import shutil
 import tempfile
@@ -14,6 +13,8 @@ from pathlib import Path
 from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.host.process import run
 
+from agent.host.mount_calls import last_error, libc
+
 MAKE_ROOM = "free some space, `swarmctl image prune` helps"
 REMOVAL_TIMEOUT = 600.0
 SIZE_TIMEOUT = 60.0
@@ -21,7 +22,14 @@ SIZE_TIMEOUT = 60.0
 RESERVE = 0.02
 MAX_RESERVE = 1 << 30
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2  # from linux/fcntl.h, linux/fs.h
-_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def text_or_empty(path: Path) -> str:
+    """The text of a file, or "" if it cannot be read."""
+    try:
+        return path.read_text(errors="replace")
+    except OSError:
+        return ""
 
 
 def disk_error(error: Exception, place: object, otherwise: SwarmError | None = None) -> SwarmError:
@@ -77,6 +85,5 @@ async def scratch(parent: Path) -> AsyncIterator[Path]:
 
 def exchange(one: Path, other: Path) -> None:
     """Swaps the names of both paths in one step. Raises OSError."""
-    if _libc.renameat2(_AT_FDCWD, os.fsencode(one), _AT_FDCWD, os.fsencode(other), _RENAME_EXCHANGE) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), str(other))
+    if libc.renameat2(_AT_FDCWD, os.fsencode(one), _AT_FDCWD, os.fsencode(other), _RENAME_EXCHANGE) != 0:
+        raise last_error(other)

@@ -14,6 +14,7 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
+from agent.host.mount_calls import last_error, libc
 from agent.host.processes import readable
 
 # from linux/inotify.h
@@ -23,8 +24,6 @@ _EVENT = struct.Struct("iIII")  # watch, mask, cookie, length of the name that f
 _EVENTS = _MODIFY | _MOVED_TO | _CREATE | _DELETE | _DELETE_SELF | _ONLY_DIRECTORY
 POLL_PERIOD = 0.5  # seconds, if the host has no watches left
 
-_libc = ctypes.CDLL(None, use_errno=True)
-
 
 class DirectoryWatch:
     """Waits for changes directly in a directory.
@@ -33,13 +32,13 @@ class DirectoryWatch:
     """
 
     def __init__(self, directory: Path) -> None:
-        self._descriptor = _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         if self._descriptor < 0:
             raise OSError(ctypes.get_errno(), "inotify_init1", str(directory))
-        if _libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _EVENTS) < 0:
-            number = ctypes.get_errno()
+        if libc.inotify_add_watch(self._descriptor, os.fsencode(directory), _EVENTS) < 0:
+            error = last_error(directory)
             os.close(self._descriptor)
-            raise OSError(number, os.strerror(number), str(directory))
+            raise error
 
     def __enter__(self) -> DirectoryWatch:
         return self
@@ -50,10 +49,8 @@ class DirectoryWatch:
     async def changed(self) -> None:
         """Waits for the next change. Changes since the last call count as one."""
         await readable(self._descriptor)
-        try:
+        with contextlib.suppress(BlockingIOError):
             os.read(self._descriptor, 64 * 1024)
-        except BlockingIOError:
-            return
 
 
 class SharedWatch:
@@ -70,11 +67,11 @@ class SharedWatch:
         If the directory cannot be watched, the event is set after POLL_PERIOD. A directory has one watcher at a time."""
         loop, changed = asyncio.get_running_loop(), asyncio.Event()
         if self._descriptor < 0:
-            self._descriptor = _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+            self._descriptor = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
             if self._descriptor >= 0:
                 loop.add_reader(self._descriptor, self._read)
         mask = ctypes.c_uint32(_MOVED_TO | _ONE_SHOT | (_MODIFY if writes else 0))
-        watch = _libc.inotify_add_watch(self._descriptor, os.fsencode(directory), mask)
+        watch = libc.inotify_add_watch(self._descriptor, os.fsencode(directory), mask)
         timer = loop.call_later(POLL_PERIOD, changed.set) if watch < 0 else None
         if timer is None:
             self._waiting[watch] = changed
@@ -84,7 +81,7 @@ class SharedWatch:
             if timer is not None:
                 timer.cancel()
             elif self._waiting.pop(watch, None):
-                _libc.inotify_rm_watch(self._descriptor, watch)
+                libc.inotify_rm_watch(self._descriptor, watch)
 
     def close(self) -> None:
         """Call it when nothing is watched. The next `once` opens a new instance."""

@@ -18,19 +18,23 @@ _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _MOUNT_ATTR_RDONLY = 1, 4, 1
 libc = ctypes.CDLL(None, use_errno=True)
 
 
+def last_error(subject: object) -> OSError:
+    """The error of this thread's last failed call of the C library."""
+    number = ctypes.get_errno()
+    return OSError(number, os.strerror(number), str(subject))
+
+
 def mount(source: str | Path | None, target: str | Path, kind: str, flags: int = 0, options: str = "") -> None:
     """Raises OSError."""
     from_where = os.fsencode(source) if source is not None else None
     if libc.mount(from_where, os.fsencode(target), kind.encode(), flags, os.fsencode(options)) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), str(target))
+        raise last_error(target)
 
 
 def unshare(flags: int) -> None:
     """Raises OSError."""
     if libc.unshare(flags) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), "unshare")
+        raise last_error("unshare")
 
 
 def mount_overlay(target: Path, options: str) -> None:

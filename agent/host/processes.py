@@ -31,12 +31,7 @@ class Handle:
 
     def __init__(self, pid: int, descriptor: int) -> None:
         self.pid = pid
-        self._descriptor = descriptor
-
-    @property
-    def descriptor(self) -> int:
-        """The pidfd."""
-        return self._descriptor
+        self.descriptor = descriptor
 
     def __enter__(self) -> Handle:
         return self
@@ -45,21 +40,18 @@ class Handle:
         self.close()
 
     def close(self) -> None:
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
-            self._descriptor = -1
+        if self.descriptor >= 0:
+            os.close(self.descriptor)
+            self.descriptor = -1
 
     def copy(self) -> Handle:
         """Returns a second handle of the same process. It must be closed separately. Raises OSError."""
-        return Handle(self.pid, os.dup(self._descriptor))
+        return Handle(self.pid, os.dup(self.descriptor))
 
-    def send(self, number: int) -> bool:
-        """Sends a signal. Returns False if the process has exited."""
-        try:
-            signal.pidfd_send_signal(self._descriptor, number)
-        except ProcessLookupError:
-            return False
-        return True
+    def send(self, number: int) -> None:
+        """Sends a signal, unless the process has exited."""
+        with contextlib.suppress(ProcessLookupError):
+            signal.pidfd_send_signal(self.descriptor, number)
 
     async def exited(self) -> str:
         """Waits until the process exits, and reaps it if it is our child.
@@ -68,11 +60,11 @@ class Handle:
         fails.
         """
         try:
-            await readable(self._descriptor)
+            await readable(self.descriptor)
         except OSError as error:
             raise InternalError(f"process {self.pid} cannot be waited for: {error.strerror}") from error
         try:
-            how = os.waitid(os.P_PIDFD, self._descriptor, os.WEXITED | os.WNOHANG)  # noqa: ASYNC222 – it does not block
+            how = os.waitid(os.P_PIDFD, self.descriptor, os.WEXITED | os.WNOHANG)  # noqa: ASYNC222 – it does not block
         except ChildProcessError:
             return ""
         if how is None:
@@ -160,7 +152,7 @@ async def readable(descriptor: int) -> None:
 
 def read_pid(path: Path) -> int:
     """Returns the pid in a file, or 0 if there is none. Raises InternalError if the file cannot be read."""
-    text = (_content(path) or b"").strip()
+    text = _content(path).strip()
     return int(text) if text.isdigit() else 0
 
 
@@ -197,26 +189,26 @@ def is_asleep(pid: int) -> bool:
 
 
 def _state(pid: int) -> bytes:
-    return (_content(Path(f"/proc/{pid}/stat")) or b"").rpartition(b") ")[2][:1]
+    return _content(Path(f"/proc/{pid}/stat")).rpartition(b") ")[2][:1]
 
 
 def command_line(pid: int) -> list[str]:
-    return (_content(Path(f"/proc/{pid}/cmdline")) or b"").decode(errors="replace").split("\0")
+    return _content(Path(f"/proc/{pid}/cmdline")).decode(errors="replace").split("\0")
 
 
 def in_group(pid: int, group: str) -> bool:
     """Whether the process is in this cgroup, or in one below it, in any hierarchy."""
-    lines = (_content(Path(f"/proc/{pid}/cgroup")) or b"").decode(errors="replace").splitlines()
+    lines = _content(Path(f"/proc/{pid}/cgroup")).decode(errors="replace").splitlines()
     wanted = "/" + group.strip("/")
     return any(line.endswith(wanted) or f"{wanted}/" in line for line in lines)
 
 
-def _content(path: Path) -> bytes | None:
-    """Returns the content of a file, or None if the file (or its process in /proc) does not exist."""
+def _content(path: Path) -> bytes:
+    """Returns the content of a file, or b"" if the file (or its process in /proc) does not exist."""
     try:
         return path.read_bytes()
     except (FileNotFoundError, ProcessLookupError):
-        return None
+        return b""
     except OSError as error:
         raise InternalError(f"{path} cannot be read: {error.strerror}") from error
 

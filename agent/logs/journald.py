@@ -23,23 +23,19 @@ def entry(line: LogLine, origin: Origin) -> bytes:
 
     Labels and variables add fields. They cannot replace those that say where a line comes from."""
     attributes = {re.sub(r"[^A-Z0-9]", "_", key.upper()).lstrip("_"): text for key, text in origin.attributes.items()}
-    fields: dict[str, bytes] = {
-        **{name: text.encode() for name, text in attributes.items()},
-        "MESSAGE": line.line,
-        **{
-            name: text.encode()
-            for name, text in {
-                "PRIORITY": ERROR if line.stream == "stderr" else INFORMATION,
-                "CONTAINER_ID": origin.container_id[:SHORT_ID],
-                "CONTAINER_ID_FULL": origin.container_id,
-                "CONTAINER_NAME": origin.name,
-                "CONTAINER_TAG": origin.tag,
-                "IMAGE_NAME": origin.image,
-                "SYSLOG_IDENTIFIER": origin.tag,
-                "SYSLOG_TIMESTAMP": rfc3339(*divmod(line.at_ns, 1_000_000_000)),
-            }.items()
-        },
+    own = {
+        "PRIORITY": ERROR if line.stream == "stderr" else INFORMATION,
+        "CONTAINER_ID": origin.container_id[:SHORT_ID],
+        "CONTAINER_ID_FULL": origin.container_id,
+        "CONTAINER_NAME": origin.name,
+        "CONTAINER_TAG": origin.tag,
+        "IMAGE_NAME": origin.image,
+        "SYSLOG_IDENTIFIER": origin.tag,
+        "SYSLOG_TIMESTAMP": rfc3339(*divmod(line.at_ns, 1_000_000_000)),
     }
+    fields = {name: text.encode() for name, text in attributes.items()}
+    fields["MESSAGE"] = line.line
+    fields |= {name: text.encode() for name, text in own.items()}
     return b"".join(_field(name, value) for name, value in fields.items())
 
 

@@ -20,12 +20,13 @@ from datetime import datetime
 from functools import lru_cache
 from itertools import accumulate, dropwhile, takewhile
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 from swarm.errors import ResourceExhausted
+from swarm.rpc.cancellation import cancelled
 
 from agent.host.inotify import DirectoryWatch
-from agent.logs.files import NumberedFile, numbered_files
+from agent.logs.files import NumberedFile, numbered_files, status_of
 
 CHUNK = 64 * 1024
 MAX_LINE = 256 * 1024  # bytes; longer lines are returned in pieces
@@ -296,10 +297,7 @@ class LogFile:
 
     def _files(self) -> list[NumberedFile]:
         """The files with output, oldest first. The current one has the number 0 if it has none yet."""
-        try:
-            current = self._path.stat()  # before the others, so that none of them can be missed
-        except FileNotFoundError:
-            current = None
+        current = status_of(self._path)  # before the others, so that none of them can be missed
         files = {file.inode: file for file in numbered_files(self._path) if file.size}
         if current is not None and current.st_size:
             files.setdefault(current.st_ino, NumberedFile(0, self._path, current.st_ino, current.st_size))
@@ -444,21 +442,15 @@ class LogFile:
 
 async def _next_change(watch: DirectoryWatch, exited: asyncio.Event | None) -> None:
     """Waits until the directory changes or the container exits. Raises OSError if the watch fails."""
-    waits = [asyncio.ensure_future(watch.changed())]
+    waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(watch.changed())]
     if exited is not None:
-        waits.append(asyncio.ensure_future(_set(exited)))
+        waits.append(asyncio.ensure_future(exited.wait()))
     try:
         done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         for wait in done:
             wait.result()  # raises if the watch failed
     finally:
-        for wait in waits:
-            wait.cancel()
-        await asyncio.gather(*waits, return_exceptions=True)
-
-
-async def _set(event: asyncio.Event) -> None:
-    await event.wait()
+        await cancelled(*waits)
 
 
 async def last_line(path: Path) -> str:

@@ -115,9 +115,8 @@ def _write_position(path: Path, position: Position, at_ns: int) -> None:
     try:
         if not path.exists():
             path.touch()
-        with path.open(
-            "r+"
-        ) as file:  # not emptied first: after a crash at that moment, the whole log would be sent again
+        # The file is not emptied first: after a crash at that moment, the whole log would be sent again.
+        with path.open("r+") as file:
             file.write(json.dumps(position).ljust(_POSITION_WIDTH))
         os.utime(path, ns=(at_ns, at_ns))  # older versions accept no third number in the file
     except OSError as error:  # the disk is full, or the container was removed

@@ -59,26 +59,25 @@ class Syslog:
         self._counted = scheme == "tcp+tls" and self._style.startswith("rfc5424")  # RFC 5425 frames messages by length
         port = port or DEFAULT_PORTS.get(scheme, 0)
         if scheme in ("udp", "unixgram"):
-            self._datagrams: Datagrams | None = Datagrams(host, port)
+            self._connection: Datagrams | Stream = Datagrams(host, port)
         else:
-            self._datagrams = None
-            self._stream = Stream(host, port, tls(options) if scheme == "tcp+tls" else None)
+            self._connection = Stream(host, port, tls(options) if scheme == "tcp+tls" else None)
 
     async def send(self, lines: Sequence[LogLine]) -> None:
         host = socket.gethostname()
         messages = [
             message(line, self._origin, style=self._style, facility=self._facility, host=host) for line in lines
         ]
-        if self._datagrams is not None:
+        if isinstance(self._connection, Datagrams):
             for each in messages:
-                await self._datagrams.send(each[:MAX_DATAGRAM])
+                await self._connection.send(each[:MAX_DATAGRAM])
         elif self._counted:
-            await self._stream.send(b"".join(b"%d %s" % (len(each), each) for each in messages))
+            await self._connection.send(b"".join(b"%d %s" % (len(each), each) for each in messages))
         else:
-            await self._stream.send(b"".join(each + b"\n" for each in messages))
+            await self._connection.send(b"".join(each + b"\n" for each in messages))
 
     def close(self) -> None:
-        (self._datagrams or self._stream).close()
+        self._connection.close()
 
 
 def tls(options: Mapping[str, str]) -> ssl.SSLContext:

@@ -80,6 +80,12 @@ def hierarchies() -> Hierarchies:
     return parse_mounts(Path("/proc/self/mountinfo").read_text())
 
 
+def group_of(host: Hierarchies, controller: str, parent: str, name: str) -> Path | None:
+    """Returns the container's group in the hierarchy of a controller. None if the host lacks the controller."""
+    root = host.controller(controller)
+    return None if root is None else root / parent.strip("/") / name
+
+
 def group_paths(host: Hierarchies, parent: str, name: str) -> list[Path]:
     return [group / name for group in _parents(host, parent)]
 
@@ -89,15 +95,7 @@ def _parents(host: Hierarchies, parent: str) -> list[Path]:
     return [root / parent.strip("/") for root in host.roots]
 
 
-def _counter(path: Path) -> int:
-    try:
-        text = path.read_text().strip()
-    except OSError:
-        return 0
-    return int(text) if text.isdigit() else 0
-
-
-def _table(path: Path) -> dict[str, int]:
+def counters(path: Path) -> dict[str, int]:
     """Parses a file of `key value` lines. Returns an empty dict if the file cannot be read."""
     try:
         lines = path.read_text().splitlines()
@@ -107,41 +105,13 @@ def _table(path: Path) -> dict[str, int]:
     return {pair[0]: int(pair[1]) for pair in pairs if len(pair) == 2 and pair[1].isdigit()}
 
 
-@dataclass(frozen=True)
-class Usage:
-    cpu_seconds: float
-    memory_bytes: int  # without the inactive page cache, which the kernel reclaims first
-    pids: int
-
-
-def usage(host: Hierarchies, parent: str, name: str) -> Usage | None:
-    """Returns the container's resource usage, or None if it has no group."""
-    inner = Path(parent.strip("/")) / name
-    groups = {
-        kind: root / inner for kind in ("cpuacct", "memory", "pids") if (root := host.controller(kind)) is not None
-    }
-    if not any(group.is_dir() for group in groups.values()):
-        return None
-    memory, pids, cpu = groups.get("memory"), groups.get("pids"), groups.get("cpuacct")
-    processes = _counter(pids / "pids.current") if pids is not None else 0
-    if host.version_2_only:
-        assert memory is not None and cpu is not None
-        used = _counter(memory / "memory.current") - _table(memory / "memory.stat").get("inactive_file", 0)
-        return Usage(_table(cpu / "cpu.stat").get("usage_usec", 0) / 1e6, max(0, used), processes)
-    used = 0
-    if memory is not None:
-        used = _counter(memory / "memory.usage_in_bytes") - _table(memory / "memory.stat").get("total_inactive_file", 0)
-    return Usage(_counter(cpu / "cpuacct.usage") / 1e9 if cpu is not None else 0.0, max(0, used), processes)
-
-
 def killed_for_memory(host: Hierarchies, parent: str, name: str) -> bool:
     """Whether the kernel killed a process of the container for lack of memory."""
-    root = host.controller("memory")
-    if root is None:
+    group = group_of(host, "memory", parent, name)
+    if group is None:
         return False
-    group = root / parent.strip("/") / name
     events = group / ("memory.events" if host.version_2_only else "memory.oom_control")
-    return _table(events).get("oom_kill", 0) > 0
+    return counters(events).get("oom_kill", 0) > 0
 
 
 def processes(host: Hierarchies, parent: str, name: str) -> set[int]:
@@ -181,10 +151,9 @@ def kill(host: Hierarchies, parent: str, name: str) -> None:
 
 def _freezer(host: Hierarchies, parent: str, name: str) -> tuple[Path, tuple[str, str]] | None:
     """Returns the file that freezes a group, and what to write there to thaw and to freeze it."""
-    root = host.controller("freezer")
-    if root is None:
+    group = group_of(host, "freezer", parent, name)
+    if group is None:
         return None
-    group = root / parent.strip("/") / name
     if host.version_2_only:
         return group / "cgroup.freeze", ("0", "1")
     return group / "freezer.state", ("THAWED", "FROZEN")
@@ -194,7 +163,7 @@ def is_frozen(host: Hierarchies, parent: str, name: str) -> bool:
     """Whether all processes of the container are frozen."""
     freezer = _freezer(host, parent, name)
     if freezer is not None and host.version_2_only:  # cgroup.freeze only repeats the request
-        return _table(freezer[0].with_name("cgroup.events")).get("frozen") == 1
+        return counters(freezer[0].with_name("cgroup.events")).get("frozen") == 1
     try:
         return freezer is not None and freezer[0].read_text().strip() == freezer[1][True]
     except OSError:

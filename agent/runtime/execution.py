@@ -141,5 +141,4 @@ def _kill_at_once(parent: int, belongs: Callable[[int], bool]) -> None:
 async def _read(stream: asyncio.StreamReader, kept: bytearray) -> None:
     while piece := await stream.read(MAX_OUTPUT):
         kept += piece
-        if len(kept) > MAX_OUTPUT:
-            del kept[:-MAX_OUTPUT]
+        del kept[:-MAX_OUTPUT]

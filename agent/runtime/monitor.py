@@ -293,6 +293,6 @@ def explain(message: str, otherwise: str = "the container cannot be created") ->
         return CommandNotFound(f"the command is not in the image: {text}")
     if "exec" in lower and any(reason in lower for reason in ("permission denied", "is a directory", "format error")):
         return CommandNotExecutable(f"the command cannot be executed: {text}")
-    if "error mounting" in lower or "mount" in lower:
+    if "mount" in lower:
         return FailedPrecondition(f"a mount failed: {text}")
     return InternalError(f"{otherwise}: {text}")

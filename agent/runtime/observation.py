@@ -50,6 +50,10 @@ class Roots:
     cgroup: str
 
 
+def no_container(container_id: str) -> NotFound:
+    return NotFound(f"there is no container {container_id} on this node")
+
+
 class Observation:
     """The half of `OciRuntime` that changes nothing."""
 
@@ -84,7 +88,7 @@ class Observation:
             return ended
         with self._container(container_id) or contextlib.nullcontext() as found:
             if found is not None:
-                waiting = self._fifo(container_id).exists()
+                waiting = (self._runtime_state(container_id) / "exec.fifo").exists()
                 phase = ContainerPhase.CREATED if waiting else ContainerPhase.RUNNING
                 paused = cgroups.is_frozen(cgroups.hierarchies(), self._parent(container_id), container_id)
                 return ContainerState(container_id, phase, found.pid, paused=paused)
@@ -131,7 +135,7 @@ class Observation:
         pid = processes.read_pid(self._files(container_id).container_pid)
         used = usage.stats(cgroups.hierarchies(), self._parent(container_id), container_id, pid)
         if used is None:
-            raise NotFound(f"there is no container {container_id} on this node")
+            raise no_container(container_id)
         return used
 
     async def running_processes(self, container_id: str) -> list[ContainerProcess]:
@@ -140,7 +144,7 @@ class Observation:
     def _check_running(self, container_id: str) -> None:
         state = self._state_of(container_id)
         if state is None:
-            raise NotFound(f"there is no container {container_id} on this node")
+            raise no_container(container_id)
         if state.phase is not ContainerPhase.RUNNING:
             raise FailedPrecondition(
                 f"container {container_id} is {state.phase.value}, not running; nothing can be executed"
@@ -157,9 +161,6 @@ class Observation:
     def _group(self, container_id: str) -> str:
         """The container's cgroup."""
         return f"{self._parent(container_id)}/{container_id}"
-
-    def _fifo(self, container_id: str) -> Path:
-        return self._runtime_state(container_id) / "exec.fifo"
 
     def _runtime_state(self, container_id: str) -> Path:
         return self._roots_of(container_id).runtime / container_id

@@ -15,7 +15,6 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from swarm.errors import (
     AlreadyExists,
@@ -47,7 +46,7 @@ from agent.runtime.interface import (
     own_program,
 )
 from agent.runtime.monitor import MonitorFiles
-from agent.runtime.observation import KILLED, MONITOR_LOST, Observation
+from agent.runtime.observation import KILLED, MONITOR_LOST, Observation, no_container
 from agent.runtime.release import made_by_crun, release
 from agent.runtime.spec.access import Peer, grant_all, peers_of, updated_limits, with_access
 from agent.runtime.spec.compiled_filters import CompiledFilters
@@ -82,9 +81,7 @@ class OciRuntime(Observation):
         super().__init__(state_dir, run_dir, cgroup_parent)
         self._wanted_runtime = runtime
         self._apparmor_profile = apparmor_profile
-        self._runtime: Path | None = None
-        self._conmon: Path | None = None
-        self._facts: HostFacts | None = None
+        self._found: tuple[Path, Path, HostFacts] | None = None
         self._filters = CompiledFilters()
         self._log_watch = SharedWatch()
         self._rotating: set[str] = set()  # ids of containers
@@ -174,11 +171,11 @@ class OciRuntime(Observation):
 
         So the agent can start on a host that lacks them, and each task reports the missing program.
         """
-        if self._conmon is None or self._runtime is None or self._facts is None:
-            self._conmon = host.program("conmon")
-            self._runtime = host.choose_runtime(self._wanted_runtime, self._directories.state)
-            self._facts = host.facts(self._apparmor_profile)
-        return self._conmon, self._runtime, self._facts
+        if self._found is None:
+            conmon = host.program("conmon")
+            runtime = host.choose_runtime(self._wanted_runtime, self._directories.state)
+            self._found = conmon, runtime, host.facts(self._apparmor_profile)
+        return self._found
 
     def _runtime_of(self, container_id: str) -> tuple[str, ...]:
         """Returns the command of the OCI runtime that made the container. This host may prefer another one by now."""
@@ -196,7 +193,7 @@ class OciRuntime(Observation):
         """Executes the container's command. Does nothing if it already runs."""
         state = self._state_of(container_id)
         if state is None:
-            raise NotFound(f"there is no container {container_id} on this node")
+            raise no_container(container_id)
         if state.phase is ContainerPhase.EXITED:
             raise FailedPrecondition(f"container {container_id} has ended already and cannot be started again")
         if state.phase is ContainerPhase.CREATED:
@@ -217,7 +214,7 @@ class OciRuntime(Observation):
     async def wait(self, container_id: str) -> ContainerState:
         """See `Runtime`. If the monitor was killed, this kills the container, because nothing reads its output."""
         if not self._files(container_id).configuration.exists():
-            raise NotFound(f"there is no container {container_id} on this node")
+            raise no_container(container_id)
         async with self._log_rotation(container_id):
             watched = self._monitor(container_id)
             if watched is not None:
@@ -275,7 +272,7 @@ class OciRuntime(Observation):
         found = self._container(container_id)
         if found is None:
             if not self._files(container_id).configuration.exists():
-                raise NotFound(f"there is no container {container_id} on this node")
+                raise no_container(container_id)
             return
         with found:
             found.send(signal_number)
@@ -320,10 +317,8 @@ class OciRuntime(Observation):
         Raises NotFound (no such container, or no such command in it) or FailedPrecondition (not running). After
         `timeout` seconds it kills the command and raises DeadlineExceeded.
         """
-        self._check_running(container_id)
-        process = self._exec_process(container_id, ExecSettings(arguments))
         return await execute(
-            Program(self._runtime_of(container_id), process, container_id),
+            self.program(container_id, ExecSettings(arguments)),
             belongs=lambda pid: processes.in_group(pid, self._group(container_id)),
             timeout=timeout,
             pid_file=new_pid_file(self._files(container_id).run),
@@ -336,16 +331,12 @@ class OciRuntime(Observation):
         image does not know the user).
         """
         self._check_running(container_id)
-        process = self._exec_process(container_id, settings)
-        return Program(self._runtime_of(container_id), process, container_id)
-
-    def _exec_process(self, container_id: str, settings: ExecSettings) -> dict[str, Any]:
         document = json.loads(self._files(container_id).configuration.read_text())
         who = identity(Path(document["root"]["path"]), settings.user) if settings.user else None
         process = exec_process(document["process"], settings, who)
         if settings.privileged:
             grant_all(process, self._programs()[2])
-        return process
+        return Program(self._runtime_of(container_id), process, container_id)
 
     def attachment(self, container_id: str) -> Program:
         """See `Runtime`. Raises NotFound, FailedPrecondition (not running)."""
@@ -369,9 +360,8 @@ class OciRuntime(Observation):
         mounting.unmount(files.shared_memory)
         for left in self._runtime_state(container_id).glob("runc.*"):  # runc mounts its own program here for a moment
             mounting.unmount(left)
-        for directory in (self._runtime_state(container_id), files.run):
+        for directory in (self._runtime_state(container_id), files.run, files.bundle):
             _remove_tree(directory)
-        _remove_tree(files.bundle)
         with contextlib.suppress(OSError):  # the directory stays if it holds a log
             files.bundle.parent.rmdir()
 

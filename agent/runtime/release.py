@@ -11,6 +11,8 @@ import os
 from pathlib import Path
 from typing import Any
 
+from swarm.rpc.cancellation import cancelled
+
 from agent.host import processes
 
 
@@ -55,9 +57,7 @@ async def _release_runc(fifo: Path, process: processes.Handle | None) -> bool:
         try:
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for wait in waits:
-                wait.cancel()
-            await asyncio.gather(*waits, return_exceptions=True)
+            await cancelled(*waits)
         try:
             return os.read(descriptor, 1) != b""
         except BlockingIOError:

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
+from agent.host.disk import text_or_empty
 from agent.runtime import cgroups
 from agent.runtime.cgroups import Hierarchies
 from agent.runtime.interface import ContainerProcess, ContainerStats
@@ -20,16 +21,27 @@ def stats(host: Hierarchies, parent: str, name: str, pid: int) -> ContainerStats
 
     `pid` is the container's first process, or 0 if it has exited.
     """
-    used = cgroups.usage(host, parent, name)
-    if used is None:
+    cpu, memory, pids, disk = (
+        cgroups.group_of(host, controller, parent, name) for controller in ("cpuacct", "memory", "pids", "blkio")
+    )
+    if not any(group is not None and group.is_dir() for group in (cpu, memory, pids)):
         return None
-    received, sent = traffic(_read(Path(f"/proc/{pid}/net/dev"))) if pid else (0, 0)
-    read, written = _disk(host, parent, name)
+    if host.version_2_only:
+        cpu_seconds = _counters(cpu, "cpu.stat").get("usage_usec", 0) / 1e6
+        used = _number(memory, "memory.current") - _counters(memory, "memory.stat").get("inactive_file", 0)
+        limit_file, disk_file = "memory.max", "io.stat"
+    else:
+        cpu_seconds = _number(cpu, "cpuacct.usage") / 1e9
+        used = _number(memory, "memory.usage_in_bytes") - _counters(memory, "memory.stat").get("total_inactive_file", 0)
+        limit_file, disk_file = "memory.limit_in_bytes", "blkio.throttle.io_service_bytes"
+    host_memory = os.sysconf("SC_PHYS_PAGES") * _PAGE
+    received, sent = traffic(text_or_empty(Path(f"/proc/{pid}/net/dev"))) if pid else (0, 0)
+    read, written = disk_traffic(text_or_empty(disk / disk_file)) if disk else (0, 0)
     return ContainerStats(
-        used.cpu_seconds,
-        used.memory_bytes,
-        used.pids,
-        memory_limit=_memory_limit(host, parent, name),
+        cpu_seconds,
+        max(0, used),  # without the inactive page cache, which the kernel reclaims first
+        _number(pids, "pids.current"),
+        memory_limit=min(_number(memory, limit_file, default=host_memory), host_memory),
         received_bytes=received,
         sent_bytes=sent,
         read_bytes=read,
@@ -37,12 +49,13 @@ def stats(host: Hierarchies, parent: str, name: str, pid: int) -> ContainerStats
     )
 
 
-def _read(path: Path) -> str:
-    """Returns the text of a file, or "" if it cannot be read."""
-    try:
-        return path.read_text(errors="replace")
-    except OSError:
-        return ""
+def _number(group: Path | None, file: str, default: int = 0) -> int:
+    text = text_or_empty(group / file).strip() if group else ""
+    return int(text) if text.isdigit() else default
+
+
+def _counters(group: Path | None, file: str) -> dict[str, int]:
+    return cgroups.counters(group / file) if group else {}
 
 
 def traffic(table: str) -> tuple[int, int]:
@@ -55,13 +68,6 @@ def traffic(table: str) -> tuple[int, int]:
             received += int(fields[0])
             sent += int(fields[8])
     return received, sent
-
-
-def _disk(host: Hierarchies, parent: str, name: str) -> tuple[int, int]:
-    if host.version_2_only and host.unified is not None:
-        return disk_traffic(_read(host.unified / parent.strip("/") / name / "io.stat"))
-    root = host.controller("blkio")
-    return disk_traffic(_read(root / parent.strip("/") / name / "blkio.throttle.io_service_bytes")) if root else (0, 0)
 
 
 def disk_traffic(table: str) -> tuple[int, int]:
@@ -78,30 +84,19 @@ def disk_traffic(table: str) -> tuple[int, int]:
     return read, written
 
 
-def _memory_limit(host: Hierarchies, parent: str, name: str) -> int:
-    """Returns the container's limit in bytes, or the host's memory if there is no limit."""
-    total = os.sysconf("SC_PHYS_PAGES") * _PAGE
-    root = host.controller("memory")
-    if root is None:
-        return total
-    file = "memory.max" if host.version_2_only else "memory.limit_in_bytes"
-    text = _read(root / parent.strip("/") / name / file).strip()
-    return min(int(text), total) if text.isdigit() else total
-
-
 def processes(pids: Iterable[int]) -> list[ContainerProcess]:
     """Describes the processes that still exist, sorted by pid."""
-    uptime = float(_read(Path("/proc/uptime")).split()[0])
+    uptime = float(text_or_empty(Path("/proc/uptime")).split()[0])
     return [found for pid in sorted(pids) if (found := _process(pid, uptime)) is not None]
 
 
 def _process(pid: int, uptime: float) -> ContainerProcess | None:
     directory = Path(f"/proc/{pid}")
-    before, _, after = _read(directory / "stat").rpartition(") ")
+    before, _, after = text_or_empty(directory / "stat").rpartition(") ")
     fields = after.split()
     if len(fields) < 22:
         return None
-    words = _read(directory / "cmdline").replace("\0", " ").strip()
+    words = text_or_empty(directory / "cmdline").replace("\0", " ").strip()
     try:
         uid = directory.stat().st_uid
     except OSError:

@@ -21,7 +21,7 @@ from agent.exec.debugger import debugger
 from agent.host import mounting, processes
 from agent.logs import reading
 from agent.logs.files import size_and_time
-from agent.runtime import cgroups
+from agent.runtime import cgroups, usage
 from agent.runtime.interface import BindMount, ContainerPhase, Runtime, TmpfsMount
 from agent.runtime.observation import MONITOR_LOST
 from agent.runtime.oci import OciRuntime
@@ -403,7 +403,7 @@ async def test_groups_of_version_2(bench: Bench) -> None:
         assert processes.in_group(program.pid, f"/{bench.name}/c")
         assert not processes.in_group(watched.pid, f"/{bench.name}/c")
         assert cgroups.processes(host, f"/{bench.name}", "c") == {program.pid}
-        used = cgroups.usage(host, f"/{bench.name}", "c")
+        used = usage.stats(host, f"/{bench.name}", "c", 0)
         assert used is not None and used.cpu_seconds >= 0
         for frozen in (True, False):
             assert await cgroups.freeze(host, f"/{bench.name}", "c", frozen=frozen)

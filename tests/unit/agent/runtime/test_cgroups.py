@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from agent.host import processes
-from agent.runtime import cgroups, host
+from agent.runtime import cgroups, host, usage
 from agent.runtime.cgroups import Hierarchies, parse_mounts
 
 VERSION_1 = """\
@@ -39,9 +39,10 @@ def test_usage_of_version_2(tmp_path: Path) -> None:
     (group / "pids.current").write_text("3\n")
     (group / "memory.events").write_text("low 0\noom 1\noom_kill 1\n")
     found = Hierarchies(unified=tmp_path)
-    assert cgroups.usage(found, "/swarm", "abc") == cgroups.Usage(2.5, 3000, 3)
+    used = usage.stats(found, "/swarm", "abc", 0)
+    assert used is not None and (used.cpu_seconds, used.memory_bytes, used.pids) == (2.5, 3000, 3)
     assert cgroups.killed_for_memory(found, "/swarm", "abc")
-    assert cgroups.usage(found, "/swarm", "other") is None
+    assert usage.stats(found, "/swarm", "other", 0) is None
     assert not cgroups.killed_for_memory(found, "/swarm", "other")
 
 
