@@ -27,6 +27,7 @@ from swarm.specs.ports import PortKey
 from swarm.v1 import types_pb2 as types
 from swarm.v1.containers_pb2 import LocalEndpoint
 
+from agent.host.disk import text_or_empty
 from agent.host.layout import Owner
 from agent.network.attachments import SwarmAttachments
 from agent.network.bridge import devices as bridge_devices
@@ -124,7 +125,7 @@ class LinuxDataPlane:
 
     async def _leave_overlays(self) -> None:
         """Only standalone containers stay, and only in bridge networks."""
-        for task_id in self._containers.attached.keys() - self._containers.standalone_wirings().keys():
+        for task_id in await self.attached():
             del self._containers.attached[task_id]
             await self._resolver.set_container(task_id, None)
         if not self._containers.attached:
@@ -219,14 +220,6 @@ class LinuxDataPlane:
                     await self._overlay_plane.program_host_table(self._view)
                 return dict(self._overlay_plane.claims.conflicts)
 
-    async def _refresh_host_ports(self, task_id: str) -> None:
-        """Updates the host's table after the task came or went, if it publishes ports in host mode."""
-        async with self._applying:
-            view = self._view
-            if view is not None and any(port.task_id == task_id for port in view.host_ports):
-                with as_swarm_error("the published ports of this host cannot be programmed"):
-                    await self._overlay_plane.program_host_table(view)
-
     async def _program_task(self, task_id: str) -> None:
         for error in await self._containers.program([task_id], self._rules_of):
             raise error
@@ -285,7 +278,7 @@ class LinuxDataPlane:
         owner: Owner = Owner.TASK,
     ) -> ContainerNetwork:
         """See `DataPlane`. Returns the existing network if the container is already attached."""
-        host_resolv_conf = self._host_resolv_conf()
+        host_resolv_conf = text_or_empty(self._resolv_conf_path)
         if task_id not in self._containers.attached:
             if task_id in self._containers.building:
                 raise FailedPrecondition(f"{subject(task_id, owner)} is being attached already")
@@ -409,8 +402,12 @@ class LinuxDataPlane:
         """Updates what the host does for the container after it came or went."""
         if wiring.owner is Owner.STANDALONE:
             await self.bridges.refresh()
-        else:
-            await self._refresh_host_ports(wiring.task_id)
+            return
+        async with self._applying:
+            view = self._view
+            if view is not None and any(port.task_id == wiring.task_id for port in view.host_ports):
+                with as_swarm_error("the published ports of this host cannot be programmed"):
+                    await self._overlay_plane.program_host_table(view)
 
     async def attached(self) -> set[str]:
         """See `DataPlane`."""
@@ -423,12 +420,6 @@ class LinuxDataPlane:
     async def called(self, task_id: str) -> Counter[str]:
         """See `DataPlane`."""
         return conntrack.called(await self._containers.sockets(task_id))
-
-    def _host_resolv_conf(self) -> str:
-        try:
-            return self._resolv_conf_path.read_text(errors="replace")
-        except OSError:
-            return ""
 
 
 def _remove_links() -> None:

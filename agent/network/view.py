@@ -17,6 +17,14 @@ class OverlayView:
     services: tuple[dispatcher.ServiceEndpoint, ...]
     large: tuple[dispatcher.LargeService, ...] = ()  # `endpoints` may have only samples of these services
 
+    def serving(self) -> dict[str, list[str]]:
+        """The addresses of the serving tasks, by service id."""
+        found: dict[str, list[str]] = {}
+        for endpoint in self.endpoints:
+            if endpoint.serving:
+                found.setdefault(endpoint.service_id, []).append(endpoint.address)
+        return found
+
 
 @dataclass(frozen=True)
 class NetworkView:

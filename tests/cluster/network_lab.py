@@ -29,7 +29,7 @@ from swarm import names
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 
-from agent.network.dns.client import running_resolver
+from agent.network.dns import client as resolver_client
 from agent.network.interface import ContainerNetwork
 from agent.network.kernel import namespaces
 from agent.network.kernel.namespaces import NamespaceThreads
@@ -454,3 +454,12 @@ def refused() -> Iterator[None]:
     except ConnectionRefusedError:
         return
     raise AssertionError("the connection was not refused")
+
+
+def running_resolver(run_dir: Path) -> int | None:
+    """The pid of the resolver of this run directory; None if there is none."""
+    process = resolver_client._find(run_dir)
+    if process is None:
+        return None
+    with process:
+        return process.pid

@@ -12,8 +12,7 @@ from dnslib import DNSRecord
 from swarm.v1 import containers_pb2 as containers
 
 from agent.network.bridge.networks import StandaloneAttachment
-from agent.network.dns.client import running_resolver
-from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, refused, run
+from tests.cluster.network_lab import BACKEND, INGRESS, Host, Lab, laboratory, port, refused, run, running_resolver
 from tests.support.releases import RELEASES, Program
 
 pytestmark = pytest.mark.cluster

@@ -11,8 +11,17 @@ import pytest
 from dnslib import QTYPE, RCODE, RR, A, DNSRecord
 from swarm.v1 import types_pb2 as types
 
-from agent.network.dns.client import running_resolver
-from tests.cluster.network_lab import BACKEND, CLOSED, INGRESS, OTHER, Lab, eventually, laboratory, port
+from tests.cluster.network_lab import (
+    BACKEND,
+    CLOSED,
+    INGRESS,
+    OTHER,
+    Lab,
+    eventually,
+    laboratory,
+    port,
+    running_resolver,
+)
 
 pytestmark = pytest.mark.cluster
 

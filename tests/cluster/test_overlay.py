@@ -10,9 +10,19 @@ from collections.abc import Coroutine
 
 import pytest
 
-from agent.network.dns.client import running_resolver
 from agent.network.kernel import namespaces
-from tests.cluster.network_lab import BACKEND, CLOSED, INGRESS, OTHER, Host, Lab, laboratory, refused, run
+from tests.cluster.network_lab import (
+    BACKEND,
+    CLOSED,
+    INGRESS,
+    OTHER,
+    Host,
+    Lab,
+    laboratory,
+    refused,
+    run,
+    running_resolver,
+)
 
 pytestmark = pytest.mark.cluster
 

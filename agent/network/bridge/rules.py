@@ -12,8 +12,8 @@ from typing import Any
 
 from swarm import names
 
-from agent.network.host.rules import PublishedPort, openings
-from agent.network.kernel.ruleset import Chain, ElementSet, Table
+from agent.network.host.rules import PublishedPort, bridge_sets, openings
+from agent.network.kernel.ruleset import Chain, Table
 from agent.network.layout import STANDALONE_TABLE
 from agent.network.wiring import BridgeNetwork, Wiring
 
@@ -37,7 +37,7 @@ def bridge_table(networks: Iterable[BridgeNetwork], wirings: Iterable[Wiring]) -
         STANDALONE_TABLE,
         sets={
             "ports": opened.ports,
-            **_bridge_sets(bridges),
+            **bridge_sets(bridges),
         },
         chains={
             **opened.chains,
@@ -60,7 +60,7 @@ def bridge_table6(networks: Iterable[BridgeNetwork]) -> Table | None:
     bridges = sorted((one for one in networks if one.subnet6), key=lambda network: network.bridge)
     outside = tuple(_masquerade(one, f"ip6 saddr {one.subnet6}") for one in bridges if one.gateway)
     chains = {"forwarding": _forwarding("icmpv6"), "source_nat": Chain(outside, _POSTROUTING)}
-    return Table("ip6", STANDALONE_TABLE, sets=_bridge_sets(bridges), chains=chains) if bridges else None
+    return Table("ip6", STANDALONE_TABLE, sets=bridge_sets(bridges), chains=chains) if bridges else None
 
 
 def _forwarding(icmp: str) -> Chain:
@@ -74,18 +74,6 @@ def _forwarding(icmp: str) -> Chain:
         ),
         "type filter hook forward priority 0; policy accept;",
     )
-
-
-def _bridge_sets(bridges: list[BridgeNetwork]) -> dict[str, ElementSet]:
-    return {
-        "bridges": _bridges(bridges),
-        "closed_bridges": _bridges([network for network in bridges if network.internal]),
-        "passages": ElementSet("set", "ifname . ifname", {f'"{one.bridge}" . "{one.bridge}"': "" for one in bridges}),
-    }
-
-
-def _bridges(networks: Iterable[BridgeNetwork]) -> ElementSet:
-    return ElementSet("set", "ifname", {f'"{network.bridge}"': "" for network in networks})
 
 
 def _source_nat(networks: Iterable[BridgeNetwork]) -> Chain:

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from swarm.errors import InvalidArgument
 
-from agent.network.host.devices import enable_ipv6, remove_links
+from agent.network.host.devices import enable_ipv6, remove_links, set_where_present
 from agent.network.kernel import namespaces, rtnetlink
 from agent.network.kernel.namespaces import NamespaceThreads, write_sysctl
 from agent.network.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, Request, transact
@@ -62,8 +62,7 @@ def reserve(tools: Tools, path: Path) -> None:
     try:
         namespaces.create(path)
         for name, value in NAMESPACE_SYSCTLS.items():
-            with contextlib.suppress(FileNotFoundError):
-                write_sysctl(name, value)
+            set_where_present(name, value)
     except BaseException:
         namespaces.delete(path)
         raise
@@ -122,8 +121,7 @@ def _join(tools: Tools, path: Path, interfaces: Iterable[Interface], alias: str)
                 )
                 outer.execute([pair, rtnetlink.set_alias(interface.port, alias)])
         for interface in interfaces:
-            with contextlib.suppress(FileNotFoundError):
-                write_sysctl(f"net.ipv6.conf.{interface.port}.disable_ipv6", "1")
+            set_where_present(f"net.ipv6.conf.{interface.port}.disable_ipv6", "1")
             if any(":" in cidr for cidr in (interface.cidr6, *interface.link_local)):
                 with tools.threads.inside(path):
                     enable_ipv6(interface.name)

@@ -109,10 +109,7 @@ def balancing(view: NetworkView) -> dict[str, Backends]:
     """The virtual IPs of each network, by network id. All containers on a network share them."""
     found: dict[str, Backends] = {}
     for overlay in view.overlays:
-        serving: dict[str, list[str]] = {}
-        for endpoint in overlay.endpoints:
-            if endpoint.serving:
-                serving.setdefault(endpoint.service_id, []).append(endpoint.address)
+        serving = overlay.serving()
         found[overlay.network.id] = {
             service.virtual_ip: tuple(sorted(serving.get(service.service_id, ())))
             for service in overlay.services

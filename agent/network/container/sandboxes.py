@@ -293,8 +293,7 @@ def _adopted(paths: SandboxPaths) -> dict[str, Sandbox]:
     found: dict[str, Sandbox] = {}
     for record in paths.records.glob("*"):
         wiring = _read(record, paths.owner)
-        path = paths.namespaces / wiring.task_id if wiring is not None else None
-        if wiring is not None and path is not None and namespaces.is_namespace(path):
+        if wiring is not None and namespaces.is_namespace(path := paths.namespaces / wiring.task_id):
             found[wiring.task_id] = Sandbox(wiring, path.stat().st_ino)
         else:
             record.unlink(missing_ok=True)

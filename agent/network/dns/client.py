@@ -16,7 +16,7 @@ from swarm.errors import SwarmError, Unavailable, is_host_exhausted
 from swarm.host.python import python
 
 from agent.host import processes
-from agent.network.dns.protocol import PID, STATE, VERSION, Message, read_message, socket_path, write_message
+from agent.network.dns.protocol import PID, SOCKET, STATE, VERSION, Message, read_message, write_message
 from agent.network.dns.records import Record
 
 START_TIMEOUT = 20.0
@@ -83,7 +83,7 @@ class ResolverClient:
     async def asked(self) -> set[str]:
         """The large services that containers asked for. This waits, so it has its own connection. Raises OSError."""
         async with asyncio.timeout(REPLY_TIMEOUT):
-            reader, writer = await asyncio.open_unix_connection(socket_path(self._run_dir), limit=STREAM_LIMIT)
+            reader, writer = await asyncio.open_unix_connection(self._run_dir / SOCKET, limit=STREAM_LIMIT)
             with contextlib.closing(writer):
                 await write_message(writer, {"op": "asked"})
                 reply = await read_message(reader)
@@ -190,7 +190,7 @@ class ResolverClient:
 
     async def _open(self) -> None:
         async with asyncio.timeout(REPLY_TIMEOUT):
-            self._connection = await asyncio.open_unix_connection(socket_path(self._run_dir), limit=STREAM_LIMIT)
+            self._connection = await asyncio.open_unix_connection(self._run_dir / SOCKET, limit=STREAM_LIMIT)
 
     def _disconnect(self) -> None:
         if self._connection is not None:
@@ -226,18 +226,9 @@ class ResolverClient:
                         await self._open()
                     await self._exchange({"op": "stop"})
                 await self._terminate()
-                for name in (STATE, PID, socket_path(self._run_dir).name):
+                for name in (STATE, PID, SOCKET):
                     (self._run_dir / name).unlink(missing_ok=True)
             self._disconnect()
-
-
-def running_resolver(run_dir: Path) -> int | None:
-    """The pid of the resolver of this run directory; None if there is none."""
-    process = _find(run_dir)
-    if process is None:
-        return None
-    with process:
-        return process.pid
 
 
 def _find(run_dir: Path) -> processes.Handle | None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from swarm.v1 import types_pb2 as types
 
+from agent.host.disk import text_or_empty
 from agent.network.dns.records import hosts_file
 from agent.network.interface import ContainerNetwork
 
@@ -33,8 +34,5 @@ def _resolv_conf(dns: types.DnsConfig, host: str) -> str:
 
 
 def _read(path: Path) -> str:
-    try:
-        text = path.read_text(errors="replace")
-    except OSError:
-        return ""
+    text = text_or_empty(path)
     return text if text.endswith("\n") or not text else f"{text}\n"

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from pathlib import Path
 from typing import Any
 
 RESOLVER_ADDRESS = "127.0.0.11"
@@ -47,7 +46,3 @@ def encoded(message: Message) -> bytes:
 async def write_message(writer: asyncio.StreamWriter, message: Message) -> None:
     writer.write(encoded(message))
     await writer.drain()
-
-
-def socket_path(run_dir: Path) -> Path:
-    return run_dir / SOCKET

@@ -26,10 +26,8 @@ def network_records(view: NetworkView) -> dict[str, Record]:
 def _records(overlay: OverlayView) -> Record:
     hostnames: dict[str, list[str]] = {}
     reverse: dict[str, str] = {}
-    serving: dict[str, list[str]] = {}
+    serving = overlay.serving()
     for endpoint in overlay.endpoints:
-        if endpoint.serving:
-            serving.setdefault(endpoint.service_id, []).append(endpoint.address)
         if endpoint.hostname:
             hostnames.setdefault(endpoint.hostname.lower(), []).append(endpoint.address)
             reverse[endpoint.address] = endpoint.hostname

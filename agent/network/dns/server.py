@@ -37,11 +37,11 @@ from agent.network.dns.protocol import (
     PID,
     RESOLVER_ADDRESS,
     RESOLVER_PORT,
+    SOCKET,
     STATE,
     VERSION,
     Message,
     read_message,
-    socket_path,
     write_message,
 )
 from agent.network.dns.responses import (
@@ -207,9 +207,8 @@ class Resolver:
         return failure(query) if reply is None and large & self._demand.sampled else reply
 
     def _scope(self, container: Message) -> tuple[list[NetworkNames], str]:
-        return [self._networks[one] for one in container["networks"] if one in self._networks], container.get(
-            "stack", ""
-        )
+        networks = [self._networks[one] for one in container["networks"] if one in self._networks]
+        return networks, container.get("stack", "")
 
     async def upstream(self, container: Message, query: bytes, *, stream: bool) -> bytes:
         """The reply to a query that waits for a large service or for an upstream server."""
@@ -260,7 +259,8 @@ class Resolver:
         if "containers" in complete:
             containers = {**dict.fromkeys(self._containers), **containers}
         for network_id, record in networks.items():
-            self._forget_network(network_id)
+            self._described.pop(network_id, None)
+            self._networks.pop(network_id, None)
             if record is not None:
                 self._described[network_id] = record
                 self._networks[network_id] = _network_names(record)
@@ -273,10 +273,6 @@ class Resolver:
                 failed[container_id] = str(error)
         self._save()
         return failed
-
-    def _forget_network(self, network_id: str) -> None:
-        self._described.pop(network_id, None)
-        self._networks.pop(network_id, None)
 
     def _set_container(self, container_id: str, description: Message | None) -> None:
         present = self._containers.get(container_id)
@@ -370,7 +366,7 @@ async def serve(run_dir: Path, resolv_conf: Path, ready_fd: int | None = None) -
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, resolver.stopping.set)
         resolver.restore()
-        path = socket_path(run_dir)
+        path = run_dir / SOCKET
         listener = resolver.clients.serve_connections(_listen_for_agent(path), resolver.converse)
         if ready_fd is not None:
             with contextlib.suppress(BrokenPipeError):  # the parent process has gone

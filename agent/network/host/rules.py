@@ -20,17 +20,17 @@ hosts behind one address join at once, TCP repeats their attempts until others h
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from swarm import names
 from swarm.v1 import types_pb2 as types
 
 from agent.network.kernel.ruleset import Chain, ElementSet, Table, balanced
-from agent.network.layout import BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, bridge_name, rotation
+from agent.network.layout import BUILD_BRIDGE_PREFIX, STANDALONE_BRIDGE_PREFIX, TABLE, rotation
 from agent.network.overlay_plan import Overlay
 from agent.network.view import NetworkView
-from agent.network.wiring import Wiring
+from agent.network.wiring import BridgeNetwork, Wiring
 
 EVERYWHERE = "0.0.0.0/0"
 # Rules look it up with `ip protocol`. For `meta l4proto`, nftables 1.0.6 swaps the bytes of one byte, which new kernels refuse.
@@ -83,10 +83,7 @@ def published_ports(view: NetworkView, wirings: Mapping[str, Wiring]) -> tuple[P
     for overlay in view.overlays:
         if not overlay.network.spec.ingress:
             continue
-        backends: dict[str, list[str]] = {}
-        for endpoint in overlay.endpoints:
-            if endpoint.serving:
-                backends.setdefault(endpoint.service_id, []).append(endpoint.address)
+        backends = overlay.serving()
         for service in overlay.services:
             for port in service.ports:
                 if port.published_port and port.mode != types.PUBLISH_MODE_HOST:
@@ -165,23 +162,24 @@ def host_table(
             ),
             "tunnel_ends": ElementSet("set", "ipv4_addr", dict.fromkeys(tunnel_ends, "")),
             "callers": ElementSet("set", "ipv4_addr . inet_service; flags dynamic"),  # filled by the rules
-            "bridges": _bridges(ordered),
-            "closed_bridges": _bridges([overlay for overlay in ordered if overlay.internal]),
+            **bridge_sets(ordered),
             "ingress_bridges": _bridges([overlay for overlay in ordered if overlay.ingress]),
-            "passages": ElementSet(
-                "set", "ifname . ifname", {f"{_quoted(one)} . {_quoted(one)}": "" for one in ordered}
-            ),
         },
         chains=chains,
     )
 
 
-def _quoted(overlay: Overlay) -> str:
-    return f'"{bridge_name(overlay.vni)}"'
+def bridge_sets(networks: Sequence[Overlay | BridgeNetwork]) -> dict[str, ElementSet]:
+    """The sets with which a table isolates these networks."""
+    return {
+        "bridges": _bridges(networks),
+        "closed_bridges": _bridges([network for network in networks if network.internal]),
+        "passages": ElementSet("set", "ifname . ifname", {f'"{one.bridge}" . "{one.bridge}"': "" for one in networks}),
+    }
 
 
-def _bridges(overlays: list[Overlay]) -> ElementSet:
-    return ElementSet("set", "ifname", {_quoted(overlay): "" for overlay in overlays})
+def _bridges(networks: Iterable[Overlay | BridgeNetwork]) -> ElementSet:
+    return ElementSet("set", "ifname", {f'"{network.bridge}"': "" for network in networks})
 
 
 def _filters(tunnel_port: int) -> dict[str, Chain]:

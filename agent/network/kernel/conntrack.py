@@ -96,42 +96,35 @@ def _address(family: int, data: bytes) -> str:
     return str(address.ipv4_mapped or address)
 
 
-def flush(backends: Set[str], opened: Set[int] = frozenset()) -> int:
-    """Removes conntrack entries that lead to `backends`: all UDP, and TCP without a reply. Returns their number.
+def flush(backends: Set[str], opened: Set[int] = frozenset()) -> None:
+    """Removes conntrack entries that lead to `backends`: all UDP, and TCP without a reply.
 
     `opened`: UDP ports that lead to a container from now on. Flows that were there before would never reach it."""
     requests: list[Request] = []
     if not _has_flows():
-        return 0
+        return
     with NetlinkSocket(NETLINK_NETFILTER) as netlink:
         for body in netlink.dump(_CT_GET, _NFGENMSG):
             found = attributes(body[4:])
             original = found.get(CTA_TUPLE_ORIG, b"")
-            if _is_stale(found, backends) or _is_untranslated(found, opened):
+            if _is_stale(found, backends, opened):
                 payload = _NFGENMSG + attribute(CTA_TUPLE_ORIG | NLA_F_NESTED, original)
                 if CTA_ZONE in found:
                     payload += attribute(CTA_ZONE, found[CTA_ZONE])
                 requests.append(Request(_CT_DELETE, 0, payload, "remove a conntrack entry", GONE))
         netlink.execute(requests)
-    return len(requests)
 
 
-def _is_stale(flow: dict[int, bytes], backends: Set[str]) -> bool:
+def _is_stale(flow: dict[int, bytes], backends: Set[str], opened: Set[int]) -> bool:
     protocol, _, asked = _tuple(flow.get(CTA_TUPLE_ORIG, b""))
     _, answering, _ = _tuple(flow.get(CTA_TUPLE_REPLY, b""))
-    if answering == asked or answering not in backends:
+    if answering == asked:  # nothing translates this flow
+        ports = attributes(attributes(flow.get(CTA_TUPLE_ORIG, b"")).get(CTA_TUPLE_PROTO, b""))
+        return protocol == socket.IPPROTO_UDP and int.from_bytes(ports.get(CTA_PROTO_DST_PORT, b""), "big") in opened
+    if answering not in backends:
         return False
     answered = bool(int.from_bytes(flow.get(CTA_STATUS, b""), "big") & IPS_SEEN_REPLY)
     return protocol == socket.IPPROTO_UDP or (protocol == socket.IPPROTO_TCP and not answered)
-
-
-def _is_untranslated(flow: dict[int, bytes], opened: Set[int]) -> bool:
-    """Whether this is a flow to one of the UDP ports that nothing translates."""
-    protocol, _, asked = _tuple(flow.get(CTA_TUPLE_ORIG, b""))
-    _, answering, _ = _tuple(flow.get(CTA_TUPLE_REPLY, b""))
-    ports = attributes(attributes(flow.get(CTA_TUPLE_ORIG, b"")).get(CTA_TUPLE_PROTO, b""))
-    port = int.from_bytes(ports.get(CTA_PROTO_DST_PORT, b""), "big")
-    return protocol == socket.IPPROTO_UDP and answering == asked and port in opened
 
 
 def _has_flows() -> bool:

@@ -13,7 +13,6 @@ import socket
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from types import TracebackType
 
 NETLINK_ROUTE = 0
 NETLINK_SOCK_DIAG = 4
@@ -92,17 +91,15 @@ def nested(kind: int, *values: bytes) -> bytes:
 
 def attributes(data: bytes) -> dict[int, bytes]:
     """The attributes of a message, by type. If a type occurs more than once, the last one counts."""
-    return dict(_attributes(data))
-
-
-def _attributes(data: bytes) -> Iterator[tuple[int, bytes]]:
+    found = {}
     offset = 0
     while offset + 4 <= len(data):
         length, kind = _ATTRIBUTE.unpack_from(data, offset)
         if length < 4:
-            return
-        yield kind & NLA_TYPE_MASK, data[offset + 4 : offset + length]
+            break
+        found[kind & NLA_TYPE_MASK] = data[offset + 4 : offset + length]
         offset += (length + 3) & ~3
+    return found
 
 
 class NetlinkSocket:
@@ -119,12 +116,7 @@ class NetlinkSocket:
     def __enter__(self) -> NetlinkSocket:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self.close()
-
-    def close(self) -> None:
+    def __exit__(self, *_: object) -> None:
         self._socket.close()
 
     def execute(self, requests: Iterable[Request]) -> None:
@@ -141,8 +133,7 @@ class NetlinkSocket:
         for request in batch:
             self._sequence += 1
             waiting[self._sequence] = request
-            flags = request.flags | NLM_F_ACK
-            frames.append(frame(request.type, flags, self._sequence, request.payload))
+            frames.append(frame(request.type, request.flags | NLM_F_ACK, self._sequence, request.payload))
         self._socket.send(b"".join(frames))
         first: KernelRefused | None = None
         while waiting:
@@ -159,9 +150,9 @@ class NetlinkSocket:
         """The payload of the response to a request for one object."""
         return next(self._responses(kind, payload, 0))
 
-    def dump(self, kind: int, payload: bytes, flags: int = NLM_F_DUMP) -> list[bytes]:
+    def dump(self, kind: int, payload: bytes) -> list[bytes]:
         """The payloads of all responses to a dump request."""
-        return list(self._responses(kind, payload, flags))
+        return list(self._responses(kind, payload, NLM_F_DUMP))
 
     def _responses(self, kind: int, payload: bytes, flags: int) -> Iterator[bytes]:
         self._sequence += 1

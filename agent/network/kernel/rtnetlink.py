@@ -87,10 +87,6 @@ def mac_bytes(mac: str) -> bytes:
     return bytes.fromhex(mac.replace(":", ""))
 
 
-def _mac_text(data: bytes) -> str:
-    return data.hex(":")
-
-
 def _link(index: int = 0, *, up: bool = False) -> bytes:
     flags = IFF_UP if up else 0
     return _IFINFO.pack(socket.AF_UNSPEC, 0, index, flags, flags)
@@ -245,7 +241,7 @@ def _decode_link(body: bytes) -> Link:
         kind=kind,
         master=_number(found.get(IFLA_MASTER, b"")),
         mtu=_number(found.get(IFLA_MTU, b"")),
-        mac=_mac_text(found.get(IFLA_ADDRESS, b"")),
+        mac=found.get(IFLA_ADDRESS, b"").hex(":"),
         up=bool(flags & IFF_UP),
         local=socket.inet_ntoa(local) if len(local) == 4 else "",
         learning=any(data.get(IFLA_VXLAN_LEARNING, b"")),
@@ -281,7 +277,7 @@ def list_neighbours(netlink: NetlinkSocket, family: int) -> list[Neighbour]:
         _, index, state, flags, _ = _NEIGHBOUR.unpack_from(body)
         values = attributes(body[_NEIGHBOUR.size :])
         address = values.get(NDA_DST, b"")
-        mac = _mac_text(values.get(NDA_LLADDR, b""))
+        mac = values.get(NDA_LLADDR, b"").hex(":")
         found.append(Neighbour(index, mac, socket.inet_ntoa(address) if len(address) == 4 else "", flags, state))
     return found
 
@@ -291,4 +287,4 @@ def _string(data: bytes) -> str:
 
 
 def _number(data: bytes) -> int:
-    return int.from_bytes(data[:4], "little") if data else 0
+    return int.from_bytes(data[:4], "little")
