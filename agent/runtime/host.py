@@ -10,19 +10,11 @@ from pathlib import Path
 from swarm.errors import FailedPrecondition
 from swarm.host.process import missing_program
 from swarm.identity.peers import write_atomically
+from swarm.names import ALL_CAPABILITIES
 
 from agent.runtime import cgroups
 from agent.runtime.spec.document import UNLIMITED, HostFacts
 
-# sorted by number, from linux/capability.h
-_CAPABILITY_NUMBERS = (
-    *("CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP"),
-    *("LINUX_IMMUTABLE", "NET_BIND_SERVICE", "NET_BROADCAST", "NET_ADMIN", "NET_RAW", "IPC_LOCK", "IPC_OWNER"),
-    *("SYS_MODULE", "SYS_RAWIO", "SYS_CHROOT", "SYS_PTRACE", "SYS_PACCT", "SYS_ADMIN", "SYS_BOOT", "SYS_NICE"),
-    *("SYS_RESOURCE", "SYS_TIME", "SYS_TTY_CONFIG", "MKNOD", "LEASE", "AUDIT_WRITE", "AUDIT_CONTROL", "SETFCAP"),
-    *("MAC_OVERRIDE", "MAC_ADMIN", "SYSLOG", "WAKE_ALARM", "BLOCK_SUSPEND", "AUDIT_READ", "PERFMON", "BPF"),
-    "CHECKPOINT_RESTORE",
-)
 _INIT_PROGRAMS = ("docker-init", "tini-static", "catatonit")  # statically linked, because images may lack a C library
 
 
@@ -31,7 +23,7 @@ def capabilities(status: str) -> frozenset[str]:
     for line in status.splitlines():
         if line.startswith("CapPrm:"):
             bits = int(line.split()[1], 16)
-            return frozenset(f"CAP_{name}" for number, name in enumerate(_CAPABILITY_NUMBERS) if bits >> number & 1)
+            return frozenset(name for number, name in enumerate(ALL_CAPABILITIES) if bits >> number & 1)
     return frozenset()
 
 
