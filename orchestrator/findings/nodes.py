@@ -16,7 +16,7 @@ from orchestrator.store import Snapshot
 from orchestrator.store.history import History
 from orchestrator.store.tables import node_name
 
-FLAPS = 3  # losses within FLAPPING_FOR from which a node counts as unstable
+FLAPS = 3  # losses within FLAP_WINDOW from which a node counts as unstable
 FLAP_WINDOW = 3600.0  # seconds
 CONNECT_GRACE_PERIOD = 60.0  # seconds in which a new node opens its first session
 

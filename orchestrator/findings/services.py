@@ -23,7 +23,7 @@ from orchestrator.store import Snapshot
 from orchestrator.store.states import has_run, is_live, is_paused, is_wanted, was_rolled_back
 
 CRASHES = 3  # failures in a row from which a service counts as crashing
-RESTARTS = 3  # failures of tasks that had been running for a while, within RESTARTS_FOR
+RESTARTS = 3  # failures of tasks that had been running for a while, within RESTART_WINDOW
 RESTART_WINDOW = 3600.0  # seconds
 STALLED_AFTER = 600.0  # seconds that a starting task may stay in one state
 ROLLED_BACK_FOR = 86400.0  # seconds for which a rollback is mentioned
