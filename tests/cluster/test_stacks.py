@@ -13,7 +13,7 @@ HELLO = str(Path(__file__).parents[2] / "compose-examples/hello/compose.yaml")
 def test_a_stack_is_deployed_changed_and_removed(lab: TestLab, tmp_path: Path) -> None:
     quick, newer = tmp_path / "quick.yaml", tmp_path / "newer.yaml"
     monitor = "{deploy: {update_config: {monitor: 300ms}}}"
-    quick.write_text(f"services: {{web: {monitor}, traffic: {monitor}}}")
+    quick.write_text(f"services: {{web: {monitor}, visitor: {monitor}}}")
     newer.write_text("configs: {greeting: {content: Ahoy}}")
     deploy = ("stack", "deploy", "--quiet", "-c", HELLO, "-c", str(quick))
     try:
