@@ -47,8 +47,9 @@ class InsideService(NodeInsideServicer):
         yield inside.ConnectResponse(opened=inside.Opened(task_id=opening.reference))
         sending = asyncio.create_task(_send(requests, writer))
         try:
-            while data := await reader.read(CHUNK_BYTES):
-                yield inside.ConnectResponse(data=data)
+            with suppress(ConnectionError):  # the holder closed the connection while the client still sent data
+                while data := await reader.read(CHUNK_BYTES):
+                    yield inside.ConnectResponse(data=data)
         finally:
             await cancelled(sending)
             writer.close()
