@@ -58,7 +58,7 @@ class DockerSocket:
         if path is None:
             return
         try:
-            listening = self._inherit(path) or self._open(path)
+            listening = self._inherit(path) or self._inherit_from_server(path) or self._open(path)
         except (SwarmError, OSError) as error:
             log.warning("Docker's API is off: %s", error)
             return
@@ -223,13 +223,22 @@ class DockerSocket:
         if keeper is None:
             return None
         with keeper:
-            found = _copy_socket(keeper, descriptor)
-            if found is not None and found.getsockname() == str(path) and path.is_socket():
-                return found
-            if found is not None:
-                found.close()
-            keeper.send(9)
-        return None
+            found = _socket_at(path, keeper, descriptor)
+            if found is None:
+                keeper.send(signal.SIGKILL)
+        return found
+
+    def _inherit_from_server(self, path: Path) -> socket.socket | None:
+        """The socket of a running API process, in case the keeper was killed together with `swarmd`."""
+        process = self._running()
+        if process is None:
+            return None
+        with process:
+            descriptor = dict(pairwise(processes.command_line(process.pid))).get("--socket-fd")
+            found = _socket_at(path, process, int(descriptor)) if descriptor else None
+        if found is not None:
+            self._keep(found)
+        return found
 
 
 async def _first_client(*sockets: socket.socket | None) -> None:
@@ -239,6 +248,15 @@ async def _first_client(*sockets: socket.socket | None) -> None:
         await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
     finally:
         await cancelled(*waiting)
+
+
+def _socket_at(path: Path, owner: processes.Handle, descriptor: int) -> socket.socket | None:
+    """A copy of another process's socket, if it is the one at `path`."""
+    found = _copy_socket(owner, descriptor)
+    if found is None or (found.getsockname() == str(path) and path.is_socket()):
+        return found
+    found.close()
+    return None
 
 
 def _copy_socket(owner: processes.Handle, descriptor: int) -> socket.socket | None:

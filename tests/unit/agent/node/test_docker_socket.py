@@ -76,6 +76,23 @@ async def test_each_client_is_answered_though_the_process_ends(options: Options)
     assert len(set(answers)) == 3 and all(map(bytes.isdigit, answers))
 
 
+async def test_the_socket_is_served_after_the_daemon_and_the_keeper_were_killed_together(options: Options) -> None:
+    async with serving(options, LASTING):
+        first = await answer(options)
+        while not (options.run / SERVER).exists():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    os.kill(int((options.run / KEEPER).read_text().split()[0]), signal.SIGKILL)
+    (options.run / KEEPER).unlink()
+    async with serving(options, LASTING) as task:
+        assert not task.done()
+        assert await answer(options) == first
+        os.kill(int(first), signal.SIGKILL)
+        while (options.run / SERVER).read_bytes() == first:
+            with suppress(ConnectionError):  # the dying process may have accepted it
+                await answer(options)
+        assert await answer(options) not in (first, b"")
+
+
 async def test_the_next_daemon_has_the_same_socket_and_clients_wait_for_it(options: Options) -> None:
     assert options.docker_socket is not None
     async with serving(options):
