@@ -42,7 +42,7 @@ MONITOR_LOST = "the container's monitor ended without recording an exit code (ki
 
 @dataclass(frozen=True)
 class Roots:
-    """Where the containers of one owner are."""
+    """The locations of one owner's containers on this host."""
 
     state: Path
     run: Path

@@ -46,7 +46,7 @@ class Records:
         self._path(container_id).unlink(missing_ok=True)
 
     def load(self) -> list[LocalContainer]:
-        """All records. A damaged one is logged and stays where it is. Raises OSError if the host is out of resources."""
+        """All records. Logs a damaged one and leaves it on disk. Raises OSError if the host is out of resources."""
         found = []
         for path in sorted(self._directory.glob("*/record")):
             try:

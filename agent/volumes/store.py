@@ -353,7 +353,7 @@ class VolumeStore:
         return newest
 
     def _touch(self, name: str, at: float | None = None) -> None:
-        """Records that a task or a restore used the volume, by default now. This decides where a new service goes."""
+        """Records that a task or a restore used the volume, by default now. The scheduler places new services by this time."""
         if _REPORTED.fullmatch(name):
             with suppress(OSError):  # a full disk must not keep a container from stopping
                 self._standalone_marker(name).unlink(missing_ok=True)

@@ -166,7 +166,7 @@ def check_mac(text: str) -> str:
 
 
 def check_ports(ports: Iterable[containers.LocalPort]) -> Iterator[OpenPort]:
-    """The requested ports; the number is 0 if one is to be chosen. Raises InvalidArgument."""
+    """The requested ports; the number is 0 if the agent must choose one. Raises InvalidArgument."""
     for port in ports:
         if port.protocol not in ("", "tcp", "udp"):
             raise InvalidArgument(

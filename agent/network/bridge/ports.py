@@ -72,7 +72,7 @@ class HostPorts:
                 raise refuse_port(port)
 
     def _round_robin(self) -> Iterator[int]:
-        """Continues where the last search ended, so a port that has just become free is not used again at once."""
+        """Continues the last search, so that a port that has just become free is not reused at once."""
         for _ in EPHEMERAL_PORTS:
             number = EPHEMERAL_PORTS[self._next]
             self._next = (self._next + 1) % len(EPHEMERAL_PORTS)

@@ -45,7 +45,7 @@ class Sandbox:
 
 @dataclass(frozen=True)
 class SandboxPaths:
-    """Where the containers of one owner have their namespaces and records."""
+    """The directories for the namespaces and records of one owner's containers."""
 
     owner: Owner
     namespaces: Path
