@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -23,15 +21,11 @@ from agent.images.build.builder import Builds
 from agent.images.build.instructions import check_changes
 from agent.images.changes import Change, ChangeKind
 from agent.images.interface import ImageDetails, RootSize
-from agent.images.storage.buildah import PULL_TIMEOUT
-from agent.images.storage.directory import Storage, disk_error
-from agent.images.storage.layers import NAMELESS
+from agent.images.storage.directory import Storage
+from agent.images.storage.importing import add_image
 
 COMPARISON_TIMEOUT = 600.0
 _CHUNK_BYTES = 1 << 18
-_MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
-_CONFIG = "application/vnd.docker.container.image.v1+json"
-_LAYER = "application/vnd.docker.image.rootfs.diff.tar"
 _JOINED = ("ExposedPorts", "Labels", "Volumes")  # merged from both configurations
 _REPLACED = ("Healthcheck", "OnBuild", "Shell", "StopSignal", "StopTimeout", "User", "WorkingDir")
 
@@ -129,29 +123,15 @@ class ContainerFiles:
         check_changes(changes)
         details = await self.image_of(container_id)
         with self._storage.scratch() as scratch:
-            # buildah names an image after the path of the directory that it comes from.
-            made = scratch / NAMELESS / secrets.token_hex(16)
-            blobs = made / "blobs" / "sha256"
-            blobs.mkdir(parents=True)
-            layer = await self._compared(container_id, "layer", archive=str(blobs / "layer"))
-            (blobs / "layer").rename(blobs / str(layer["digest"]))
-            document = image_document(
-                details, configs, f"sha256:{layer['digest']}", author=author, message=message, now=datetime.now(UTC)
-            )
-            try:
-                image_id = _write_layout(made, document, (*details.layer_sizes, int(layer["size"])))
-            except OSError as error:
-                raise disk_error(error, made) from error
-            subject = f"the image of container {container_id[:12]}"
-            words = ["pull", *self._storage.buildah.policy_options(), f"oci:{made.relative_to(scratch)}"]
-            async for _ in self._storage.stream(words, subject, PULL_TIMEOUT, directory=scratch):
-                pass
+            archive = scratch / "layer.tar"
+            layer = await self._compared(container_id, "layer", archive=str(archive))
+            digest = f"sha256:{layer['digest']}"
+            document = image_document(details, configs, digest, author=author, message=message, now=datetime.now(UTC))
+            config = json.dumps(document).encode()
+            image_id = await add_image(self._storage, config, {digest: archive}, [name] if name and not changes else [])
             if changes:
-                return await self._changed(scratch, image_id, changes, reference)
-            if name is not None:
-                layers, _ = await self._storage.open()
-                await self._storage.buildah.run(layers.driver, ["tag", image_id, name.pullable], subject)
-            return f"sha256:{image_id}"
+                return await self._changed(scratch, image_id.removeprefix("sha256:"), changes, reference)
+            return image_id
 
     async def _changed(self, scratch: Path, image_id: str, changes: Sequence[str], reference: str) -> str:
         context = scratch / "context"
@@ -161,27 +141,6 @@ class ContainerFiles:
         async for line in self._builds.build(context, tags=tags, file="", build_args={}, target="", no_cache=False):
             last = line
         return last if last.startswith("sha256:") else f"sha256:{last}"
-
-
-def _write_layout(made: Path, document: Mapping[str, object], sizes: Sequence[int]) -> str:
-    """Writes the image's configuration and manifest in OCI's layout. Returns the image's id."""
-
-    def store(kind: str, content: object) -> dict[str, object]:
-        data = json.dumps(content).encode()
-        digest = sha256(data).hexdigest()
-        (made / "blobs" / "sha256" / digest).write_bytes(data)
-        return {"mediaType": kind, "digest": f"sha256:{digest}", "size": len(data)}
-
-    rootfs: Any = document["rootfs"]
-    config = store(_CONFIG, document)
-    layers = [
-        {"mediaType": _LAYER, "digest": digest, "size": size}
-        for digest, size in zip(rootfs["diff_ids"], sizes, strict=True)
-    ]
-    manifest = {"schemaVersion": 2, "mediaType": _MANIFEST, "config": config, "layers": layers}
-    (made / "index.json").write_text(json.dumps({"schemaVersion": 2, "manifests": [store(_MANIFEST, manifest)]}))
-    (made / "oci-layout").write_text(json.dumps({"imageLayoutVersion": "1.0.0"}))
-    return str(config["digest"]).removeprefix("sha256:")
 
 
 def image_document(

@@ -188,12 +188,21 @@ class Layers:
 
     def sizes(self) -> dict[str, tuple[str, int]]:
         """Returns a map from each layer to (layer below it, own size in bytes)."""
+        return {
+            entry["id"]: (entry.get("parent", ""), int(entry.get("diff-size", 0))) for entry in self._layer_entries()
+        }
+
+    def sizes_by_digest(self) -> dict[str, int]:
+        """Returns the size of each layer's uncompressed archive, by the digest of that archive (the diff id)."""
+        entries = self._layer_entries()
+        return {entry["diff-digest"]: int(entry.get("diff-size", 0)) for entry in entries if "diff-digest" in entry}
+
+    def _layer_entries(self) -> list[dict[str, Any]]:
         path = self.root / f"{self.driver}-layers" / "layers.json"
         try:
-            entries = json.loads(path.read_bytes() or b"[]")
-            return {entry["id"]: (entry.get("parent", ""), int(entry.get("diff-size", 0))) for entry in entries}
+            return [entry for entry in json.loads(path.read_bytes() or b"[]") if entry["id"]]
         except FileNotFoundError:
-            return {}
+            return []
         except (OSError, ValueError, KeyError) as error:
             raise _unreadable(path, error) from error
 

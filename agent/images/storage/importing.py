@@ -1,0 +1,72 @@
+"""Adds an image to the store from its configuration and the uncompressed archives of the layers that the store lacks.
+
+The configuration is stored byte for byte, so the image's id is its digest. buildah checks each archive against its digest.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections.abc import Mapping, Sequence
+from hashlib import sha256
+from pathlib import Path
+
+from swarm.errors import NotFound
+
+from agent.images.reference import Reference
+from agent.images.storage.buildah import PULL_TIMEOUT
+from agent.images.storage.directory import Storage, disk_error
+from agent.images.storage.layers import NAMELESS
+
+_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
+_CONFIG = "application/vnd.oci.image.config.v1+json"
+_LAYER = "application/vnd.oci.image.layer.v1.tar"
+
+
+async def add_image(
+    storage: Storage, config: bytes, archives: Mapping[str, Path], names: Sequence[Reference] = ()
+) -> str:
+    """Returns the image's id, `sha256:…`. `archives` has tar files by their digests (diff ids).
+
+    Hold the prune lock from choosing the archives until this returns. Raises NotFound if a layer is neither stored nor given.
+    """
+    layers, _ = await storage.open()
+    image_id = sha256(config).hexdigest()
+    subject = f"image {names[0] if names else image_id[:12]}"
+    if layers.by_id(image_id) is None:
+        with storage.scratch() as scratch:
+            layout = Path(NAMELESS, secrets.token_hex(16))  # buildah names the image after this path
+            try:
+                _write_layout(scratch / layout, config, archives, layers.sizes_by_digest())
+            except OSError as error:
+                raise disk_error(error, scratch) from error
+            words = ["pull", "--quiet", *storage.buildah.policy_options(), f"oci:{layout}"]
+            async for _ in storage.stream(words, subject, PULL_TIMEOUT, directory=scratch):
+                pass
+    record = layers.by_id(image_id)
+    if new := [name.pullable for name in names if record is None or name.pullable not in record.names]:
+        await storage.buildah.run(layers.driver, ["tag", image_id, *new], subject)
+    return f"sha256:{image_id}"
+
+
+def _write_layout(directory: Path, config: bytes, archives: Mapping[str, Path], stored: Mapping[str, int]) -> None:
+    """Writes the image in OCI's layout. `stored` has the sizes of the layers that need no archive."""
+    sizes = {**stored, **{digest: archive.stat().st_size for digest, archive in archives.items()}}
+    blobs = directory / "blobs" / "sha256"
+    blobs.mkdir(parents=True)
+
+    def store(kind: str, data: bytes) -> dict[str, object]:
+        digest = sha256(data).hexdigest()
+        (blobs / digest).write_bytes(data)
+        return {"mediaType": kind, "digest": f"sha256:{digest}", "size": len(data)}
+
+    digests: list[str] = json.loads(config)["rootfs"].get("diff_ids") or []
+    if missing := [digest for digest in digests if digest not in sizes]:
+        raise NotFound(f"the layer {missing[0][7:19]} of the image is not on this node")
+    for digest in archives.keys() & digests:
+        (blobs / digest.removeprefix("sha256:")).symlink_to(archives[digest].absolute())
+    layers = [{"mediaType": _LAYER, "digest": digest, "size": sizes[digest]} for digest in digests]
+    manifest = {"schemaVersion": 2, "mediaType": _MANIFEST, "config": store(_CONFIG, config), "layers": layers}
+    index = {"schemaVersion": 2, "manifests": [store(_MANIFEST, json.dumps(manifest).encode())]}
+    (directory / "index.json").write_text(json.dumps(index))
+    (directory / "oci-layout").write_text(json.dumps({"imageLayoutVersion": "1.0.0"}))
