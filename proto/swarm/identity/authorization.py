@@ -53,6 +53,7 @@ _CONTAINER_CALLS = (
     "Export", "ReadFiles", "WriteFiles", "CreateNetwork", "RemoveNetwork", "Connect", "Disconnect", "CreateVolume",
 )  # fmt: skip
 _IMAGE_CALLS = (
+    "Solve",
     "Build",
     "Pull",
     "Push",

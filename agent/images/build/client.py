@@ -1,0 +1,30 @@
+"""What a running build can ask of the client that started it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Protocol
+
+from swarm.v1.types_pb2 import LoginSpec
+
+
+class BuildClient(Protocol):
+    """All methods raise SwarmError, and may be called concurrently."""
+
+    def context(self, name: str, patterns: Sequence[str]) -> AbstractAsyncContextManager[Path]:
+        """Yields a directory on this node with the context's files that the patterns name, and the targets of their links.
+
+        It may contain further files of the context, but none that `.dockerignore` excludes. All files belong to root. The
+        directory does not change until the block is left. A build opens each context once.
+        """
+        ...
+
+    async def secret(self, secret_id: str) -> bytes | None: ...
+
+    async def login(self, registry: str) -> LoginSpec | None: ...
+
+    def ssh_agent(self, agent_id: str) -> AbstractAsyncContextManager[Path | None]:
+        """Yields a new Unix socket that leads to the client's SSH agent, or None if the client offers none."""
+        ...
