@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import os
@@ -15,6 +16,7 @@ MAX_OPTIONS = 4095  # bytes: one page without the terminating zero
 _OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442
 _AT_FDCWD, _AT_EMPTY_PATH, _AT_RECURSIVE = -100, 0x1000, 0x8000
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _MOUNT_ATTR_RDONLY = 1, 4, 1
+_OPENAT2, _RESOLVE_IN_ROOT = 437, 0x10  # from asm-generic/unistd.h and linux/openat2.h
 libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -70,6 +72,14 @@ def clone_tree(descriptor: int, *, read_only: bool) -> int:
 def attach_tree(tree: int, target: str) -> None:
     """Raises OSError."""
     _call(_MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
+
+
+def open_in_root(root: int, path: bytes, flags: int) -> int:
+    """Opens `path` as if the directory `root` were `/`, so that links and `..` stay inside it. Raises OSError."""
+    how = (ctypes.c_uint64 * 3)(flags | os.O_CLOEXEC, 0, _RESOLVE_IN_ROOT)  # struct open_how
+    while True:
+        with contextlib.suppress(BlockingIOError):  # a mount or a rename anywhere on the host disturbed the lookup
+            return _call(_OPENAT2, root, path, how, ctypes.sizeof(how))
 
 
 def _call(number: int, *arguments: object) -> int:

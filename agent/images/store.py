@@ -316,10 +316,20 @@ class BuildahImages:
                 await self._buildah.run(layers.driver, ["tag", record.id, f"{KEPT}{record.id}"], f"image {reference}")
                 last = False
             # Remove the image if these are its last names, else only the names.
-            words = ["rmi", "--force", record.id] if last else ["rmi", *names]
-            if last or names:
-                await self._buildah.run(layers.driver, words, f"image {reference}")
+            if last:
+                await self._buildah.run(layers.driver, ["rmi", "--force", record.id], f"image {reference}")
+            else:
+                await self._remove_names(layers, record, names)
             return f"sha256:{record.id}"
+
+    async def _remove_names(self, layers: Layers, record: Record, names: Collection[str]) -> None:
+        if known := [name for name in names if name not in record.pins]:
+            await self._buildah.run(layers.driver, ["rmi", *known], f"image {known[0]}")
+        if len(known) < len(names):
+            try:
+                layers.set_pins(record.id, [name for name in record.pins if name not in names])
+            except OSError as error:
+                raise disk_error(error, self.directory) from error
 
     async def disk_usage(self) -> list[system.DiskUsage]:
         """See `ImageStore`."""

@@ -24,16 +24,23 @@ _LAYER = "application/vnd.oci.image.layer.v1.tar"
 
 
 async def add_image(
-    storage: Storage, config: bytes, archives: Mapping[str, Path], names: Sequence[Reference] = ()
+    storage: Storage,
+    config: bytes,
+    archives: Mapping[str, Path],
+    names: Sequence[Reference] = (),
+    documents: Sequence[bytes] = (),
 ) -> str:
     """Returns the image's id, `sha256:…`. `archives` has tar files by their digests (diff ids).
+
+    A name may have a digest. `documents` are the index and the manifest that lead from it to the configuration.
 
     Hold the prune lock from choosing the archives until this returns. Raises NotFound if a layer is neither stored nor given.
     """
     layers, _ = await storage.open()
     image_id = sha256(config).hexdigest()
     subject = f"image {names[0] if names else image_id[:12]}"
-    if layers.by_id(image_id) is None:
+    is_new = layers.by_id(image_id) is None
+    if is_new:
         with storage.scratch() as scratch:
             layout = Path(NAMELESS, secrets.token_hex(16))  # buildah names the image after this path
             try:
@@ -44,8 +51,17 @@ async def add_image(
             async for _ in storage.stream(words, subject, PULL_TIMEOUT, directory=scratch):
                 pass
     record = layers.by_id(image_id)
-    if new := [name.pullable for name in names if record is None or name.pullable not in record.names]:
-        await storage.buildah.run(layers.driver, ["tag", image_id, *new], subject)
+    new = [name for name in names if record is None or name.pullable not in record.names]
+    tags, pins = [name.pullable for name in new if not name.digest], [name.pullable for name in new if name.digest]
+    if pins and not is_new:  # buildah does not know pins, and deletes an image with the last name that it knows
+        tags.append(f"localhost/{NAMELESS}/pinned:{image_id}")
+    if tags:
+        await storage.buildah.run(layers.driver, ["tag", image_id, *tags], subject)
+    if pins and (record := layers.by_id(image_id)) is not None:
+        try:
+            layers.set_pins(image_id, list(dict.fromkeys((*record.pins, *pins))), documents)
+        except OSError as error:
+            raise disk_error(error, storage.directory) from error
     return f"sha256:{image_id}"
 
 

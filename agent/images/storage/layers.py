@@ -6,6 +6,7 @@ read them at any time without a lock. Running buildah instead would take 40 ms p
     DRIVER-images/images.json        id, digest, names, top layer, and the names of its "big data"
     DRIVER-images/ID/=BASE64(key)    big data: the configuration (key: sha256:ID) and manifests
     DRIVER-layers/layers.json        id, parent, size
+    DRIVER-layers/LAYER.tar-split.gz what is needed to rebuild the layer's archive from its files
     overlay/LAYER/link, lower        the short names (in overlay/l) of the layer and of the layers below it
     vfs/dir/LAYER                    a copy of the whole file tree
 """
@@ -15,7 +16,7 @@ from __future__ import annotations
 import base64
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -25,6 +26,7 @@ from typing import Any
 from swarm.errors import InternalError
 
 from agent.images.interface import Image, ImageConfig, ImageDetails, StoredImage
+from agent.images.storage import pins
 
 # An image that a user removed while containers use it is kept under a name with this prefix. Users do not see
 # these names.
@@ -43,6 +45,7 @@ class Record:
     names: tuple[str, ...]
     layer: str  # id of the top layer; "" for an image without layers
     created_at: float
+    pins: tuple[str, ...] = ()  # those of `names` that buildah does not know (`pins`)
 
     @property
     def visible_names(self) -> tuple[str, ...]:
@@ -50,7 +53,9 @@ class Record:
         return tuple(name for name in self.names if not name.startswith(KEPT))
 
     def has_digest(self, digest: str) -> bool:
-        return digest in self.digests or any(name.endswith(f"@{digest}") for name in self.names)
+        """Whether the digest is that of an index, a manifest or the configuration of this image."""
+        own = digest in self.digests or digest == f"sha256:{self.id}"
+        return own or any(name.endswith(f"@{digest}") for name in self.names)
 
 
 class Layers:
@@ -73,12 +78,27 @@ class Layers:
             stamp = (status.st_ino, status.st_mtime_ns, status.st_size)
             if self._images is None or self._images[0] != stamp:
                 entries: list[dict[str, Any]] = json.loads(path.read_bytes() or b"[]")
-                self._images = (stamp, [_record(entry) for entry in entries])
+                self._images = (
+                    stamp,
+                    [_record(entry, pins.names(self.directory_of(entry["id"]))) for entry in entries],
+                )
         except FileNotFoundError:
             return []
         except (OSError, ValueError, KeyError) as error:
             raise _unreadable(path, error) from error
         return self._images[1]
+
+    def directory_of(self, image_id: str) -> Path:
+        return self._images_directory / image_id
+
+    def big_data(self, image_id: str, key: str) -> Path:
+        """The file with one of the image's documents."""
+        return self.directory_of(image_id) / (key if key.isalpha() else f"={base64.b64encode(key.encode()).decode()}")
+
+    def set_pins(self, image_id: str, names: Sequence[str], documents: Iterable[bytes] = ()) -> None:
+        """Replaces the image's pins, and adds documents. Raises OSError."""
+        pins.write(self.directory_of(image_id), names, documents)
+        self._images = None
 
     def last_used(self, record: Record) -> float:
         """Returns when a container last started or stopped using the image, or else when the image was stored.
@@ -126,8 +146,7 @@ class Layers:
             raise _damaged(image_id, f"its configuration cannot be parsed: {error}") from error
 
     def _document(self, image_id: str) -> dict[str, Any]:
-        key = base64.b64encode(f"sha256:{image_id}".encode()).decode()
-        path = self._images_directory / image_id / f"={key}"
+        path = self.big_data(image_id, f"sha256:{image_id}")
         try:
             document = json.loads(path.read_bytes())
         except (OSError, ValueError) as error:
@@ -145,7 +164,7 @@ class Layers:
             system=str(document.get("os") or ""),
             layers=tuple((document.get("rootfs") or {}).get("diff_ids") or ()),
             config=dict(document.get("config") or {}),
-            built_here=self._is_uncompressed(record.id),
+            built_here=not record.pins and self._is_uncompressed(record.id),
             document=document,
             layer_sizes=tuple(reversed([sizes[layer][1] for layer in chain(record.layer, sizes)])),
         )
@@ -197,6 +216,18 @@ class Layers:
         entries = self._layer_entries()
         return {entry["diff-digest"]: int(entry.get("diff-size", 0)) for entry in entries if "diff-digest" in entry}
 
+    def with_diff_id(self, diff_id: str) -> str:
+        """Returns the id of a complete layer that was made from this archive, or ""."""
+        complete = (entry for entry in self._layer_entries() if not entry.get("flags", {}).get("incomplete"))
+        return next((str(entry["id"]) for entry in complete if entry.get("diff-digest") == diff_id), "")
+
+    def tar_split(self, layer: str) -> Path:
+        return self.root / f"{self.driver}-layers" / f"{layer}.tar-split.gz"
+
+    def own_files(self, layer: str) -> Path:
+        """Returns a directory with the files of the layer's archive."""
+        return self.root / "overlay" / layer / "diff" if self.driver == "overlay" else self.tree(layer)
+
     def _layer_entries(self) -> list[dict[str, Any]]:
         path = self.root / f"{self.driver}-layers" / "layers.json"
         try:
@@ -247,20 +278,22 @@ def _damaged(image_id: str, reason: object) -> InternalError:
     return InternalError(f"the image {image_id[:12]} is damaged; remove and pull it again: {reason}")
 
 
-def _record(entry: dict[str, Any]) -> Record:
+def _record(entry: dict[str, Any], pinned: tuple[str, ...]) -> Record:
     digests = {
         str(digest)
         for key, digest in (entry.get("big-data-digests") or {}).items()
         if key == "manifest" or key.startswith("manifest-")
     }
     own = str(entry.get("digest", ""))
+    names = [name for name in entry.get("names") or () if not name.startswith(f"localhost/{NAMELESS}/")]
     return Record(
         id=str(entry["id"]),
-        digest=own,
+        digest=pinned[0].partition("@")[2] if pinned else own,
         digests=frozenset(digests | ({own} if own else set())),
-        names=tuple(name for name in entry.get("names") or () if not name.startswith(f"localhost/{NAMELESS}/")),
+        names=tuple(dict.fromkeys((*names, *pinned))),
         layer=str(entry.get("layer", "")),
         created_at=_seconds(str(entry.get("created", ""))),
+        pins=tuple(name for name in pinned if name not in names),
     )
 
 

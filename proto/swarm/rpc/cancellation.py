@@ -13,7 +13,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 _CLEANUP_GRACE_PERIOD = 5.0  # seconds until a task that still runs is cancelled again; enough for its cleanup
 
@@ -35,11 +37,11 @@ async def cancelled(*tasks: asyncio.Future[Any], grace_period: float = _CLEANUP_
     return await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def carried_through(work: Coroutine[Any, Any, None]) -> None:
+async def carried_through(work: Coroutine[Any, Any, T]) -> T:
     """Runs work that must not stop half-way. If the caller is cancelled meanwhile, the cancellation waits for the
     work to end."""
     task = asyncio.create_task(work)
     try:
-        await asyncio.shield(task)
+        return await asyncio.shield(task)
     finally:
         await asyncio.wait({task})
