@@ -1,6 +1,6 @@
 """The gRPC service `Control`, which users and tools call to manage the cluster.
 
-The calls about the cluster and about services have their own modules; the others are here. They only read and commit (see
+The calls about the cluster, images and services have their own modules; the others are here. They only read and commit (see
 `calls`): the other modules of this package decide what to change.
 """
 
@@ -20,6 +20,7 @@ from orchestrator.api.cluster_calls import ClusterCalls
 from orchestrator.api.credentials import ask_registry
 from orchestrator.api.forwarding.forwarder import Route
 from orchestrator.api.hidden import shown
+from orchestrator.api.images.calls import ImageCalls
 from orchestrator.api.lookup import find, find_network, find_node, find_task
 from orchestrator.api.nodes import changes as nodes
 from orchestrator.api.services.calls import ServiceCalls
@@ -36,7 +37,7 @@ _ROUTES = {
 }
 
 
-class ControlService(ClusterCalls, ServiceCalls):
+class ControlService(ClusterCalls, ImageCalls, ServiceCalls):
     """The servicer."""
 
     def register(self, server: RpcServer) -> None:

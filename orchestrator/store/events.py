@@ -48,6 +48,12 @@ def _nothing(old: Any, new: Any, snapshot: Snapshot) -> Described:
     return iter(())
 
 
+def _of_image(old: types.Image | None, new: types.Image | None, snapshot: Snapshot) -> Described:
+    before, after = ({each.name for each in image.names} if image else set() for image in (old, new))
+    yield from (("untag", {"name": name}) for name in sorted(before - after))
+    yield from (("tag", {"name": name}) for name in sorted(after - before))
+
+
 def _of_node(old: types.Node | None, new: types.Node | None, snapshot: Snapshot) -> Described:
     node = new or old
     assert node is not None
@@ -160,6 +166,7 @@ _DESCRIBED: Mapping[Kind[Any], Callable[[Any, Any, Snapshot], Described]] = {
     kinds.CLUSTER: _nothing,
     kinds.REVISION: _nothing,  # its service's event covers it
     kinds.SERVICE_LOGINS: _nothing,
+    kinds.IMAGE: _of_image,
     kinds.NODE: _of_node,
     kinds.SERVICE: _of_service,
     kinds.TASK: _of_task,

@@ -21,6 +21,7 @@ LOGINS = 4  # objects of the kinds `login` and `service_login`
 ATTACHMENTS = 4  # `Node.attachments`: an older leader would give their addresses to tasks
 NOTIFICATIONS = 4  # `Cluster.notifications`: an older manager would show the URL to viewers
 CONTENTS = 5  # `VolumeHome.removed` and promotions of other contents than a copy: an older leader would start empty
+IMAGES = 5  # objects of the kind `image`, and nodes that send images to each other
 SUPPORTED = 5  # the highest level that this program reads and writes
 
 

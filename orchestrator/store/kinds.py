@@ -125,6 +125,9 @@ SERVICE_LOGINS = declare(
     )
 )
 
+# `dispatcher.assignments.tracker` sends them to their holders.
+IMAGE = declare(Kind("image", types.Image, tables.ImageTable, rules.allow_all, since=features.IMAGES))
+
 
 def kind_of(obj: StoreObject) -> Kind[Any]:
     return _BY_MESSAGE[type(obj)]

@@ -17,6 +17,7 @@ from swarm.v1.types_pb2 import (
     NODE_ROLE_MANAGER,
     PUBLISH_MODE_HOST,
     Cluster,
+    Image,
     Network,
     Node,
     NodeState,
@@ -269,16 +270,39 @@ class ClusterTable(Table[Cluster]):
 
 
 class RevisionTable(Table[ServiceRevision]):
-    """Service revisions, by service."""
+    """Service revisions, by service, and by the digest of their image if it is the swarm's own."""
 
     __slots__ = ()
 
     def of_service(self, service_id: str) -> tuple[ServiceRevision, ...]:
         return self._find("service", service_id)
 
+    def with_image(self, digest: str) -> tuple[ServiceRevision, ...]:
+        return self._find("image", digest)
+
     @staticmethod
     def index_keys(obj: ServiceRevision) -> Iterable[IndexKey]:
-        return [("service", obj.service_id)]
+        container = obj.spec.task.container
+        return [("service", obj.service_id), *([("image", container.image_digest)] if container.image_in_swarm else [])]
+
+
+class ImageTable(Table[Image]):
+    """The swarm's own images, by their names, the image ids of their variants, and their holders."""
+
+    __slots__ = ()
+
+    def with_variant(self, image_id: str) -> tuple[Image, ...]:
+        return self._find("variant", image_id)
+
+    def held_by(self, node_id: str) -> tuple[Image, ...]:
+        return self._find("holder", node_id)
+
+    @staticmethod
+    def index_keys(obj: Image) -> Iterable[IndexKey]:
+        keys: list[IndexKey] = [("name", each.name) for each in obj.names]
+        for variant in obj.variants:
+            keys += [("variant", variant.image_id), *(("holder", holder.node_id) for holder in variant.holders)]
+        return keys
 
 
 class UnnamedTable(Table[T]):

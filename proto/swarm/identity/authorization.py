@@ -103,7 +103,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
         for method in (
             "GetInfo", "GetCluster", "ListNodes", "GetNode", "ListServices", "GetService", "WatchService", "ServiceLogs",
             "ListTasks", "GetTask", "ListRevisions", "ListNetworks", "GetNetwork", "ListObjects", "GetObject",
-            "ListVolumes", "ListServiceHealth",
+            "ListVolumes", "ListServiceHealth", "ListPublishedImages",
         )
     },
     **{
@@ -115,7 +115,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
             "CheckImages", "CheckStack", "CheckLogin",
             "CreateObject", "UpdateObject", "RemoveObject", "RotateAuthority", "SetServiceStopped", "RebalanceServices",
             "RemoveVolume", "TransferVolume", "PromoteVolume", "MoveService", "ListBackups", "RequestBackup",
-            "RemoveVolumeCopy",
+            "RemoveVolumeCopy", "PublishImage", "UnpublishImage",
         )
     },
     **{"/swarm.v1.Overview/" + method: _READ for method in ("GetStatus", "ExplainService", "ListEvents")},

@@ -64,6 +64,17 @@ def parse_image_reference(text: str) -> ImageReference:
     return ImageReference(domain, path, tag, digest)
 
 
+def swarm_name(text: str) -> str:
+    """The name by which a swarm would know the image as its own, NAME:TAG. Empty if `text` names a registry.
+
+    Raises InvalidArgument."""
+    reference = parse_image_reference(text)
+    if reference.domain:
+        return ""
+    short = reference.path.removeprefix("library/")  # hosts store `web` and `library/web` under one name
+    return f"{reference.path if '/' in short else short}:{reference.tag or 'latest'}"
+
+
 def is_bare_id(text: str) -> bool:
     """Whether `text` is an image id without its `sha256:`."""
     return _IDENTIFIER.fullmatch(text) is not None

@@ -1,0 +1,85 @@
+"""The calls about the swarm's own images: to publish, list and remove them."""
+
+from __future__ import annotations
+
+import re
+
+from swarm.errors import InvalidArgument
+from swarm.v1 import control_pb2, types_pb2
+from swarm.v1 import image_catalog_pb2 as messages
+
+from orchestrator.api.calls import Calls, Context, require_written
+from orchestrator.api.images import on_nodes
+from orchestrator.api.listing import page
+from orchestrator.api.lookup import find_node
+from orchestrator.images import catalog, publishing
+from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
+from orchestrator.store.threads import in_thread
+
+_IMAGE_ID = re.compile(r"sha256:[0-9a-f]{64}")
+
+
+class ImageCalls(Calls):
+    """A part of `ControlService`."""
+
+    async def PublishImage(
+        self, request: messages.PublishImageRequest, context: Context
+    ) -> messages.PublishImageResponse:
+        snapshot = self.store.snapshot()
+        names = publishing.checked_names(snapshot, request.names)
+        if not 0 < len(request.sources) <= publishing.MAX_VARIANTS:
+            raise InvalidArgument(f"sources: name 1 to {publishing.MAX_VARIANTS} images, one for each platform")
+        variants = []
+        for source in request.sources:
+            if not _IMAGE_ID.fullmatch(source.image_id):
+                raise InvalidArgument(f"image_id: {source.image_id[:80]!r} is not `sha256:` and 64 hexadecimal digits")
+            variant = await on_nodes.variant_on(find_node(snapshot, source.node), source.image_id, self.agent_channel)
+            variant.image_id = source.image_id  # the caller decides what the names mean, and never a node
+            variants.append(variant)
+        offered = publishing.image_of(variants)
+        warnings = publishing.hiding_warnings(self.store.snapshot(), names)
+        written = await self._write(
+            types_pb2.Image,
+            request.request_id,
+            lambda snapshot: publishing.publish(snapshot, offered, names, self.clock.wall()),
+        )
+        image = catalog.table(self.store.snapshot()).get(offered.id) if written is not None else None
+        return messages.PublishImageResponse(image=require_written(image), warnings=warnings)
+
+    async def UnpublishImage(
+        self, request: messages.UnpublishImageRequest, context: Context
+    ) -> messages.UnpublishImageResponse:
+        written = await self._write(
+            types_pb2.Image,
+            request.request_id,
+            lambda snapshot: publishing.unpublish(snapshot, request.name, force=request.force),
+        )
+        return messages.UnpublishImageResponse(digest="" if written is None else written.id)
+
+    async def ListPublishedImages(
+        self, request: control_pb2.ListRequest, context: Context
+    ) -> messages.ListPublishedImagesResponse:
+        def show(snapshot: Snapshot) -> messages.ListPublishedImagesResponse:
+            images, token = page(catalog.table(snapshot), _order, request.page_size, request.page_token)
+            listed = [_listed(snapshot, image) for image in images]
+            return messages.ListPublishedImagesResponse(images=listed, next_page_token=token)
+
+        if request.filters or request.stale:
+            raise InvalidArgument("the list of the swarm's images takes no filters, and cannot be stale")
+        return await in_thread(await self._read(), show)
+
+
+def _order(image: types_pb2.Image) -> tuple[str, str]:
+    return "", image.id
+
+
+def _listed(snapshot: Snapshot, image: types_pb2.Image) -> messages.PublishedImage:
+    listed = messages.PublishedImage(image=image, used_as=catalog.used_as(snapshot, image))
+    for variant in image.variants:
+        holders = sorted(map(node_name, catalog.live_holders(snapshot, variant)))
+        listed.variants.add(image_id=variant.image_id, holders=holders)
+    for service in catalog.services_of(snapshot, image):
+        runs = service.spec.task.container.image_digest in catalog.digests_of(image)
+        (listed.services if runs else listed.rollback_services).append(service.spec.name)
+    return listed

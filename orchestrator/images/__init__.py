@@ -1,0 +1,8 @@
+"""The swarm's own images: those that exist in no registry, only on nodes.
+
+* `catalog` looks them up, by name and by digest.
+* `publishing` decides what a new or removed name changes.
+* `holders` chooses the nodes that keep each image.
+
+These decide on snapshots of the store, and do no I/O.
+"""

@@ -1,0 +1,91 @@
+"""Looks up the swarm's own images. Pure.
+
+The id of an `Image` is the digest that services pin: the image id if it has one platform, else the digest of its index.
+"""
+
+from __future__ import annotations
+
+from typing import cast
+
+from swarm.feature_levels import level_of_node
+from swarm.specs.references import swarm_name
+from swarm.v1.types_pb2 import NODE_STATE_READY, Image, ImageVariant, Node, Service, ServiceRevision
+
+from orchestrator.store import Snapshot, features, kinds
+from orchestrator.store.tables import ImageTable
+
+
+def table(snapshot: Snapshot) -> ImageTable:
+    return cast(ImageTable, snapshot.table(kinds.IMAGE))
+
+
+def takes_names(snapshot: Snapshot) -> bool:
+    """Whether names without a registry can mean the swarm's own images."""
+    cluster = snapshot.cluster
+    return cluster is not None and features.level_of(cluster) >= features.IMAGES and not cluster.spec.default_registry
+
+
+def by_name(snapshot: Snapshot, reference: str) -> Image | None:
+    """The image that was published as NAME[:TAG]. Raises InvalidArgument if the reference is malformed."""
+    return table(snapshot).by_name(swarm_name(reference))
+
+
+def by_digest(snapshot: Snapshot, digest: str) -> Image | None:
+    """The image with this digest, or else one with a variant that has this image id."""
+    images = table(snapshot)
+    return images.get(digest) or next(iter(images.with_variant(digest)), None)
+
+
+def index_document(snapshot: Snapshot, digest: str) -> bytes:
+    """The index with this digest. Empty if there is none."""
+    image = table(snapshot).get(digest)
+    return b"" if image is None else image.index
+
+
+def holders_of(snapshot: Snapshot, digest: str) -> list[Node]:
+    """The nodes that can send the image with this id now. For the digest of an index: any of its variants."""
+    found = {node.id: node for variant in _variants(snapshot, digest) for node in live_holders(snapshot, variant)}
+    return list(found.values())
+
+
+def may_fetch(snapshot: Snapshot, node_id: str, digest: str) -> bool:
+    """Whether the node was chosen to keep the image with this id or digest."""
+    return any(holder.node_id == node_id for variant in _variants(snapshot, digest) for holder in variant.holders)
+
+
+def live_holders(snapshot: Snapshot, variant: ImageVariant) -> list[Node]:
+    """The holders that confirmed their copy and can send it."""
+    nodes = (snapshot.nodes.get(holder.node_id) for holder in variant.holders if holder.confirmed)
+    return [node for node in nodes if node is not None and can_send(node)]
+
+
+def can_send(node: Node) -> bool:
+    return node.status.state == NODE_STATE_READY and level_of_node(node.description) >= features.IMAGES
+
+
+def digests_of(image: Image) -> set[str]:
+    """The digests by which a service can pin the image, or one of its variants."""
+    return {image.id, *(variant.image_id for variant in image.variants)}
+
+
+def revisions_of(snapshot: Snapshot, image: Image) -> list[ServiceRevision]:
+    """The revisions that use the image."""
+    return [revision for digest in sorted(digests_of(image)) for revision in snapshot.revisions.with_image(digest)]
+
+
+def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
+    """The services that run the image or can roll back to it, by name."""
+    found = map(snapshot.services.get, {revision.service_id for revision in revisions_of(snapshot, image)})
+    return sorted((each for each in found if each is not None and not each.removing), key=lambda each: each.spec.name)
+
+
+def used_as(snapshot: Snapshot, image: Image) -> str:
+    """The name under which a revision uses the image. Empty if none does."""
+    return min((swarm_name(each.spec.task.container.image) for each in revisions_of(snapshot, image)), default="")
+
+
+def _variants(snapshot: Snapshot, digest: str) -> list[ImageVariant]:
+    images = table(snapshot)
+    if (image := images.get(digest)) is not None and image.index:
+        return list(image.variants)
+    return [each for image in images.with_variant(digest) for each in image.variants if each.image_id == digest]
