@@ -1,0 +1,106 @@
+"""The copies of build contexts that a node keeps for the next build.
+
+A client's key only chooses the copy that probably needs the fewest changes. The client's list decides what is in it, so
+clients with the same key cannot get each other's files. A copy serves one build at a time; a concurrent build gets another.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import itertools
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from swarm.rpc.cancellation import carried_through
+
+from agent.host.disk import disk_error, remove_tree
+from agent.images.build.transfer.listing import LIMITS, Limits
+from agent.images.build.transfer.mirror import LIST, Mirror, size_and_last_use
+
+MAX_COPIES = 32
+MAX_BYTES = 8 << 30  # of all copies
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+
+
+class KeptCopy(NamedTuple):
+    name: str
+    size_bytes: int
+    used_at: float  # seconds since the epoch; 0 if the copy is incomplete
+    in_use: bool
+
+
+def surplus(copies: Iterable[KeptCopy], max_copies: int, max_bytes: int) -> list[KeptCopy]:
+    """The incomplete copies, and the least recently used ones beyond the limits."""
+    found, total = [], 0
+    for count, copy in enumerate(sorted(copies, key=lambda copy: -copy.used_at), 1):
+        total += copy.size_bytes
+        if not copy.used_at or count > max_copies or total > max_bytes:
+            found.append(copy)
+    return found
+
+
+class KeptContexts:
+    """The copies below one directory."""
+
+    def __init__(
+        self,
+        directory: Path,
+        limits: Limits = LIMITS,
+        *,
+        boot_id: Callable[[], str] = lambda: _BOOT_ID.read_text().strip(),
+        max_copies: int = MAX_COPIES,
+        max_bytes: int = MAX_BYTES,
+    ) -> None:
+        self.limits = limits
+        self._directory, self._boot_id = directory, boot_id
+        self._max_copies, self._max_bytes = max_copies, max_bytes
+        self._in_use: set[str] = set()
+
+    @asynccontextmanager
+    async def reserve(self, key: str) -> AsyncIterator[Mirror]:
+        """Yields a copy that nothing else changes or removes meanwhile. Removes it if its update did not finish."""
+        digest = hashlib.sha256(key.encode()).hexdigest()[:24]
+        name = next(name for number in itertools.count() if (name := f"{digest}-{number}") not in self._in_use)
+        try:
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # the files may be setuid root
+        except OSError as error:
+            raise disk_error(error, self._directory) from error
+        mirror = Mirror(self._directory / name, self._boot_id(), self.limits)
+        self._in_use.add(name)
+        try:
+            yield mirror
+        finally:
+            self._in_use.remove(name)
+            if mirror.has_changed:
+                await carried_through(self._trim())
+
+    async def _trim(self) -> None:
+        await self._remove(surplus(await self.usage(), self._max_copies, self._max_bytes))
+
+    async def usage(self) -> list[KeptCopy]:
+        def read() -> list[tuple[str, int, float]]:
+            return [(path.name, *size_and_last_use(path)) for path in self._directory.glob("*")]
+
+        return [KeptCopy(*found, in_use=found[0] in self._in_use) for found in await asyncio.to_thread(read)]
+
+    async def prune(self, allowed: Callable[[float], bool] = lambda _used_at: True) -> int:
+        """Removes the unused copies that are `allowed`. Returns their bytes."""
+        return await self._remove([copy for copy in await self.usage() if allowed(copy.used_at)])
+
+    async def _remove(self, copies: Iterable[KeptCopy]) -> int:
+        freed = 0
+        for copy in copies:
+            if copy.in_use or copy.name in self._in_use:
+                continue
+            self._in_use.add(copy.name)
+            try:
+                with suppress(FileNotFoundError):
+                    (self._directory / copy.name / LIST).unlink()  # first, because the removal may be interrupted
+                await carried_through(remove_tree(self._directory / copy.name))
+            finally:
+                self._in_use.remove(copy.name)
+            freed += copy.size_bytes
+        return freed

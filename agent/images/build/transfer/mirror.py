@@ -1,0 +1,151 @@
+"""Makes one copy of a context equal to the client's list of files. All functions block.
+
+The copy's directory has `files/` and `list`, which describes these files. A copy counts only if it has a list from this boot
+of the host. The list is removed before the first change and written after the last. So the copy starts empty after an
+interrupted transfer or a power cut, and nothing needs an fsync.
+
+Unchanged files are not touched, so their remembered hashes stay valid.
+"""
+
+# Paths are bytes here, and pathlib is too slow for so many.
+# ruff: noqa: PTH101, PTH102, PTH211
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from swarm.errors import InvalidArgument
+from swarm.v1.builds_pb2 import FileContents, FileEntry, FileList
+
+from agent.host.disk import check_room
+from agent.images.build.transfer.listing import Limits, changes, check_entries, forget_content
+
+LIST = "list"  # a line `BOOT-ID BYTES`, then a FileList. Its time says when the copy was last used
+
+
+class Mirror:
+    """One update: `begin`, `write` for the contents of the `wanted` files, `finish`. They raise OSError and SwarmError."""
+
+    def __init__(self, directory: Path, boot_id: str, limits: Limits) -> None:
+        self.root = directory / "files"
+        self.wanted: set[int] = set()  # positions in the list
+        self.has_changed = False
+        self._list, self._boot_id, self._limits = directory / LIST, boot_id.encode(), limits
+        self._prefix = os.fsencode(self.root) + b"/"
+        self._files = FileList()
+        self._written: dict[int, int] = {}  # bytes of the files that are not complete yet
+        self._size_bytes = 0
+
+    def begin(self, listing: bytes) -> None:
+        """Takes a serialized FileList, and makes everything except the contents of files."""
+        stored = self._stored()
+        if listing == stored:
+            os.utime(self._list)
+            return
+        self._files.ParseFromString(listing)
+        entries = list(self._files.entries)
+        check_entries(entries)
+        self._size_bytes = sum(entry.size for entry in entries if stat.S_ISREG(entry.mode))
+        self._limits.check(size_bytes=self._size_bytes)
+        found = changes(FileList.FromString(stored or b"").entries, entries)
+        self.has_changed = True
+        self._list.unlink(missing_ok=True)
+        if stored is None:
+            with suppress(FileNotFoundError):
+                shutil.rmtree(self.root)
+            self.root.mkdir(parents=True)
+            self.root.chmod(0o755)
+        for entry in found.removed:
+            with suppress(FileNotFoundError):  # the client lost it during the last transfer
+                (os.rmdir if stat.S_ISDIR(entry.mode) else os.unlink)(self._prefix + entry.path)
+        self._add(entries, found.added)
+        check_room(self.root, sum(entries[position].size for position in self.wanted))
+
+    def _stored(self) -> bytes | None:
+        try:
+            header, _, listing = self._list.read_bytes().partition(b"\n")
+        except FileNotFoundError:
+            return None
+        return listing if header.partition(b" ")[0] == self._boot_id and self.root.is_dir() else None
+
+    def _add(self, entries: Sequence[FileEntry], positions: Sequence[int]) -> None:
+        for position in positions:
+            entry = entries[position]
+            path = self._prefix + entry.path
+            if stat.S_ISREG(entry.mode):
+                self.wanted.add(position)
+            elif stat.S_ISDIR(entry.mode):
+                os.mkdir(path, 0o700)
+            elif stat.S_ISLNK(entry.mode):
+                os.symlink(entry.link, path)
+                os.utime(path, ns=(entry.modified_ns, entry.modified_ns), follow_symlinks=False)
+            else:
+                os.mkfifo(path)
+                _set_attributes(path, entry)
+
+    def write(self, contents: FileContents) -> None:
+        """The parts of several files may alternate."""
+        check_room(self.root)
+        for part in contents.parts:
+            position, data = part.file, part.data
+            if position not in self.wanted or (part.gone and position in self._written):
+                raise InvalidArgument("the client sent a file of the build context that the node did not ask for")
+            entry = self._files.entries[position]
+            if part.gone:
+                self.wanted.remove(position)
+                forget_content(entry)
+                continue
+            before = self._written.pop(position, None)
+            size = (before or 0) + len(data)
+            if size > entry.size:  # the file has grown
+                self._size_bytes += min(len(data), size - entry.size)
+                self._limits.check(size_bytes=self._size_bytes)
+            self._append(entry, data, first=before is None, last=part.last)
+            if not part.last:
+                self._written[position] = size
+                continue
+            self.wanted.remove(position)
+            if size != entry.size or not entry.stamp:
+                forget_content(entry)
+
+    def _append(self, entry: FileEntry, data: bytes, *, first: bool, last: bool) -> None:
+        flags = os.O_WRONLY | (os.O_CREAT | os.O_EXCL if first else os.O_APPEND)
+        file = os.open(self._prefix + entry.path, flags, 0o600)
+        try:
+            while data:
+                data = data[os.write(file, data) :]
+            if last:
+                _set_attributes(file, entry)
+        finally:
+            os.close(file)
+
+    def finish(self) -> None:
+        if self.wanted:
+            path = os.fsdecode(self._files.entries[min(self.wanted)].path)
+            raise InvalidArgument(f"the client did not send {path!r} of the build context")
+        if not self.has_changed:
+            return
+        for entry in self._files.entries:
+            if stat.S_ISDIR(entry.mode):
+                _set_attributes(self._prefix + entry.path, entry)
+        unfinished = self._list.with_suffix(".part")
+        unfinished.write_bytes(b"%s %d\n%s" % (self._boot_id, self._size_bytes, self._files.SerializeToString()))
+        unfinished.replace(self._list)
+
+
+def _set_attributes(file: bytes | int, entry: FileEntry) -> None:
+    os.chmod(file, stat.S_IMODE(entry.mode))
+    os.utime(file, ns=(entry.modified_ns, entry.modified_ns))
+
+
+def size_and_last_use(directory: Path) -> tuple[int, float]:
+    """Bytes, and seconds since the epoch. Both are 0 if the copy is incomplete."""
+    try:
+        with (directory / LIST).open("rb") as file:
+            return int(file.readline(100).partition(b" ")[2]), os.fstat(file.fileno()).st_mtime
+    except (OSError, ValueError):
+        return 0, 0.0

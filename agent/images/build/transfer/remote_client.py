@@ -1,0 +1,98 @@
+"""The `BuildClient` of a `Solve` call."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from swarm.errors import InvalidArgument
+from swarm.rpc.cancellation import carried_through
+from swarm.v1.builds_pb2 import BuildOutput, ListFiles, ReadFiles
+from swarm.v1.types_pb2 import LoginSpec
+
+from agent.host.disk import disk_error, scratch
+from agent.images.build.transfer import ssh_agents
+from agent.images.build.transfer.conversation import Channel, Conversation
+from agent.images.build.transfer.kept import KeptContexts
+from agent.images.build.transfer.mirror import Mirror
+
+MAX_SECRET_BYTES = 500 << 10
+
+
+class RemoteClient:
+    """`contexts` is that of `BuildOptions`. `unpacked` has the directories of those that came as archives."""
+
+    def __init__(
+        self,
+        conversation: Conversation,
+        contexts: Mapping[str, str],
+        unpacked: Mapping[str, Path],
+        kept: KeptContexts,
+        temporary: Path,
+    ) -> None:
+        self._conversation, self._contexts, self._unpacked = conversation, contexts, unpacked
+        self._kept, self._temporary = kept, temporary
+        self._logins: dict[str, LoginSpec | None] = {}
+
+    @asynccontextmanager
+    async def context(self, name: str, patterns: Sequence[str]) -> AsyncIterator[Path]:
+        if name in self._unpacked:
+            yield self._unpacked[name]
+            return
+        subject = f"the build context {name!r}" if name else "the build context"
+        if not self._contexts.get(name, "").startswith("client:"):
+            raise InvalidArgument(f"the Dockerfile needs files of {subject}, but this build has none")
+        async with self._kept.reserve(self._contexts[name]) as mirror:
+            with self._conversation.channel(subject) as channel:
+                request = ListFiles(context=name, patterns=map(os.fsencode, patterns))
+                try:
+                    await self._update(mirror, channel, request)
+                except OSError as error:
+                    raise disk_error(error, mirror.root) from error
+            yield mirror.root
+
+    async def _update(self, mirror: Mirror, channel: Channel, request: ListFiles) -> None:
+        listing, count = bytearray(), 0
+        async for files in channel.ask(BuildOutput(list_files=request), "files"):
+            listing += files.SerializeToString()  # joined messages are one message with all entries
+            count += len(files.entries)
+            self._kept.limits.check(files=count, list_bytes=len(listing))
+        await carried_through(asyncio.to_thread(mirror.begin, bytes(listing)))
+        if mirror.wanted:
+            async for contents in channel.ask(
+                BuildOutput(read_files=ReadFiles(files=sorted(mirror.wanted))), "contents"
+            ):
+                await carried_through(asyncio.to_thread(mirror.write, contents))
+        await carried_through(asyncio.to_thread(mirror.finish))
+
+    async def secret(self, secret_id: str) -> bytes | None:
+        found: bytes | None = None
+        with self._conversation.channel(f"the secret {secret_id!r}") as channel:
+            async for data in channel.ask(BuildOutput(get_secret=secret_id), "data"):
+                found = (found or b"") + data
+                if len(found) > MAX_SECRET_BYTES:
+                    raise InvalidArgument(f"the secret {secret_id!r} is larger than {MAX_SECRET_BYTES >> 10} KiB")
+        return found
+
+    async def login(self, registry: str) -> LoginSpec | None:
+        if registry not in self._logins:  # a credential helper may ask the user each time
+            found = None
+            with self._conversation.channel(f"the login for {registry}") as channel:
+                async for login in channel.ask(BuildOutput(get_login=registry), "login"):
+                    found = login
+            self._logins[registry] = found
+        return self._logins[registry]
+
+    @asynccontextmanager
+    async def ssh_agent(self, agent_id: str) -> AsyncIterator[Path | None]:
+        if not await ssh_agents.has_agent(self._conversation, agent_id):
+            yield None
+            return
+        async with (
+            scratch(self._temporary) as directory,
+            ssh_agents.forwarded(self._conversation, agent_id, directory) as socket,
+        ):
+            yield socket
