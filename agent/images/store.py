@@ -17,7 +17,7 @@ import logging
 import os
 import re
 import secrets
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import replace
 from functools import cached_property, partial
@@ -46,6 +46,7 @@ from agent.images.registry.sources import sources_of
 from agent.images.storage import lookup, pruning
 from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage, disk_error
+from agent.images.storage.importing import add_image
 from agent.images.storage.layers import KEPT, Layers, Record
 from agent.images.storage.pruning import replaceable, unneeded
 from agent.images.storage.rootfs import RootFilesystems
@@ -419,6 +420,17 @@ class BuildahImages:
         await self.tag(record.id, name)
         words = ["tag", owner.id] if owner is not None else ["rmi"]
         await self._buildah.run(layers.driver, [*words, f"localhost/{name}"], f"image {name}")
+
+    async def missing_layers(self, diff_ids: Sequence[str]) -> list[str]:
+        """See `ImageStore`."""
+        layers, _ = await self.storage.open()
+        stored = layers.sizes_by_digest()
+        return [diff_id for diff_id in dict.fromkeys(diff_ids) if diff_id not in stored]
+
+    async def add(self, config: bytes, archives: Mapping[str, Path], names: Sequence[str]) -> str:
+        """See `ImageStore`."""
+        async with self.storage.prune_lock.shared():
+            return await add_image(self.storage, config, archives, [self.storage.reference(name) for name in names])
 
     async def save(self, references: list[str], archive: Path) -> None:
         """Writes the images to one archive in Docker's format."""

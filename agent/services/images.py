@@ -14,8 +14,10 @@ from swarm.clock import seconds_of, timestamp
 from swarm.errors import InvalidArgument, NotFound
 from swarm.filters import matches
 from swarm.rpc.streams import first_of
+from swarm.specs.image_uploads import parse_configuration
 from swarm.v1 import node_pb2 as node
 from swarm.v1.control_pb2 import CheckLoginResponse
+from swarm.v1.image_uploads_pb2 import FindLayersRequest, FindLayersResponse, UploadRequest
 from swarm.v1.node_pb2_grpc import ImagesServicer
 from swarm.v1.types_pb2 import LoginSpec
 
@@ -208,6 +210,18 @@ class ImagesService(ImagesServicer):
             for reference in await self._images.load(archive):
                 self._emit("load", reference, reference)
                 yield node.ImageProgress(line=f"loaded {reference}", reference=reference)
+
+    async def FindLayers(self, request: FindLayersRequest, context: Any) -> FindLayersResponse:
+        diff_ids = parse_configuration(request.config).diff_ids
+        return FindLayersResponse(missing=await self._images.missing_layers(diff_ids))
+
+    async def Upload(self, requests: AsyncIterator[UploadRequest], context: Any) -> AsyncIterator[node.ImageProgress]:
+        from agent.services.image_uploads import receive_image  # loads zstd, which few nodes need
+
+        image_id, names = await receive_image(requests, self._images, self._uploads)
+        for name in names or [image_id]:
+            self._emit("load", image_id, name)
+        yield node.ImageProgress(image_id=image_id)
 
     async def Save(self, request: node.SaveImageRequest, context: Any) -> AsyncIterator[node.ImageChunk]:
         if not request.references:

@@ -7,11 +7,13 @@ import re
 from swarm.errors import InvalidArgument
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1 import image_catalog_pb2 as messages
+from swarm.v1.image_uploads_pb2 import ListImageHostsRequest, ListImageHostsResponse
 
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.images import on_nodes
 from orchestrator.api.listing import page
 from orchestrator.api.lookup import find_node
+from orchestrator.api.nodes.image_hosts import image_hosts
 from orchestrator.images import catalog, publishing
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
@@ -68,6 +70,9 @@ class ImageCalls(Calls):
         if request.filters or request.stale:
             raise InvalidArgument("the list of the swarm's images takes no filters, and cannot be stale")
         return await in_thread(await self._read(), show)
+
+    async def ListImageHosts(self, request: ListImageHostsRequest, context: Context) -> ListImageHostsResponse:
+        return await in_thread(await self._read(), lambda snapshot: image_hosts(snapshot.nodes, request))
 
 
 def _order(image: types_pb2.Image) -> tuple[str, str]:

@@ -1,8 +1,7 @@
 """Proxies users' calls to one node.
 
 A node's agent has no network port for users. So the managers serve `Containers` and `BuildHost`, and proxy each call to the
-agent of the node that its metadata names. Without a name, `BuildHost` always chooses the same node while that is ready and has
-room. So its cache of layers speeds up later builds, and an image that was built is there when it is pushed.
+agent of the node that its metadata names. Without a name, `image_hosts` chooses the node for `BuildHost`.
 
 The messages are passed on as bytes. The server hides what the caller may not see, as in every response (`swarm.rpc.servers`).
 """
@@ -14,35 +13,22 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import grpc
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.errors import InvalidArgument
 from swarm.identity.authorization import RELAYED
-from swarm.names import DISK_FULL, NODE_METADATA_KEY, some_of
+from swarm.names import NODE_METADATA_KEY, some_of
 from swarm.rpc.servers import current_peer, first_request
 from swarm.rpc.streams import relayed
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.api.lookup import find_node
 from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.api.nodes.image_hosts import build_host
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
 log = logging.getLogger(__name__)
 
 _IMAGES = "/swarm.v1.BuildHost/"
-
-
-def build_host(snapshot: Snapshot) -> types.Node:
-    """The node that builds and pushes images for remote users: a worker rather than a manager. Raises FailedPrecondition."""
-    fitting = [
-        node
-        for node in snapshot.nodes
-        if node.status.state == types.NODE_STATE_READY
-        and node.spec.availability in (types.AVAILABILITY_UNSPECIFIED, types.AVAILABILITY_ACTIVE)
-        and not any(problem.kind == DISK_FULL for problem in node.description.problems)
-    ]
-    if not fitting:
-        raise FailedPrecondition("no node can build images: none is ready, active and has room on its disk")
-    return min(fitting, key=lambda node: (node.role == types.NODE_ROLE_MANAGER, node.number, node.id))
 
 
 def chosen_node(snapshot: Snapshot, reference: str, service: str) -> types.Node:

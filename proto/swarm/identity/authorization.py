@@ -64,6 +64,8 @@ _IMAGE_CALLS = (
     "Prune",
     "Import",
     "Load",
+    "FindLayers",
+    "Upload",
     "Save",
     "Resolve",
 )
@@ -103,7 +105,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
         for method in (
             "GetInfo", "GetCluster", "ListNodes", "GetNode", "ListServices", "GetService", "WatchService", "ServiceLogs",
             "ListTasks", "GetTask", "ListRevisions", "ListNetworks", "GetNetwork", "ListObjects", "GetObject",
-            "ListVolumes", "ListServiceHealth", "ListPublishedImages",
+            "ListVolumes", "ListServiceHealth", "ListPublishedImages", "ListImageHosts",
         )
     },
     **{

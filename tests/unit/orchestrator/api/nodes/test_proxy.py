@@ -20,7 +20,8 @@ from swarm.v1.inside_pb2 import LookRequest, LookResponse
 from swarm.v1.inside_pb2_grpc import NodeInsideServicer, add_NodeInsideServicer_to_server
 from swarm.v1.node_pb2_grpc import BuildHostStub, ImagesServicer, add_ImagesServicer_to_server
 
-from orchestrator.api.nodes.proxy import NodeCalls, build_host
+from orchestrator.api.nodes.image_hosts import build_host
+from orchestrator.api.nodes.proxy import NodeCalls
 from orchestrator.store import Create, Snapshot
 from tests.unit.orchestrator.api.support import Api
 
