@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 MAIN_CONTEXT = ""
+DEFAULT_HOSTNAME = "buildkitsandbox"
 
 
 @dataclass(frozen=True)
@@ -137,6 +138,7 @@ class Run:
     mounts: tuple[Mount, ...] = ()
     network: Literal["default", "none", "host"] = "default"
     proxies: tuple[str, ...] = ()  # predefined arguments such as HTTP_PROXY=…; not part of the cache key
+    hostname: str = DEFAULT_HOSTNAME
 
 
 @dataclass(frozen=True)
@@ -202,3 +204,4 @@ class Plan:
     history: tuple[HistoryEntry, ...]  # follows the history of the base image
     author: str = ""
     warnings: tuple[str, ...] = ()
+    epoch: int | None = None  # SOURCE_DATE_EPOCH: the creation time of the image and of its new history entries
