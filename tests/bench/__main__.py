@@ -18,7 +18,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
-from tests.bench import dashboard, engine, failover, raft, stack, volumes
+from tests.bench import builds, dashboard, engine, failover, raft, stack, volumes
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, usable
 from tests.bench.scale import table as scale
@@ -37,6 +37,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="./dev bench", description=__doc__)
     parser.add_argument("--vs-docker", action="store_true", help="a real Docker Swarm beside ours, round by round")
     parser.add_argument("--engine", action="store_true", help="only `docker run` and `docker cp`, on one host")
+    parser.add_argument("--builds", action="store_true", help="only builds; with --vs-docker beside Docker 26")
     parser.add_argument("--same-client", action="store_true", help="only create services, with `docker` for both")
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--sizes", default="1,10,30,100", help="replicas for the create scenario")
@@ -79,7 +80,25 @@ def main() -> None:
     if options.raft:
         raft.main(options.runs)
         return
-    compare(options)
+    if not options.builds:
+        compare(options)
+    if options.builds or (options.vs_docker and not options.engine and not options.same_client):
+        compare_builds(options)
+
+
+def compare_builds(options: argparse.Namespace) -> None:
+    usable()
+    ours = Ours(1, 1)
+    times: dict[tuple[str, str], list[float]] = defaultdict(list)
+    try:
+        ours.up()
+        with builds.subjects(ours, vs_docker=options.vs_docker) as builders:
+            for figure, name, seconds in builds.rounds(builders, options.runs):
+                times[figure, name].append(seconds)
+                say(f"{name:15} {figure:32} {seconds:7.2f} s")
+    finally:
+        ours.down()
+    report(list(builders), times, {}, [])
 
 
 def compare(options: argparse.Namespace) -> None:
@@ -125,19 +144,18 @@ def compare(options: argparse.Namespace) -> None:
     finally:
         for subject in subjects:
             subject.down()
-    report(subjects, times, memory, misses)
+    report([subject.name for subject in subjects], times, memory, misses)
     if any(api_memory):
         print(f"resident MiB of our Docker API: {unused / 1024:.0f} unused, up to {max(api_memory) / 1024:.0f} in use")
 
 
 def report(
-    subjects: list[Subject],
+    names: list[str],
     times: dict[tuple[str, str], list[float]],
     memory: dict[str, tuple[dict[str, int], list[int]]],
     misses: list[str],
 ) -> None:
-    """One line for each figure: median (minimum–maximum) of each subject, and the ratio of the medians."""
-    names = [subject.name for subject in subjects]
+    """One line for each figure: median (minimum–maximum) of each subject, and the ratio of the last to the first."""
     header = f"{'seconds: median (min–max)':34}" + "".join(f"{name:>26}" for name in names)
     print(header + ("      ratio" if len(names) > 1 else ""))
     for figure in dict.fromkeys(figure for figure, _ in times):
@@ -149,7 +167,7 @@ def report(
                 cells += f"{medians[-1]:12.2f} ({min(values):.2f}–{max(values):.2f})".rjust(26)
             else:
                 cells += "missed".rjust(26)
-        ratio = f"{medians[1] / medians[0]:10.1f}×" if len(medians) > 1 else ""
+        ratio = f"{medians[-1] / medians[0]:10.1f}×" if len(medians) > 1 else ""
         print(f"{figure:34}{cells}{ratio}")
     for name in names:
         if name in memory:
