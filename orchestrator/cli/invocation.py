@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias, TypeVar
 
@@ -15,7 +15,7 @@ from orchestrator.client.target import Target
 if TYPE_CHECKING:
     import grpc
     from swarm.errors import SwarmError
-    from swarm.v1.control_pb2 import Filter, ListRequest, Replica
+    from swarm.v1.control_pb2 import Filter, ListRequest, ListTasksResponse, Replica
     from swarm.v1.control_pb2_grpc import ControlStub
 
     from orchestrator.client.caller import Caller
@@ -145,12 +145,11 @@ def pages(fetch: Callable[[str], T]) -> Iterator[T]:
             return
 
 
-def pages_ahead(fetch: Callable[[str], T]) -> Iterator[T]:
-    """Like `pages`, but a thread fetches the later ones while the caller works. The caller must make no calls meanwhile."""
+def read_ahead(remaining: Iterator[T]) -> Iterator[T]:
+    """Yields the pages, and a thread fetches the later ones while the caller works. The caller must make no calls meanwhile."""
     import threading
     from queue import SimpleQueue
 
-    remaining = pages(fetch)
     arrived: SimpleQueue[T | Exception | None] = SimpleQueue()
 
     def fetch_all() -> None:
@@ -184,6 +183,17 @@ def listed(
     def fetch(token: str) -> T:
         request = ListRequest(filters=filters, page_size=PAGE_SIZE, page_token=token, kind=kind)
         return managers.call(method, request, **call)
+
+    return pages(fetch)
+
+
+def task_pages(managers: Managers, filters: Sequence[Filter]) -> Iterator[ListTasksResponse]:
+    """Yields the pages of the matching tasks."""
+    from swarm.v1.control_pb2 import ListTasksRequest
+
+    def fetch(token: str) -> ListTasksResponse:
+        request = ListTasksRequest(filters=filters, page_size=PAGE_SIZE, page_token=token)
+        return managers.call(lambda stub: stub.ListTasks, request)
 
     return pages(fetch)
 

@@ -19,7 +19,7 @@ from orchestrator.cli.formatting.messages import as_json
 from orchestrator.cli.formatting.output import SwarmListOptions
 from orchestrator.cli.formatting.rows import problem_of
 from orchestrator.cli.formatting.tables import Cell
-from orchestrator.cli.invocation import PAGE_SIZE, Managers, pages_ahead
+from orchestrator.cli.invocation import Managers, read_ahead, task_pages
 
 COLUMNS = ("ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS")
 MAX_ERROR = 240  # characters of an error in a table; --no-trunc shows the whole error
@@ -45,14 +45,10 @@ class Line:
 def print_tasks(managers: Managers, wanted: list[control.Filter], options: TaskListOptions) -> None:
     """Fetches the matching tasks and prints them."""
 
-    def fetch(token: str) -> control.ListTasksResponse:
-        request = control.ListTasksRequest(filters=wanted, page_size=PAGE_SIZE, page_token=token)
-        return managers.call(lambda stub: stub.ListTasks, request)
-
     found: list[tuple[types.Task, control.TaskNames]] = []
     rows: dict[str, list[str | Cell]] = {}  # built while the next page loads; a task that should run is never history
     now = time.time()
-    for page in pages_ahead(fetch):
+    for page in read_ahead(task_pages(managers, wanted)):
         for task, given in zip(page.tasks, page.names, strict=True):
             names = _ids(task, given) if options.no_resolve else given
             found.append((task, names))

@@ -20,7 +20,7 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.cli.dashboard.curve import SPANS, Curves, draw_all
 from orchestrator.cli.dashboard.usage import Usage
 from orchestrator.cli.formatting.rows import manager_statuses
-from orchestrator.cli.invocation import PAGE_SIZE, listed, pages
+from orchestrator.cli.invocation import listed, task_pages
 from orchestrator.cli.objects import network_names
 
 if TYPE_CHECKING:
@@ -158,11 +158,8 @@ def read_services(managers: Caller[ControlStub]) -> list[control.ServiceSummary]
 
 
 def _tasks(managers: Caller[ControlStub], *filters: control.Filter) -> list[NamedTask]:
-    def fetch(token: str) -> control.ListTasksResponse:
-        request = control.ListTasksRequest(filters=filters, page_size=PAGE_SIZE, page_token=token)
-        return managers.call(lambda stub: stub.ListTasks, request)
-
-    return [NamedTask(*pair) for page in pages(fetch) for pair in zip(page.tasks, page.names, strict=True)]
+    pages = task_pages(managers, filters)
+    return [NamedTask(*pair) for page in pages for pair in zip(page.tasks, page.names, strict=True)]
 
 
 def _health(managers: Caller[ControlStub], *service_ids: str) -> dict[str, Points]:

@@ -21,7 +21,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
 from orchestrator.cli.formatting import output, words
-from orchestrator.cli.invocation import PAGE_SIZE, pages
+from orchestrator.cli.invocation import task_pages
 from orchestrator.cli.progress.display import display
 from orchestrator.cli.progress.level1_managers import with_outcome
 from orchestrator.cli.progress.tracker import Tracker
@@ -102,13 +102,7 @@ def _is_update(tracker: Tracker) -> bool:
 
 def _tasks(managers: Caller[ControlStub], service: types.Service) -> Iterator[types.Task]:
     """All tasks of the service that the managers remember."""
-    wanted = [control.Filter(key="service", value=service.id)]
-    for page in pages(
-        lambda token: managers.call(
-            lambda stub: stub.ListTasks,
-            control.ListTasksRequest(filters=wanted, page_size=PAGE_SIZE, page_token=token),
-        )
-    ):
+    for page in task_pages(managers, [control.Filter(key="service", value=service.id)]):
         yield from page.tasks
 
 

@@ -6,12 +6,12 @@ import pytest
 from swarm.errors import Unavailable
 from swarm.v1.control_pb2 import ListTasksResponse
 
-from orchestrator.cli.invocation import pages_ahead
+from orchestrator.cli.invocation import pages, read_ahead
 
 
 def test_pages_that_are_fetched_ahead_come_in_order() -> None:
     tokens = {"": "a", "a": "b", "b": ""}
-    found = pages_ahead(lambda token: ListTasksResponse(next_page_token=tokens[token]))
+    found = read_ahead(pages(lambda token: ListTasksResponse(next_page_token=tokens[token])))
     assert [page.next_page_token for page in found] == ["a", "b", ""]
 
 
@@ -22,4 +22,4 @@ def test_a_later_page_that_fails_is_an_error_and_no_short_list() -> None:
         return ListTasksResponse(next_page_token="a")
 
     with pytest.raises(Unavailable, match="the leader was lost"):
-        list(pages_ahead(fetch))
+        list(read_ahead(pages(fetch)))
