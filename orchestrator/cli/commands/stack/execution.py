@@ -122,4 +122,7 @@ def _write_service(
     )
     is_changed = response.service.meta.version != before.meta.version
     output.line(f"Updating service {spec.name}" if is_changed else f"Service {spec.name} is up to date")
+    if not is_changed and response.service.update_status.state == types.UPDATE_STATE_PAUSED:
+        # The tasks do not run what the files say. Without this, waiting would take the pause for that of an earlier change.
+        response.service.ClearField("update_status")
     return response.service

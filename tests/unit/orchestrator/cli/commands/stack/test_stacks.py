@@ -79,6 +79,32 @@ def test_a_volume_keeps_the_options_that_it_was_made_with(swarmctl: Run, script:
     assert all(method.startswith("List") for method, _ in script.requests)
 
 
+@pytest.mark.parametrize("changes", [False, True])
+def test_a_repeated_deployment_fails_again_while_its_update_is_paused(
+    swarmctl: Run, script: Script, compose: Path, changes: bool
+) -> None:
+    web = stored("s_web")
+    web.service.update_status.state = types.UPDATE_STATE_PAUSED
+    after = types.Service()
+    after.CopyFrom(web.service)
+    after.meta.version += changes
+
+    def progress(request: control.WatchServiceRequest) -> list[control.ServiceProgress]:
+        if request.before == web.service.update_status:  # managers then ignore the pause
+            return [control.ServiceProgress(outcome=control.OUTCOME_CONVERGED, converged=True)]
+        return [control.ServiceProgress(outcome=control.OUTCOME_PAUSED, message="the update is paused")]
+
+    script.answers = {
+        **swarm(web),
+        "CreateNetwork": control.CreateNetworkResponse(),
+        "GetService": control.GetServiceResponse(summary=web),
+        "UpdateService": control.UpdateServiceResponse(service=after),
+        "WatchService": progress,
+    }
+    done = swarmctl("stack", "deploy", "-c", str(compose), "s")
+    assert (done.code, "the update is paused" in done.err) == ((0, False) if changes else (7, True)), done.err
+
+
 def test_prune_removes_what_the_files_no_longer_name(swarmctl: Run, script: Script, compose: Path) -> None:
     web, old = stored("s_web"), stored("s_old")
     networks = [
