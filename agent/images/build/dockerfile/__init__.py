@@ -2,7 +2,8 @@
 
 `parsing.parse` splits the file into stages and instructions, with `reading` for its lines. `planning.plan` finds the
 needed `stages` and applies their instructions to a `state`: `settings` change the image's configuration, `running` and
-`copying` add steps. `changes` applies settings without a build. Every refusal is an InvalidArgument with file and line.
+`copying` add steps. `checks` finds likely mistakes, and `changes` applies settings without a build.
+Every refusal is an InvalidArgument with file and line.
 
 May import `graph` and `swarm`.
 """

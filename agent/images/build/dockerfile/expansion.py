@@ -24,7 +24,7 @@ class Expander:
     variables: Mapping[str, str]
     escape: str
     budget: Budget
-    undefined: list[str] = field(default_factory=list)  # names that were used without a default
+    undefined: set[str] = field(default_factory=set)  # names that were used without a default
 
     def word(self, text: str) -> str:
         return _Scanner(self, text, self.escape, quotes=True).until("")
@@ -104,7 +104,7 @@ class _Scanner:
 
     def _value(self, name: str) -> str:
         if name not in self._expander.variables:
-            self._expander.undefined.append(name)
+            self._expander.undefined.add(name)
         return self._expander.variables.get(name, "")
 
     def _chosen(self, name: str, operator: str) -> str:

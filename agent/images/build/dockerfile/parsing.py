@@ -67,6 +67,7 @@ class Dockerfile:
     arguments: tuple[Instruction, ...]  # the ARGs before the first FROM
     stages: tuple[Stage, ...]
     empty_continuations: tuple[Location, ...]
+    check_comments: Mapping[int, str]  # by the line of their instruction
 
 
 def parse(data: bytes, file: str) -> Dockerfile:
@@ -96,6 +97,7 @@ def parse(data: bytes, file: str) -> Dockerfile:
         tuple(arguments),
         tuple(Stage(start, tuple(rest)) for start, *rest in stages),
         tuple(reader.empty_continuations),
+        reader.check_comments,
     )
 
 

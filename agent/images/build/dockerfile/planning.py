@@ -10,6 +10,7 @@ from typing import Any
 from swarm.errors import InvalidArgument
 
 from agent.images.build.dockerfile import platforms
+from agent.images.build.dockerfile.checks import Finding, instruction_findings, run_checks
 from agent.images.build.dockerfile.copying import plan_copy, without_login
 from agent.images.build.dockerfile.expansion import Expander
 from agent.images.build.dockerfile.instruction import Instruction, located, quoted
@@ -90,7 +91,7 @@ def plan(
         config={key: value for key, value in result.config.items() if value},
         history=tuple(result.history),
         author=result.author,
-        warnings=tuple(planner.warnings),
+        warnings=(*planner.warnings, *run_checks(dockerfile, options.build_args, planner.findings)),
         epoch=_epoch(options.build_args.get("SOURCE_DATE_EPOCH", variables.get("SOURCE_DATE_EPOCH", ""))),
     )
 
@@ -150,6 +151,7 @@ class _Planner:
         self._states: dict[int, State] = {}
         self._steps = 0
         self.warnings: dict[str, None] = {}
+        self.findings: list[Finding] = []
 
     def add_stage(self, position: int, stage: NeededStage) -> State:
         """The stages that it uses must have been added."""
@@ -159,6 +161,7 @@ class _Planner:
         prefix = f"{written.name or f'stage-{position}'} " if written.name or len(self._dockerfile.stages) > 1 else ""
         number = 0 if isinstance(stage.base, int | Scratch) else 1  # Docker counts the FROM of an image
         total = number + sum(instruction.name in _STEPS for instruction in stage.instructions)
+        earlier = {"WORKDIR"} if isinstance(stage.base, int) else set()
         for instruction in stage.instructions:
             with located(instruction.location):
                 operation, created_by = self._apply(state, instruction, stage)
@@ -169,7 +172,16 @@ class _Planner:
                     step = self._add_step(state, operation, instruction, title, written.name or str(position))
                 if created_by:
                     state.history.append(HistoryEntry(created_by, step))
+            self._check(state, instruction, earlier)
+            earlier.add(instruction.name)
         return state
+
+    def _check(self, state: State, instruction: Instruction, earlier: set[str]) -> None:
+        undefined = sorted(name for name in state.expand.undefined if name not in state.arguments)
+        state.expand.undefined.clear()
+        if not instruction.is_trigger:
+            has_shell = "Shell" in state.config
+            self.findings += instruction_findings(instruction, earlier, has_shell=has_shell, undefined=undefined)
 
     def _start(self, stage: NeededStage) -> State:
         escape = self._dockerfile.escape

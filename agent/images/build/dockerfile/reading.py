@@ -57,6 +57,7 @@ class Reader:
         if self.escape not in ("\\", "`"):
             raise InvalidArgument(f"{location}: the escape character must be \\ or `, not {quoted(self.escape)}")
         self.empty_continuations: list[Location] = []
+        self.check_comments: dict[int, str] = {}  # `# check=skip=…`, by the line of the instruction that follows
 
     def _directives(self) -> dict[str, tuple[str, Location]]:
         directives: dict[str, tuple[str, Location]] = {}
@@ -75,15 +76,19 @@ class Reader:
     def instructions(self) -> Iterator[tuple[Location, str]]:
         """Yields each instruction as one line."""
         pieces: list[str] = []
-        start = 0
+        start, check = 0, ""
         while self._next < len(self._lines):
             line = self._lines[self._next]
             self._next += 1
             if not line.strip() and pieces and self._next < len(self._lines):
                 self.empty_continuations.append(Location(self._file, self._next))
             if not line.strip() or line.lstrip().startswith("#"):
+                if (found := _DIRECTIVE.fullmatch(line.strip())) and found[1] == "check":
+                    check = found[2]
                 continue
-            start = start if pieces else self._next
+            if not pieces:
+                start = self._next
+                self.check_comments[start], check = check, ""
             trimmed = line.rstrip(" \t")
             if trimmed.endswith(self.escape) and not trimmed.endswith(self.escape * 2):
                 pieces.append(trimmed[:-1])
