@@ -195,12 +195,15 @@ def _flags(name: str, text: str, escape: str) -> tuple[dict[str, tuple[str, ...]
 
 
 def _unquoted(word: str, escape: str) -> str:
-    escaped = re.escape(escape) + "(.)"
-    return re.sub(
-        rf"""{escaped}|(["'])((?:{re.escape(escape)}.|(?!\2).)*+)\2?""",
-        lambda found: found[1] or re.sub(escaped, r"\1", found[3]),
-        word,
-    )
+    kept, quote, characters = [], "", iter(word)
+    for character in characters:
+        if character == escape:
+            kept.append(next(characters, ""))
+        elif character in (quote or "'\""):
+            quote = "" if quote else character
+        else:
+            kept.append(character)
+    return "".join(kept)
 
 
 def _json(text: str) -> list[str] | None:
