@@ -1,4 +1,4 @@
-"""The one HTTP client: registries, webhooks and Docker's socket. A thin layer on httpcore, the transport of httpx.
+"""The one HTTP client: registries, downloads, webhooks and Docker's socket. A thin layer on httpcore, the transport of httpx.
 
 It sends exactly one request. It follows no redirect, reads no environment variable and decompresses nothing, so the caller
 decides where credentials go. Its errors never quote the URL's path, a header or the response, which may hold secrets.
@@ -12,10 +12,10 @@ import asyncio
 import os
 import socket
 import ssl
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -82,23 +82,58 @@ async def fetch(
     proxy: str = "",
     unix_socket: str | None = None,
 ) -> Response:
-    """Sends a request on a new connection. Raises HttpError.
+    """Like `stream`, but reads the whole body. With a `max_body` of 0, it reads none."""
+    async with stream(
+        method, url, headers, body, idle_timeout=idle_timeout, tls=tls, proxy=proxy, unix_socket=unix_socket
+    ) as (response, chunks):
+        return replace(response, body=await _read(chunks, max_body)) if max_body else response
 
-    With a `max_body` of 0, the response's body is not read. `idle_timeout` limits each connect, read and write; use
-    `asyncio.timeout` for a total deadline. Without `tls`, the host's CAs are trusted. The URL `proxy` may hold a password.
+
+@asynccontextmanager
+async def stream(
+    method: str,
+    url: str,
+    headers: Mapping[str, str] | None = None,
+    body: bytes | None = None,
+    *,
+    idle_timeout: float | None = None,
+    tls: ssl.SSLContext | None = None,
+    proxy: str = "",
+    unix_socket: str | None = None,
+) -> AsyncIterator[tuple[Response, AsyncIterator[bytes]]]:
+    """Sends a request on a new connection. Yields the response without a body, and the body in chunks. Raises HttpError.
+
+    `idle_timeout` limits each connect, read and write; use `asyncio.timeout` for a total deadline. Without `tls`, the host's
+    CAs are trusted. The URL `proxy` may hold a password.
     """
+    async with AsyncExitStack() as stack:
+        with _http_errors():
+            target, host = _parse(url)
+            if tls is None and target.scheme == b"https":
+                tls = await asyncio.to_thread(client_context)
+            sent = {"Host": host, "User-Agent": "swarmctl", "Accept-Encoding": "identity", **(headers or {})}
+            timeouts = {"timeout": dict.fromkeys(("connect", "read", "write"), idle_timeout)}
+            via = await _proxy(proxy) if proxy else None
+            pool = await stack.enter_async_context(
+                httpcore.AsyncConnectionPool(tls, via, uds=unix_socket, network_backend=_Network())
+            )
+            response = await stack.enter_async_context(
+                pool.stream(method, target, headers=list(sent.items()), content=body, extensions=timeouts)
+            )
+        received = [(name.decode().lower(), value.decode("latin-1")) for name, value in response.headers]
+        yield Response(response.status, received, b""), await stack.enter_async_context(aclosing(_chunks(response)))
+
+
+async def _chunks(response: httpcore.Response) -> AsyncGenerator[bytes, None]:
+    with _http_errors():
+        async for chunk in response.aiter_stream():
+            yield chunk
+
+
+@contextmanager
+def _http_errors() -> Iterator[None]:
     try:
-        target, host = _parse(url)
-        if tls is None and target.scheme == b"https":
-            tls = await asyncio.to_thread(client_context)
-        sent = {"Host": host, "User-Agent": "swarmctl", "Accept-Encoding": "identity", **(headers or {})}
-        timeouts = {"timeout": dict.fromkeys(("connect", "read", "write"), idle_timeout)}
-        via = await _proxy(proxy) if proxy else None
-        async with (
-            httpcore.AsyncConnectionPool(tls, via, uds=unix_socket, network_backend=_Network()) as pool,
-            pool.stream(method, target, headers=list(sent.items()), content=body, extensions=timeouts) as response,
-        ):
-            content = await _read(response, max_body) if max_body else b""
+        yield
     except (httpcore.NetworkError, httpcore.ProxyError, OSError) as error:
         raise _network_error(error) from None
     except httpcore.TimeoutException:
@@ -107,8 +142,6 @@ async def fetch(
         raise NotHttp("it sent no valid HTTP response") from None
     except (httpcore.LocalProtocolError, httpcore.UnsupportedProtocol, ValueError):
         raise HttpError("the URL or a header is invalid") from None
-    received = [(name.decode().lower(), value.decode("latin-1")) for name, value in response.headers]
-    return Response(response.status, received, content)
 
 
 def _parse(url: str) -> tuple[httpcore.URL, str]:
@@ -131,9 +164,9 @@ async def _proxy(url: str) -> httpcore.Proxy:
     return httpcore.Proxy(_parse(url)[0], auth, ssl_context=tls)
 
 
-async def _read(response: httpcore.Response, limit: int) -> bytes:
+async def _read(chunks: AsyncIterator[bytes], limit: int) -> bytes:
     content = bytearray()
-    async for chunk in response.aiter_stream():
+    async for chunk in chunks:
         content += chunk
         if len(content) > limit:
             raise TooLarge(f"its response has more than {limit >> 20} MiB")
