@@ -7,12 +7,15 @@ It returns its result as JSON.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import resource
 import signal
+import stat
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from swarm.builds.patterns import walk
 from swarm.errors import DeadlineExceeded, InvalidArgument
 from swarm.host.operations import Operations, Values, call, main
 from swarm.host.process import CommandFailed
@@ -37,33 +40,55 @@ LIMITS = Limits()
 
 async def unpack_context(archive: Path, directory: Path, limits: Limits = LIMITS) -> Path:
     """Unpacks a build context into a new directory below the empty `directory`. Raises the errors of `unpack`."""
-    await _read("unpack-context", "the build context", archive, directory, limits)
+    await read(__name__, "unpack-context", "the build context", archive, directory, limits=limits)
+    try:
+        await asyncio.to_thread(_give_to_root, directory / _CONTEXT)
+    except OSError as error:  # links in the archive can lead to paths that are too long
+        raise InvalidArgument(f"the build context cannot be unpacked: {error.strerror}") from error
     return directory / _CONTEXT
+
+
+def _give_to_root(context: Path) -> None:
+    for name, status in [("", context.lstat()), *walk(str(context))]:
+        os.lchown(f"{context}/{name}", 0, 0)
+        if status.st_mode & (stat.S_ISUID | stat.S_ISGID):  # a change of owner clears these bits
+            (context / name).chmod(stat.S_IMODE(status.st_mode))
 
 
 async def image_names(archive: Path, limits: Limits = LIMITS) -> list[list[str]] | None:
     """Runs `archives.names` in the sandbox."""
     names: list[list[str]] | None = (
-        await _read("image-names", "the archive of images", archive, archive.parent, limits)
+        await read(__name__, "image-names", "the archive of images", archive, archive.parent, limits=limits)
     )["names"]
     return names
 
 
 async def check_root(archive: Path, limits: Limits = LIMITS) -> None:
     """Runs `archives.check_root` in the sandbox."""
-    await _read("check-root", "the root filesystem", archive, archive.parent, limits)
+    await read(__name__, "check-root", "the root filesystem", archive, archive.parent, limits=limits)
 
 
-async def _read(operation: str, subject: str, archive: Path, directory: Path, limits: Limits) -> Values:
+async def read(
+    module: str,
+    operation: str,
+    subject: str,
+    archive: Path,
+    directory: Path,
+    *,
+    limits: Limits = LIMITS,
+    values: Values | None = None,
+) -> Values:
+    """Runs an operation of a module, which must `enter` the directory. `subject` names the archive in errors."""
     seconds = limits.cpu_seconds + limits.cpu_seconds_per_mib * (archive.stat().st_size >> 20)
     values = {
+        **(values or {}),
         "archive": str(archive.absolute()),
         "directory": str(directory.absolute()),
         "cpu_seconds": seconds,
         "memory_bytes": limits.memory_bytes,
     }
     try:
-        return await call("agent.images.confined", operation, values, timeout=TIMEOUT)
+        return await call(module, operation, values, timeout=TIMEOUT)
     except DeadlineExceeded as error:
         raise InvalidArgument(f"{subject} could not be read within {TIMEOUT:g} s; pack it again, or smaller") from error
     except CommandFailed as error:
@@ -77,14 +102,20 @@ async def _read(operation: str, subject: str, archive: Path, directory: Path, li
 # ------------------------------------------------------------------------------------------------------- in the other process
 
 
-def _confine(values: Values) -> None:
-    """Irreversibly drops all privileges and restricts this process to one directory."""
+def enter(values: Values) -> None:
+    """Restricts this process to one directory, and limits its memory and CPU time."""
     seconds, memory = values["cpu_seconds"], values["memory_bytes"]
     resource.setrlimit(resource.RLIMIT_CPU, (seconds, seconds + _CPU_GRACE_SECONDS))
     resource.setrlimit(resource.RLIMIT_AS, (memory, memory))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     os.chroot(values["directory"])
     os.chdir("/")
+    os.umask(0o022)
+
+
+def _confine(values: Values) -> None:
+    """Enters the directory, and irreversibly drops all privileges."""
+    enter(values)
     os.setgroups([])
     os.setresgid(_NOBODY, _NOBODY, _NOBODY)
     os.setresuid(_NOBODY, _NOBODY, _NOBODY)
@@ -98,6 +129,7 @@ def _unpack_context(values: Values) -> Values:
         # unnoticed.
         context = Path(values["directory"], _CONTEXT)
         context.mkdir()
+        context.chmod(0o755)
         os.chown(context, _NOBODY, _NOBODY)
         _confine(values)
         unpack(stream, Path("/", _CONTEXT))
@@ -121,7 +153,9 @@ def _check_root(values: Values) -> Values:
     return {}
 
 
-def _bounded(operation: Any) -> Any:
+def bounded(operation: Any) -> Any:
+    """Reports the memory limit as a fault of the archive."""
+
     def run(values: Values) -> Values:
         try:
             result: Values = operation(values)
@@ -135,9 +169,9 @@ def _bounded(operation: Any) -> Any:
 
 
 OPERATIONS: Operations = {
-    "unpack-context": _bounded(_unpack_context),
-    "image-names": _bounded(_image_names),
-    "check-root": _bounded(_check_root),
+    "unpack-context": bounded(_unpack_context),
+    "image-names": bounded(_image_names),
+    "check-root": bounded(_check_root),
 }
 
 

@@ -1,8 +1,8 @@
 """Unpacks a build context, which is untrusted.
 
-`swarm.host.unpacking` writes nothing outside of the context. Python's `data` filter (PEP 706) also rejects links that
-lead out of it, because the build follows them. If an archive bypasses both, it still can do no harm: this code runs in a
-process that sees only the target directory (`confined`).
+Modes and links stay as they are, also links that lead out of the context: a build resolves them inside it.
+`swarm.host.unpacking` writes nothing outside of the context. If an archive bypasses it, it still can do no harm: this code
+runs in a process that sees only the target directory (`confined`).
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ import os
 import sys
 import zlib
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 from swarm.errors import InvalidArgument, ResourceExhausted, is_disk_full
-from swarm.host.unpacking import Unpacker, UnsafeArchive
+from swarm.host.unpacking import EXACT, Unpacker, UnsafeArchive
 
 from agent.host.disk import check_room
 from agent.images.limits import MAX_CONTEXT_BYTES
@@ -29,7 +29,18 @@ else:
 
 MAX_MEMBERS = 500_000
 MAX_DEPTH = 255  # nested directories
-MAX_LINK_PATH = 3500  # characters of a link's own resolved path
+MAX_PATH_BYTES = 3500  # leaves room for the node's own directories within the kernel's limit
+
+
+class StrictMember(tarfile.TarInfo):
+    """Makes a damaged header an error. `tarfile` takes it for the end of the archive, and drops the remaining files."""
+
+    @classmethod
+    def fromtarfile(cls, archive: Any) -> Any:
+        try:
+            return super().fromtarfile(archive)
+        except (tarfile.InvalidHeaderError, tarfile.TruncatedHeaderError) as error:  # type: ignore[attr-defined]
+            raise tarfile.ReadError(str(error)) from error
 
 
 def unpack(stream: BinaryIO, directory: Path) -> None:
@@ -37,10 +48,14 @@ def unpack(stream: BinaryIO, directory: Path) -> None:
 
     Raises InvalidArgument if it is malformed or unsafe, and ResourceExhausted if it is too large or the disk is full.
     """
+    owner = os.getuid(), os.getgid()
     try:
-        with tarfile.open(fileobj=stream) as tar, Unpacker(str(directory), owner=None) as unpacker:
+        with (
+            tarfile.open(fileobj=stream, tarinfo=StrictMember) as tar,
+            Unpacker(str(directory), owner, EXACT) as unpacker,
+        ):
             _extract(tar, directory, unpacker)
-    except (tarfile.FilterError, UnsafeArchive) as error:
+    except UnsafeArchive as error:
         raise InvalidArgument(f"the build context contains an unsafe entry: {error}") from error
     except tarfile.TarError as error:
         reason = str(error).partition(":\n")[0]  # without the error of each decompressor
@@ -68,8 +83,8 @@ def _extract(tar: tarfile.TarFile, directory: Path, unpacker: Unpacker) -> None:
         check_room(directory, member.size)
         if member.name.count("/") > MAX_DEPTH:
             raise InvalidArgument(f"the build context has more than {MAX_DEPTH} levels of directories")
-        # The `data` filter accepts any link whose path exceeds the kernel's limit, because it cannot resolve it.
-        if member.issym() and len(os.path.realpath(directory / member.name)) > MAX_LINK_PATH:
-            raise InvalidArgument(f"the build context has links in paths of more than {MAX_LINK_PATH} characters")
-        content = tar.extractfile(member) if member.isreg() else None
-        unpacker.add(tarfile.data_filter(member, str(directory)), content)
+        member.name = member.name.lstrip("/")
+        if len(os.fsencode(member.name)) > MAX_PATH_BYTES:
+            raise InvalidArgument(f"the build context has a path of more than {MAX_PATH_BYTES} bytes")
+        if not member.isfifo():  # it has no content, and a reader would wait forever
+            unpacker.add(member, tar.extractfile(member) if member.isreg() else None)
