@@ -64,14 +64,15 @@ async def run(
     check: bool = True,
     stdin: bytes | None = None,
     env: Mapping[str, str] | None = None,
+    inherit_env: bool = True,
     cwd: Path | None = None,
     pass_fds: Sequence[int] = (),
 ) -> Completed:
     """Runs a process to completion.
 
-    `env` is added to our own environment. Raises CommandFailed if `check` is set and the exit code is not 0,
-    FailedPrecondition if the program is not installed, ResourceExhausted if the host cannot start it now, or
-    DeadlineExceeded after `timeout` seconds.
+    `env` is added to our own environment, or replaces it without `inherit_env`. Raises CommandFailed if `check` is set and
+    the exit code is not 0, FailedPrecondition if the program is not installed, ResourceExhausted if the host cannot start
+    it now, or DeadlineExceeded after `timeout` seconds.
     """
     words = tuple(str(argument) for argument in arguments)
     try:
@@ -80,7 +81,7 @@ async def run(
             stdin=asyncio.subprocess.PIPE if stdin is not None else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            env={**os.environ, **env} if env is not None else None,
+            env={**(os.environ if inherit_env else {}), **env} if env is not None else None,
             cwd=cwd,
             start_new_session=True,
             pass_fds=tuple(pass_fds),

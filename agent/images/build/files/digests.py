@@ -1,0 +1,115 @@
+"""Hashes the files that a step reads, for its cache key.
+
+A digest covers names, types, contents, modes, owners, link targets, hard links and capabilities. It leaves out times.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import stat
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+
+from swarm.builds.patterns import Entry, clean
+
+from agent.images.build.files.roots import file_errors
+from agent.images.build.files.sources import Match, existing, matches
+from agent.images.build.files.threads import Checkpoint, in_thread
+from agent.images.build.files.writing import capabilities_of
+from agent.images.build.graph import Copy
+
+REMEMBERED_FILES = 100_000  # per generation, of which there are two; about 200 bytes each
+_PIECE = 1 << 20
+_SECOND = 1_000_000_000
+_CLOCK_TICK = _SECOND // 50  # file times come from a clock that advances at least every 10 ms
+
+
+class Digests:
+    """Remembers the hash of each file under its inode and change time, which every change moves and no program can set.
+
+    Two changes within one tick of the clock get the same time. So a file is not remembered until its tick is over."""
+
+    def __init__(self, now_ns: Callable[[], int] = time.time_ns, capacity: int = REMEMBERED_FILES) -> None:
+        self._now_ns = now_ns
+        self._capacity = capacity
+        self._recent: dict[str, str] = {}
+        self._older: dict[str, str] = {}
+
+    async def of_copy(self, operation: Copy, sources: Sequence[Path]) -> str:
+        """Covers what the operation reads. `sources` has the root of each of its sources. Raises SwarmError."""
+
+        def records(checkpoint: Checkpoint) -> Iterator[str]:
+            for selection, root in zip(operation.sources, sources, strict=True):
+                yield "source\0"
+                for match in matches(operation, selection, root):
+                    # COPY takes only the contents of a directory, and not its name or mode.
+                    yield "directory\0" if match.is_directory else f"file\0{match.name}\0"
+                    entries = match.contents() if match.is_directory else [("", match.status)]
+                    yield from self._records(match, entries, checkpoint)
+
+        return await _digest(records, sources)
+
+    async def of(self, root: Path, path: str) -> str:
+        """Covers a file, or a directory with its contents, as a bind mount shows it. Raises SwarmError."""
+
+        def records(checkpoint: Checkpoint) -> Iterator[str]:
+            match = existing(root, clean(path))
+            yield from self._records(match, [("", match.status)], checkpoint)
+            yield from self._records(match, match.contents(), checkpoint)
+
+        return await _digest(records, [root])
+
+    def _records(self, match: Match, entries: Iterable[Entry], checkpoint: Checkpoint) -> Iterator[str]:
+        first_names: dict[tuple[int, int], str] = {}
+        for name, status in entries:
+            checkpoint()
+            path = f"{match.path}/{name}" if name else match.path
+            if stat.S_ISREG(status.st_mode):
+                detail = self._content(path, name, status, checkpoint)
+                if status.st_nlink > 1:
+                    first = first_names.setdefault((status.st_dev, status.st_ino), name)
+                    detail += "" if first == name else f"={first}"
+            elif stat.S_ISLNK(status.st_mode):
+                detail = os.readlink(path)  # noqa: PTH115
+            else:
+                detail = str(status.st_rdev)
+            yield f"/{name}\0{status.st_mode} {status.st_uid} {status.st_gid} {detail}\0"
+
+    def _content(self, path: str, name: str, status: os.stat_result, checkpoint: Checkpoint) -> str:
+        # Without the device, because each mount of the same layers has another one.
+        key = f"{status.st_ino} {status.st_ctime_ns} {status.st_size} {name}"
+        if known := self._recent.get(key):
+            return known
+        tick = _CLOCK_TICK if status.st_ctime_ns % _SECOND else 2 * _SECOND  # some file systems keep only seconds
+        is_settled = status.st_ctime_ns + tick < self._now_ns()
+        content = self._older.get(key) or _hash_file(path, checkpoint)
+        if is_settled:
+            if len(self._recent) >= self._capacity:
+                self._older, self._recent = self._recent, {}
+            self._recent[key] = content
+        return content
+
+
+async def _digest(records: Callable[[Checkpoint], Iterator[str]], roots: Sequence[Path]) -> str:
+    def work(checkpoint: Checkpoint) -> str:
+        digest = hashlib.sha256()
+        for record in records(checkpoint):
+            digest.update(record.encode(errors="surrogateescape"))
+        return f"sha256:{digest.hexdigest()}"
+
+    with file_errors(roots):
+        return await in_thread(work)
+
+
+def _hash_file(path: str, checkpoint: Checkpoint) -> str:
+    file = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
+    try:
+        digest = hashlib.sha256()
+        while piece := os.read(file, _PIECE):
+            checkpoint()
+            digest.update(piece)
+        return digest.hexdigest() + capabilities_of(file).hex()
+    finally:
+        os.close(file)

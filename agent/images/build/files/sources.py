@@ -1,0 +1,80 @@
+"""Lists what a COPY or ADD reads."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from swarm.builds import patterns
+from swarm.builds.patterns import Entry, PatternList
+from swarm.errors import NotFound
+
+from agent.images.build.graph import Context, Copy, Download, Selection, Text
+
+
+@dataclass(frozen=True)
+class Match:
+    """A file or directory that a source names."""
+
+    name: str  # before links were followed
+    path: str  # on the host, without links
+    status: os.stat_result
+    excluded: PatternList | None = None
+    wanted: PatternList | None = None
+
+    @property
+    def is_directory(self) -> bool:
+        return stat.S_ISDIR(self.status.st_mode)
+
+    def contents(self) -> Iterator[Entry]:
+        """What is copied of a directory, with parents first."""
+        return patterns.walk(self.path, "", self.excluded, self.wanted) if self.is_directory else iter(())
+
+
+def matches(operation: Copy, selection: Selection, root: Path) -> Iterator[Match]:
+    """A wildcard may match nothing. Raises NotFound if any other source is missing, InvalidArgument, OSError."""
+    if isinstance(selection.tree, Download | Text):  # the name of their one file is no pattern
+        yield existing(root, selection.tree.name)
+        return
+    in_context = isinstance(selection.tree, Context)
+    excluded = PatternList(operation.excludes, "--exclude") if operation.excludes else None
+    source, wanted = selection.pattern, None
+    if operation.parents:
+        whole, wildcards = patterns.split_wildcards(source)
+        if not wildcards:
+            _check_without_following(root, whole, source, in_context=in_context)
+        source, wanted = patterns.split_parents(source)
+    start, wildcards = patterns.split_wildcards(source)
+    first = existing(root, start, in_context=in_context)
+    paths = patterns.expand(str(root), patterns.follow(str(root), start), wildcards) if wildcards else [start]
+    for path in paths:
+        match = existing(root, path, in_context=in_context) if wildcards else first
+        if match.is_directory or not (wanted or (wildcards and excluded and excluded.covers(match.name))):
+            yield Match(match.name, match.path, match.status, excluded, wanted)
+
+
+def existing(root: Path, path: str, *, in_context: bool = False) -> Match:
+    """Follows links. Raises NotFound, OSError."""
+    resolved = f"{root}/{patterns.follow(str(root), path)}"
+    status = patterns.lstat(resolved)
+    if status is None:
+        raise _not_found(path, in_context)
+    return Match(posixpath.basename(path), resolved.rstrip("/"), status)
+
+
+def _check_without_following(root: Path, path: str, source: str, *, in_context: bool) -> None:
+    """`--parents` follows links only before `/./`, so a path through a later link would silently copy nothing."""
+    start = patterns.split_wildcards(patterns.split_parents(source)[0])[0]
+    below = posixpath.join(patterns.follow(str(root), start), path.removeprefix(start).lstrip("/"))
+    parent = posixpath.dirname(below)
+    if patterns.follow(str(root), parent) != parent or patterns.lstat(f"{root}/{below}") is None:
+        raise _not_found(path, in_context)
+
+
+def _not_found(path: str, in_context: bool) -> NotFound:
+    hint = " in the build context; check the path, and that .dockerignore does not exclude it" if in_context else ""
+    return NotFound(f'"/{patterns.clean(path)}": not found{hint}')
