@@ -64,6 +64,8 @@ log = logging.getLogger(__name__)
 SWEEP_INTERVAL = 5.0  # seconds between two runs of the orphan reaper
 # Temporary files below the state directory. They are useless after the process that wrote them.
 _TEMPORARY = ("uploads", "images-temporary", f"volumes/{SCRATCH}")
+# The events after which a name means a user's own image, and those after which it means a registry's.
+_NAMING, _WITH_REGISTRY = ("tag", "load", "import"), ("pull", "push")
 
 
 class Daemon:
@@ -107,12 +109,20 @@ class Daemon:
         )
         self.membership = Membership(parts, self._add_services)
         self._standalone = StandaloneContainers(self._engine, networks, Records(directories), parts.new_rng())
+
+        def image_event(action: str, subject: str, name: str) -> None:
+            if action in _NAMING or action in _WITH_REGISTRY:
+                images.note_name(name, clock.wall() if action in _NAMING else 0.0)
+            events.emit("image", action, subject, {"name": name})
+
         self._images = ImagesService(
             images,
             options.state,
             self._containers_of,
-            lambda action, subject, name: events.emit("image", action, subject, {"name": name}),
+            image_event,
             self._standalone.build_network,
+            node_id=lambda: self.membership.member.record.node_id if self.membership.member else "",
+            now=clock.wall,
         )
         self._containers = NodeContainersService(self._engine, self._standalone)
         self._logs = NodeAgentService(self._engine)

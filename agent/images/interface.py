@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -246,6 +246,20 @@ class ImageStore(Protocol):
 
         If another image has the name, it loses it. Raises NotFound, and InvalidArgument if `target` contains a digest.
         """
+        ...
+
+    def note_name(self, reference: str, at: float) -> None:
+        """Remembers that a user gave an image this name at the wall-clock time `at`. 0: it was pulled or pushed under it."""
+        ...
+
+    def named_at(self, reference: str, image_id: str) -> float:
+        """The time of `note_name`, or 0 if no user gave this name to this image."""
+        ...
+
+    async def keep(self, *, used: Collection[str], published: Collection[str]) -> set[str]:
+        """Protects the images with these ids, also after a restart, and no others. Returns the stored ones of `published`.
+
+        Nothing removes the `used` ones. The others are removed only by `remove`, and by `prune` with `every`."""
         ...
 
     async def remove(self, reference: str, *, force: bool) -> str: ...

@@ -86,6 +86,7 @@ class BuildahImages:
         self._buildah = self.storage.buildah
         self.directory, self.use_registry = self.storage.directory, self.storage.use_registry
         self.logins = self.storage.logins
+        self.note_name, self.named_at = self.storage.note_name, self.storage.named_at
         builds = Builds(self.storage, steps)
         self.build, self.import_archive = builds.build, builds.import_archive
         files = ContainerFiles(self.storage, builds, self.mount)
@@ -158,6 +159,8 @@ class BuildahImages:
         async with self._in_use_lock:
             try:
                 if filesystems.image_users().get(record.id) or layers.by_id(record.id) is None:
+                    return
+                if record.id in self.storage.holds.used:
                     return
                 await self._buildah.run(layers.driver, ["rmi", "--force", record.id], f"image {record.id[:12]}")
             except SwarmError as error:
@@ -313,7 +316,13 @@ class BuildahImages:
                     f"image {reference} is in use by {count} on this node ({ids}); "
                     "remove the containers or their service first, or use --force to remove only its name"
                 )
-            if users and last:
+            is_held = record.id in self.storage.holds.used
+            if is_held and last and not force:
+                raise InUse(
+                    f"this node keeps the image {reference} for the swarm, because a service runs it or can roll back to it; "
+                    "remove the service first, or use --force to remove only its name"
+                )
+            if (users or is_held) and last:
                 await self._buildah.run(layers.driver, ["tag", record.id, f"{KEPT}{record.id}"], f"image {reference}")
                 last = False
             # Remove the image if these are its last names, else only the names.
@@ -332,6 +341,13 @@ class BuildahImages:
             except OSError as error:
                 raise disk_error(error, self.directory) from error
 
+    async def keep(self, *, used: Collection[str], published: Collection[str]) -> set[str]:
+        """See `ImageStore`."""
+        layers, _ = await self.storage.open()
+        async with self._in_use_lock:  # a removal that has begun ends first
+            self.storage.holds.replace(*([id_.removeprefix("sha256:") for id_ in ids] for ids in (used, published)))
+            return {f"sha256:{record.id}" for record in layers.records()}.intersection(published)
+
     async def disk_usage(self) -> list[system.DiskUsage]:
         """See `ImageStore`."""
         layers, filesystems = await self.storage.open()
@@ -342,7 +358,8 @@ class BuildahImages:
         layers, _ = await self.storage.open()
 
         def choose(used: Collection[str]) -> list[Record]:
-            chosen = unneeded(layers.records(), used, layers.parents(), every=every)
+            held = self.storage.holds.used if every else self.storage.holds.published
+            chosen = unneeded(layers.records(), {*used, *held}, layers.parents(), every=every)
             return [record for record in chosen if allowed(record.created_at, layers.labels(record))]
 
         return await self._prune(choose)
@@ -353,9 +370,12 @@ class BuildahImages:
         Raises InUse if pulls, builds or pushes do not finish in time.
         """
         layers, _ = await self.storage.open()
-        return await self._prune(
-            lambda used: replaceable(layers.records(), used, layers.parents(), layers.last_used), is_enough
-        )
+
+        def choose(used: Collection[str]) -> list[Record]:
+            kept = {*used, *self.storage.holds.published}
+            return replaceable(layers.records(), kept, layers.parents(), layers.last_used)
+
+        return await self._prune(choose, is_enough)
 
     async def _prune(
         self, choose: Callable[[Collection[str]], list[Record]], is_enough: Callable[[], bool] = lambda: False

@@ -14,6 +14,7 @@ import grpc
 from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, from_rpc
 from swarm.identity.peers import Role
 from swarm.ids import id_source
+from swarm.names import some_of
 from swarm.rpc.channels import open_local
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
@@ -52,6 +53,7 @@ async def leave_managers(member: Member, *, force: bool) -> None:
     """Demotes this node if it is a manager, and waits until it is a worker. With `force`, failures are only logged."""
     try:
         if member.role.current is not Role.MANAGER:
+            _check_images(member, force=force)
             return
     except SwarmError as error:  # the certificate is missing or damaged
         if not force:
@@ -76,6 +78,7 @@ async def leave_managers(member: Member, *, force: bool) -> None:
                 raise FailedPrecondition(reason)
             if reason:
                 return
+            _check_images(member, force=force)
             await _demote(stub, member)
         except grpc.RpcError as error:
             if not force:
@@ -85,6 +88,15 @@ async def leave_managers(member: Member, *, force: bool) -> None:
             if not force:
                 raise
             log.warning("leaving although this node is still a manager: %s", error)
+
+
+def _check_images(member: Member, *, force: bool) -> None:
+    """Raises FailedPrecondition if the swarm would lose an image that its services need, unless forced."""
+    if not force and (images := member.kept_images.only_here()):
+        raise FailedPrecondition(
+            f"only this node keeps the image {some_of(images)}, which services need; wait until `swarmctl image ls --swarm` "
+            "shows another holder, or leave with --force"
+        )
 
 
 async def _demote(stub: ControlAsyncStub, member: Member) -> None:

@@ -37,7 +37,10 @@ async def wipe(parts: NodeParts) -> None:
         for task_id in await parts.images.mounted():
             await parts.images.discard(task_id)
 
-    for remove in (parts.data_plane.clear, root_filesystems, parts.engine.backends.runtime.clear):
+    async def image_holds() -> None:
+        await parts.images.keep(used=(), published=())
+
+    for remove in (parts.data_plane.clear, image_holds, root_filesystems, parts.engine.backends.runtime.clear):
         try:
             await remove()
         except SwarmError as error:

@@ -25,6 +25,7 @@ from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import types_pb2 as types
 from swarm.v1.copies_pb2_grpc import add_NodeCopiesServicer_to_server
 
+from agent.images.keeping import ImageKeeper
 from agent.logs.reading import last_line
 from agent.node.description import describe
 from agent.node.host_problems import (
@@ -122,6 +123,13 @@ class Member:
             report=self.session.describe,
             is_leased=lambda volume_id: self._leases.holds(volume_id),  # noqa: PLW0108 – the leases are created next
         )
+        self.kept_images = ImageKeeper(
+            parts.images,
+            self.record.node_id,
+            lambda: self.assigned.mirror.every(types.Image),
+            self.session.describe,
+            parts.new_rng(),
+        )
         self._leases = Leases(
             self._options.run,
             self._options.state / "logs" / "guard.log",
@@ -159,6 +167,7 @@ class Member:
                 group.create_task(self.assigned.interest.run(self.session.want))
                 group.create_task(self.session.run())
                 group.create_task(self.primaries.run())
+                group.create_task(self.kept_images.run(self.assigned.ready.wait))
                 group.create_task(self._leases.run())
                 group.create_task(self._watch_ports())
                 group.create_task(self._watch_host())
@@ -227,6 +236,7 @@ class Member:
         description.volumes.extend(self.primaries.held())
         description.used_volumes.extend(self.primaries.used)
         description.missing_volumes.extend(self.primaries.missing)
+        description.images.extend(self.kept_images.reports)
         add_contents(description, self.volumes.contents())
         return description
 
@@ -314,6 +324,7 @@ class Member:
     def _apply_tasks(self, mirror: Mirror) -> None:
         self.tasks.apply(mirror)
         self.primaries.assigned()
+        self.kept_images.changed()
 
     def watermark(self, index: int) -> None:
         self.assigned.watermark.advance(index)

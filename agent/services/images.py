@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
@@ -33,7 +34,7 @@ CHUNK_BYTES = 1 << 20
 
 class ImagesService(ImagesServicer):
     """`containers_of` returns how many containers use an image. `emit` gets the events of images: an action, an id or
-    reference, and a name. `network` provides the network that a build asks for."""
+    reference, and a name. `network` provides the network that a build asks for. `node_id` is empty outside a swarm."""
 
     def __init__(
         self,
@@ -42,7 +43,11 @@ class ImagesService(ImagesServicer):
         containers_of: Callable[[StoredImage], int],
         emit: Callable[[str, str, str], None] = lambda _action, _subject, _name: None,
         network: Callable[[str], AbstractAsyncContextManager[Path | None]] = lambda _: nullcontext(),
+        *,
+        node_id: Callable[[], str] = lambda: "",
+        now: Callable[[], float] = time.time,
     ) -> None:
+        self._node_id, self._now = node_id, now
         self._network = network
         self._emit = emit
         self._images = images
@@ -149,7 +154,10 @@ class ImagesService(ImagesServicer):
         image = self._counted(details.image)
         if details.built_here:
             image.digest = ""  # no registry has this digest, so a service pinned to it could run only here
+        named_at = self._images.named_at(request.reference, image.id)
         return node.InspectImageResponse(
+            node_id=self._node_id(),
+            named_ago=max(0.0, self._now() - named_at) if named_at else None,
             image=image,
             architecture=details.architecture,
             os=details.system,

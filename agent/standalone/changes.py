@@ -98,6 +98,7 @@ async def commit(controller: StandaloneController, request: containers.CommitReq
         with suppress(FailedPrecondition):
             if pauses:
                 await controller.unpause()
+    controller.backends.images.note_name(request.image, controller.backends.clock.wall())
     controller.container.emit("commit", {"comment": request.message, "imageID": made, "imageRef": request.image})
     return made
 

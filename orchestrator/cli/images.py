@@ -27,7 +27,9 @@ CHUNK = 1 << 20
 
 Push = Annotated[
     bool | None,
-    typer.Option("--push/--no-push", help="Push the image (default: if the swarm has its own registry)"),
+    typer.Option(
+        "--push/--no-push", help="Push to a registry (default: to the swarm's; without one, publish to the swarm)"
+    ),
 ]
 
 

@@ -35,6 +35,7 @@ from orchestrator.controllers.nodes import orphan_tasks
 from orchestrator.controllers.reaper import reap_versions
 from orchestrator.controllers.services import reconcile_service
 from orchestrator.controllers.volumes.primaries import VolumePrimaries
+from orchestrator.images.holders import ImageHolders
 from orchestrator.scheduler.volumes.contents import may_conflict
 from orchestrator.store import (
     Change,
@@ -63,6 +64,7 @@ class ControlCore:
     rotation: allocator.Rotation = field(default_factory=allocator.Rotation)
     budget: ReplacementBudget = field(default_factory=ReplacementBudget)
     volume_primaries: VolumePrimaries = field(default_factory=VolumePrimaries)
+    image_holders: ImageHolders = field(default_factory=ImageHolders)
     node_cache: scheduler.NodeCache = field(default_factory=scheduler.NodeCache)
     _agendas: dict[str, Agenda] = field(default_factory=dict)  # by service
     _services: set[str] = field(default_factory=set)  # the next round looks at these
@@ -91,6 +93,7 @@ class ControlCore:
         self._nodes.update(snapshot.tasks.node_ids())
         self._networks = self._versions = self._attachments = True
         self._volumes_at = 0.0
+        self.image_holders.touch_all()
 
     def touch(self, snapshot: Snapshot, changes: Iterable[ObjectChange]) -> None:
         """Records which services and nodes the next round has to look at."""
@@ -100,6 +103,7 @@ class ControlCore:
             if isinstance(obj, Task):
                 self._touch_task(snapshot, change, obj)
                 continue
+            self.image_holders.touch(snapshot, change)
             if isinstance(obj, ServiceRevision):
                 self._services.add(obj.service_id)
             self._versions |= bool(change.kind.versioned) or (change.kind is kinds.REVISION and change.new is None)
@@ -218,6 +222,7 @@ class ControlCore:
                 if kind is kinds.TASK and id_ in snapshot.tasks:  # a task that this round stops counts less on its node
                     self.node_cache.touch(snapshot.tasks[id_].node_id)
             changes += scheduler.step(provisional, now, self.node_cache, pending).changes
+        changes += self.image_holders.step(snapshot, now)
         merged = sorted(merge_changes([*moved, *changes]), key=_commit_order)
         return Decision(tuple(merged), self.wake_at())
 
@@ -231,12 +236,12 @@ class ControlCore:
         self._versions |= versions
         self._attachments = True
         self._volumes_at = 0.0
+        self.image_holders.touch_all()
 
     def wake_at(self) -> float | None:
         """The wall-clock time at which the next round is due even if nothing changes."""
-        return earliest(
-            [*self._service_wakes.values(), *self._node_wakes.values(), self._rebalance_at, self._volumes_at]
-        )
+        others = self._rebalance_at, self._volumes_at, self.image_holders.wake_at()
+        return earliest([*self._service_wakes.values(), *self._node_wakes.values(), *others])
 
     def _control(self, snapshot: Snapshot, services: set[str], nodes: set[str], now: float) -> list[Change]:
         self.budget.observe(snapshot, now)

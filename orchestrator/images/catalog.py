@@ -79,6 +79,11 @@ def services_of(snapshot: Snapshot, image: Image) -> list[Service]:
     return sorted((each for each in found if each is not None and not each.removing), key=lambda each: each.spec.name)
 
 
+def runs(service: Service, image: Image) -> bool:
+    """Whether the service's current spec uses the image."""
+    return service.spec.task.container.image_digest in digests_of(image)
+
+
 def used_as(snapshot: Snapshot, image: Image) -> str:
     """The name under which a revision uses the image. Empty if none does."""
     return min((swarm_name(each.spec.task.container.image) for each in revisions_of(snapshot, image)), default="")

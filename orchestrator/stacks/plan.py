@@ -19,7 +19,7 @@ from orchestrator.stacks import checks
 from orchestrator.stacks.handover import deployment_order, interim, overlap, port_conflicts, uses
 from orchestrator.stacks.model import Kind, Present, Stack
 
-BUILT = "com.docker.stack.built"  # label with the id of an image that is in no registry
+BUILT = "com.docker.stack.built"  # label with the id of an image that stays on the host that built it
 
 
 @dataclass(frozen=True)
@@ -202,7 +202,7 @@ def merged(spec: types.ServiceSpec, stored: types.ServiceSpec, *, keep_digest: b
     made.task.force_update = stored.task.force_update
     old, new, placement = stored.task.container, made.task.container, stored.task.placement
     if new.image == old.image and keep_digest:
-        new.image_digest = old.image_digest
+        new.image_digest, new.image_in_swarm = old.image_digest, old.image_in_swarm
         if placement.platforms:
             made.task.placement.platforms.extend(placement.platforms)
     # An empty placement and a missing one compare unequal, so a switch between them would replace the tasks.

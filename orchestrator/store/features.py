@@ -12,6 +12,7 @@ the option `known_since` of their field holds them back (`swarm.feature_levels`)
 from __future__ import annotations
 
 from swarm.errors import FailedPrecondition, InternalError
+from swarm.feature_levels import OWN_IMAGES
 from swarm.v1.types_pb2 import Cluster
 
 FIRST = 1
@@ -21,7 +22,7 @@ LOGINS = 4  # objects of the kinds `login` and `service_login`
 ATTACHMENTS = 4  # `Node.attachments`: an older leader would give their addresses to tasks
 NOTIFICATIONS = 4  # `Cluster.notifications`: an older manager would show the URL to viewers
 CONTENTS = 5  # `VolumeHome.removed` and promotions of other contents than a copy: an older leader would start empty
-IMAGES = 5  # objects of the kind `image`, and nodes that send images to each other
+IMAGES = OWN_IMAGES  # objects of the kind `image`
 SUPPORTED = 5  # the highest level that this program reads and writes
 
 

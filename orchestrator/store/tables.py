@@ -38,6 +38,13 @@ def node_name(node: Node) -> str:
     return node.spec.name or node.description.hostname
 
 
+def zone_of(node: Node | None) -> str:
+    """The node's label `zone`. Nodes with the same one may fail together."""
+    if node is None:
+        return ""
+    return node.spec.labels.get("zone") or node.description.engine_labels.get("zone", "")
+
+
 def bare_address(cidr: str) -> str:
     """Removes the prefix length: `10.0.16.5/20` gives `10.0.16.5`."""
     return cidr.partition("/")[0]
@@ -296,6 +303,9 @@ class ImageTable(Table[Image]):
 
     def held_by(self, node_id: str) -> tuple[Image, ...]:
         return self._find("holder", node_id)
+
+    def count_held_by(self, node_id: str) -> int:
+        return len(self._index.get(("holder", node_id), ()))
 
     @staticmethod
     def index_keys(obj: Image) -> Iterable[IndexKey]:

@@ -13,6 +13,7 @@ from swarm.v1 import types_pb2
 from swarm.v1.options_pb2 import known_since
 
 FIRST = 1  # of the first release, which knows every field without these options
+OWN_IMAGES = 5  # managers publish images, and nodes send them to each other
 
 
 class Need(NamedTuple):

@@ -6,7 +6,7 @@ import asyncio
 import shutil
 import tempfile
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
 
 from swarm.errors import InvalidArgument, SwarmError
@@ -18,6 +18,7 @@ from agent.images.reference import Reference, parse
 from agent.images.registry.credentials import Logins
 from agent.images.storage.buildah import Buildah, ToError
 from agent.images.storage.layers import Layers
+from agent.images.storage.marks import GivenNames, Holds
 from agent.images.storage.pruning import PruneLock
 from agent.images.storage.rootfs import RootFilesystems, choose_driver
 
@@ -40,6 +41,8 @@ class Storage:
         self.buildah = Buildah(self.directory, run_dir / "images", tls)
         self.logins = Logins()
         self.prune_lock = PruneLock()
+        self.holds = Holds(state_dir / "images-held")
+        self._given_names = GivenNames(state_dir / "images-named")
         self._rootfs_directory = state_dir / "rootfs"
         self._standalone_directory = state_dir / "engine" / "rootfs"
         self._default_registry = default_registry
@@ -56,6 +59,19 @@ class Storage:
         chosen = self._default_registry
         self.buildah.default_registry = chosen if isinstance(chosen, str) else chosen()
         return parse(text, self.buildah.default_registry)
+
+    def note_name(self, text: str, at: float) -> None:
+        """See `ImageStore`."""
+        with suppress(SwarmError):  # `text` may be an id, or empty
+            if self._store is not None and (record := self._store[0].by_name(name := self.reference(text).pullable)):
+                existing = {each for stored in self._store[0].records() for each in stored.names}
+                self._given_names.note(name, record.id, at, existing)
+
+    def named_at(self, text: str, image_id: str) -> float:
+        """See `ImageStore`."""
+        with suppress(InvalidArgument):
+            return self._given_names.given_at(self.reference(text).pullable, image_id.removeprefix("sha256:"))
+        return 0.0
 
     async def open(self) -> tuple[Layers, RootFilesystems]:
         """Returns the layers and root filesystems. Creates missing directories."""

@@ -1,7 +1,7 @@
 """Removes the least recently used images when their disk fills up.
 
 It removes only images that no container uses and that can be pulled again. An image that has only a tag stays, because
-it may have been built on this host and exist nowhere else.
+it may have been built on this host and exist nowhere else. So do the images that the node keeps for the swarm.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The calls about the swarm's own images (`calls`), and what they ask the nodes (`on_nodes`)."""
+"""The swarm's own images: the `calls` about them, `resolving` the names of services' images, and asking nodes (`on_nodes`)."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from swarm.errors import InvalidArgument
+from swarm.specs.references import swarm_name
 from swarm.v1 import control_pb2, types_pb2
 from swarm.v1 import image_catalog_pb2 as messages
 from swarm.v1.image_uploads_pb2 import ListImageHostsRequest, ListImageHostsResponse
@@ -52,12 +53,23 @@ class ImageCalls(Calls):
     async def UnpublishImage(
         self, request: messages.UnpublishImageRequest, context: Context
     ) -> messages.UnpublishImageResponse:
-        written = await self._write(
+        image = await self._write(
             types_pb2.Image,
             request.request_id,
             lambda snapshot: publishing.unpublish(snapshot, request.name, force=request.force),
         )
-        return messages.UnpublishImageResponse(digest="" if written is None else written.id)
+        if image is None:  # the request was repeated
+            return messages.UnpublishImageResponse()
+        snapshot, name = self.store.snapshot(), swarm_name(request.name)
+        # A name that stays on a manager's host would be published again.
+        await on_nodes.remove_name(snapshot, image, name, self.agent_channel, force=request.force or image.used)
+        response = messages.UnpublishImageResponse(digest=image.id)
+        if (left := (await on_nodes.newest_named(snapshot, name, self.agent_channel)).variant) is not None:
+            node = snapshot.nodes.name_of(left.holders[0].node_id)
+            response.warnings.append(
+                f"manager {node} still has an image {name}, which services will get; remove it on that host too"
+            )
+        return response
 
     async def ListPublishedImages(
         self, request: control_pb2.ListRequest, context: Context
@@ -85,6 +97,5 @@ def _listed(snapshot: Snapshot, image: types_pb2.Image) -> messages.PublishedIma
         holders = sorted(map(node_name, catalog.live_holders(snapshot, variant)))
         listed.variants.add(image_id=variant.image_id, holders=holders)
     for service in catalog.services_of(snapshot, image):
-        runs = service.spec.task.container.image_digest in catalog.digests_of(image)
-        (listed.services if runs else listed.rollback_services).append(service.spec.name)
+        (listed.services if catalog.runs(service, image) else listed.rollback_services).append(service.spec.name)
     return listed

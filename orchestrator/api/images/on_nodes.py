@@ -2,18 +2,32 @@
 
 from __future__ import annotations
 
-from swarm.errors import FailedPrecondition
+import math
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from swarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from swarm.feature_levels import level_of_node
 from swarm.specs.platforms import architecture_of
 from swarm.v1 import types_pb2 as types
-from swarm.v1.node_pb2 import InspectImageRequest, InspectImageResponse
+from swarm.v1.node_pb2 import InspectImageRequest, InspectImageResponse, RemoveImageRequest
 from swarm.v1.node_pb2_grpc import ImagesStub
 
-from orchestrator.api.nodes.agents import AgentChannel, call_agent
-from orchestrator.store import features
+from orchestrator.api.nodes.agents import AgentChannel, call_agent, call_agents
+from orchestrator.images import catalog
+from orchestrator.store import Snapshot, features
 from orchestrator.store.tables import node_name
 
 INSPECT_TIMEOUT = 3.0  # seconds; the node only reads a few files
+REMOVE_TIMEOUT = 30.0
+
+
+class Named(NamedTuple):
+    """The image that got a name last, and how many seconds ago."""
+
+    variant: types.ImageVariant | None
+    ago: float
+    silent: Sequence[str]  # a sentence for each host that did not answer
 
 
 async def variant_on(node: types.Node, image_id: str, channel: AgentChannel) -> types.ImageVariant:
@@ -21,6 +35,33 @@ async def variant_on(node: types.Node, image_id: str, channel: AgentChannel) -> 
     if level_of_node(node.description) < features.IMAGES:
         raise FailedPrecondition(f'node "{node_name(node)}" cannot send images to other nodes; update its swarmd')
     return _variant(node, await call_agent(node, lambda node: _inspect(node, image_id, channel)))
+
+
+async def newest_named(snapshot: Snapshot, name: str, channel: AgentChannel) -> Named:
+    """Asks the managers' hosts for an image to which a user gave this name. Users there are administrators; on workers they
+    are not, so workers are never asked."""
+    managers = [node for node in snapshot.nodes.managers() if catalog.can_send(node)]
+    responses, silent = await call_agents(managers, lambda node: _inspect(node, name, channel))
+    found = [
+        Named(_variant(node, response), response.named_ago, silent)
+        for node, response in responses
+        if not isinstance(response, SwarmError) and response.HasField("named_ago")
+    ]
+    silent += [f'node "{node_name(node)}": {each}' for node, each in responses if isinstance(each, DeadlineExceeded)]
+    return min(found, key=lambda each: each.ago, default=Named(None, math.inf, silent))
+
+
+async def remove_name(snapshot: Snapshot, image: types.Image, name: str, channel: AgentChannel, *, force: bool) -> None:
+    """Removes a name of the image from its holders and from the managers' hosts, as far as they let it."""
+
+    async def remove(node: types.Node) -> None:
+        if (await _inspect(node, name, channel)).image.id in catalog.digests_of(image):
+            request = RemoveImageRequest(reference=name, force=force)
+            await ImagesStub(channel(node)).Remove(request, timeout=REMOVE_TIMEOUT)
+
+    ids = {holder.node_id for variant in image.variants for holder in variant.holders}
+    ids.update(node.id for node in snapshot.nodes.managers())
+    await call_agents(filter(None, map(snapshot.nodes.get, sorted(ids))), remove)
 
 
 async def _inspect(node: types.Node, reference: str, channel: AgentChannel) -> InspectImageResponse:

@@ -17,6 +17,7 @@ from orchestrator.controllers.volumes.primaries import successor_copy
 from orchestrator.controllers.volumes.removed_nodes import remember_volumes
 from orchestrator.identity.membership import require_cluster
 from orchestrator.identity.revocation import revoke
+from orchestrator.images import catalog
 from orchestrator.scheduler.volumes.contents import candidates
 from orchestrator.scheduler.volumes.placement import copies_of
 from orchestrator.scheduler.volumes.primaries import data_on
@@ -68,7 +69,9 @@ def remove_node(
 
 
 def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
-    """What is lost with a node: a warning for each service or volume that continues with other contents, or waits."""
+    """What is lost with a node: a warning for each service or volume that continues with other contents, or waits, and for
+    each image that only the node keeps."""
+    yield from _lost_images(snapshot, node)
     waits = "only older contents are left; `swarmctl status` names the ways out"
     for service, name in sorted(data_on(snapshot, node.id).items()):
         left = (each for each in candidates(snapshot, name) if not each.is_empty and not each.is_standalone)
@@ -85,6 +88,17 @@ def lost_with(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
             else:
                 at = show_time(seconds_of(copy.held.contents_at), "")
                 yield f'volume "{volume.spec.name}" continues with its contents of {at}, on node "{node_name(copy.node)}"'
+
+
+def _lost_images(snapshot: Snapshot, node: types_pb2.Node) -> Iterator[str]:
+    for image in catalog.table(snapshot).held_by(node.id):
+        holders = ([each.node_id for each in variant.holders if each.confirmed] for variant in image.variants)
+        name = catalog.used_as(snapshot, image) or min((each.name for each in image.names), default="")
+        if name and [node.id] in holders:
+            yield (
+                f'image {name}@{image.id[7:19]} was kept only on node "{node_name(node)}"; '
+                "build or push it again if it is still needed"
+            )
 
 
 def check_quorum_without(node: types_pb2.Node, status: ConsensusStatus, snapshot: Snapshot, *, doing: str) -> None:

@@ -17,12 +17,13 @@ from swarm.v1.node_pb2 import ResolveImageResponse
 from orchestrator.api import lists, views
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.credentials import check_service_login, own_auth, with_service_login
+from orchestrator.api.images.resolving import OwnImage, find_own
 from orchestrator.api.listing import fitting
 from orchestrator.api.lookup import find_service
 from orchestrator.api.progress import shown_progress, summarize
 from orchestrator.api.services import changes as services
 from orchestrator.api.services import port_conflicts
-from orchestrator.api.services.images import check_images, fits_no_node, pin_image
+from orchestrator.api.services.images import OwnResolver, check_images, fits_no_node, pin_image
 from orchestrator.api.services.port_conflicts import check_ports_free
 from orchestrator.api.services.stacks import check_stack
 from orchestrator.api.volumes import moves as moving
@@ -31,6 +32,8 @@ from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts, measure
 from orchestrator.controllers.stall_reason import SLOW
 from orchestrator.identity.membership import require_cluster
+from orchestrator.images.catalog import takes_names
+from orchestrator.images.publishing import publish
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
 
@@ -51,8 +54,10 @@ class ServiceCalls(Calls):
     async def CheckImages(
         self, request: control_pb2.CheckImagesRequest, context: Context
     ) -> control_pb2.CheckImagesResponse:
-        default = require_cluster(self.store.snapshot()).spec.default_registry
-        return await check_images(request.images, lambda image: self.resolve(image, ""), default_registry=default)
+        default, own = require_cluster(self.store.snapshot()).spec.default_registry, self._own_resolver([])
+        return await check_images(
+            request.images, lambda image: self.resolve(image, ""), default_registry=default, own=own
+        )
 
     async def CheckStack(
         self, request: control_pb2.CheckStackRequest, context: Context
@@ -194,8 +199,26 @@ class ServiceCalls(Calls):
             return await self.resolve(image, own_auth(snapshot, service_id, request.login, registry_of(image, default)))
 
         asked = None if request.no_resolve_image else resolve
-        warnings = await pin_image(task, current, asked, default_registry=default)
+        found: list[OwnImage] = []
+        warnings = await pin_image(task, current, asked, default_registry=default, own=self._own_resolver(found))
+        for own in found:
+            warnings += own.warnings
+            if own.publish_as and not (isinstance(request, control_pb2.UpdateServiceRequest) and request.dry_run):
+                decide = partial(publish, offered=own.image, names=[own.publish_as], now=self.clock.wall())
+                await self._write(types_pb2.Image, self.ids(), decide)
         return [*warnings, *fits_no_node(task, snapshot.nodes)]
+
+    def _own_resolver(self, found: list[OwnImage]) -> OwnResolver | None:
+        """None if the swarm takes no images of its own. The resolver adds what it finds to `found`."""
+
+        async def resolve(image: str, digest: str) -> ResolveImageResponse | None:
+            own = await find_own(self.store.snapshot(), image, digest, self.agent_channel, self.clock.wall())
+            if own is None:
+                return None
+            found.append(own)
+            return own.resolved
+
+        return resolve if takes_names(self.store.snapshot()) else None
 
     def _check_login(self, request: control_pb2.CreateServiceRequest | control_pb2.UpdateServiceRequest) -> list[str]:
         return check_service_login(self.store.snapshot(), request.login) if request.HasField("login") else []

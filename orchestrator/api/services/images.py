@@ -3,6 +3,8 @@
 The spec stores the digest, so that all tasks of a revision run the same image even if its tag changes, and the platforms, so
 that tasks only go to nodes that can run it. If the image does not exist, the request fails. If the registry is unreachable,
 there is only a warning, because the nodes may be able to reach it.
+
+The swarm's own images come first, and no registry is asked about them.
 """
 
 from __future__ import annotations
@@ -18,22 +20,32 @@ from swarm.v1.control_pb2 import CheckImagesResponse
 from swarm.v1.node_pb2 import ResolveImageResponse
 from swarm.v1.types_pb2 import Node, TaskSpec
 
+from orchestrator.stacks.plan import BUILT
+
 Resolver = Callable[[str], Awaitable[ResolveImageResponse]]  # takes an image reference and asks its registry
+# Takes a reference and a digest or "". Returns the image if it is the swarm's own.
+OwnResolver = Callable[[str, str], Awaitable[ResolveImageResponse | None]]
 
 RESOLVE_TIMEOUT = 5.0  # seconds
 PUBLIC_REGISTRY = "docker.io"
+_IF_ON_A_WORKER = (
+    "; if it was built on a worker, an administrator publishes it with `swarmctl image push --node NODE {image}`"
+)
 
 
-async def check_images(images: Iterable[str], resolve: Resolver, *, default_registry: str) -> CheckImagesResponse:
+async def check_images(
+    images: Iterable[str], resolve: Resolver, *, default_registry: str, own: OwnResolver | None = None
+) -> CheckImagesResponse:
     """Looks up images without changing anything. Raises InvalidArgument if a name is malformed."""
 
     async def look_up(image: str) -> CheckImagesResponse:
         digest = parse_image_reference(image).digest
         try:
-            found = await _look_up(image, resolve, default_registry)
+            found = (await own(image, digest) if own else None) or await _look_up(image, resolve, default_registry)
         except SwarmError as error:
             # An image with a digest is pinned already. Nodes may have it even if no registry does.
-            return CheckImagesResponse(missing=[str(error)] if isinstance(error, NotFound) and not digest else ())
+            is_missing = isinstance(error, NotFound) and not digest
+            return CheckImagesResponse(missing=[f"{error}{_advice(image, own)}"] if is_missing else ())
         return CheckImagesResponse(
             found=[CheckImagesResponse.Image(reference=image, digest=found.digest, platforms=found.platforms)]
         )
@@ -45,27 +57,42 @@ async def check_images(images: Iterable[str], resolve: Resolver, *, default_regi
 
 
 async def pin_image(
-    task: TaskSpec, current: TaskSpec | None, resolve: Resolver | None, *, default_registry: str
+    task: TaskSpec,
+    current: TaskSpec | None,
+    resolve: Resolver | None,
+    *,
+    default_registry: str,
+    own: OwnResolver | None = None,
 ) -> list[str]:
     """Sets the digest and the platforms of the task's image. Returns warnings. `current` is the spec before an update.
 
-    Keeps a digest and platforms that the request itself brings. If `resolve` is None, no registry is asked. Raises NotFound
-    if the registry does not have the image.
+    Keeps a digest and platforms that the request itself brings. If `resolve` is None, no registry is asked. `own` is None
+    if the swarm takes no images of its own. Raises NotFound if the registry does not have the image.
     """
     container, sent = task.container, list(task.placement.platforms)
     before = current if current is not None and current.container.image == container.image else TaskSpec()
     given = parse_image_reference(container.image).digest
     if resolve is None or before is current:
         given = given or container.image_digest  # otherwise it is the old image's
+    if resolve is None and before.container.image_in_swarm and BUILT in container.labels:
+        given = ""  # `stack deploy` built a newer image that stays on its host
     warnings: list[str] = []
+    container.image_in_swarm = False
     if given and given == before.container.image_digest:
         found = ResolveImageResponse(digest=given, platforms=before.placement.platforms)
+        container.image_in_swarm = before.container.image_in_swarm
+    elif own and (given or resolve) and (ours := await own(container.image, given)):
+        found, container.image_in_swarm = ours, True
+        container.labels.pop(BUILT, None)  # the digest does its job
     elif resolve is None:
         found = ResolveImageResponse(digest=given)
     elif given:
         found = await _platforms_of(container.image, given, resolve, default_registry)
     else:
-        found, warnings = await _pinned(before, container.image, resolve, default_registry)
+        found, warnings = await _pinned(
+            before, container.image, resolve, default_registry, _advice(container.image, own)
+        )
+        container.image_in_swarm = before.container.image_in_swarm and found.digest == before.container.image_digest
     container.image_digest = found.digest
     # Clients that change only the image send the platforms of the old one back.
     stale = current is not None and sent == list(current.placement.platforms) and not (resolve is None and given)
@@ -86,6 +113,11 @@ def fits_no_node(task: TaskSpec, nodes: Collection[Node]) -> list[str]:
     ]
 
 
+def _advice(image: str, own: OwnResolver | None) -> str:
+    """What to do about an image that neither the swarm nor its registry has."""
+    return _IF_ON_A_WORKER.format(image=image) if own and not parse_image_reference(image).domain else ""
+
+
 async def _platforms_of(image: str, digest: str, resolve: Resolver, default_registry: str) -> ResolveImageResponse:
     """Asks for an image of which the digest is known. A failure is harmless: all nodes will run the same version."""
     with contextlib.suppress(SwarmError):
@@ -97,7 +129,7 @@ async def _platforms_of(image: str, digest: str, resolve: Resolver, default_regi
 
 
 async def _pinned(
-    before: TaskSpec, image: str, resolve: Resolver, default_registry: str
+    before: TaskSpec, image: str, resolve: Resolver, default_registry: str, advice: str
 ) -> tuple[ResolveImageResponse, list[str]]:
     """Asks for the digest and the platforms of an image. Also returns warnings. Raises NotFound.
 
@@ -106,13 +138,13 @@ async def _pinned(
     known = ResolveImageResponse(digest=before.container.image_digest, platforms=before.placement.platforms)
     try:
         found = await _look_up(image, resolve, default_registry)
-    except NotFound:
-        raise
+    except NotFound as error:
+        raise NotFound(f"{error}{advice}") from error
     except SwarmError as error:
         registry = parse_image_reference(image).domain or default_registry or PUBLIC_REGISTRY
         return known, [
             f'image "{image}" could not be looked up in the registry {registry} ({error}); '
-            "each node will try by itself, and nodes may run different versions"
+            f"each node will try by itself, and nodes may run different versions{advice}"
         ]
     return (found if found.platforms or found.digest != known.digest else known), []
 

@@ -19,8 +19,8 @@ from swarm.v1.types_pb2 import AVAILABILITY_DRAIN, NODE_STATE_READY, Node, Volum
 from orchestrator.scheduler.filters import Demand, Refusals, demand_of
 from orchestrator.scheduler.volumes.placement import NEEDS, copies_of, users_of, volume_sets
 from orchestrator.store import Snapshot, kinds
+from orchestrator.store.tables import zone_of
 
-ZONE = "zone"  # the label of nodes that may fail together
 DOWN_GRACE_PERIOD = 600.0  # seconds that a node with a copy may be down before another node gets one
 
 
@@ -54,8 +54,10 @@ def choose_copies(snapshot: Snapshot, volume: Volume, now: float) -> Chosen:
         good.pop()  # the tasks could not run with this copy
     ranked = rank(snapshot, volume, {primary, *present}) if len(good) < wanted else []
     while len(good) < wanted and ranked:
-        taken = {zone for node_id in (primary, *good) if (zone := _zone(snapshot.nodes.get(node_id)))}
-        best = min(ranked, key=lambda node: (not can_run(node, demands), _zone(node) in taken))  # the first of the best
+        taken = {zone for node_id in (primary, *good) if (zone := zone_of(snapshot.nodes.get(node_id)))}
+        best = min(
+            ranked, key=lambda node: (not can_run(node, demands), zone_of(node) in taken)
+        )  # the first of the best
         ranked.remove(best)
         good.append(best.id)
     if len(complete.intersection(good)) < wanted:
@@ -110,9 +112,3 @@ def can_run(node: Node, demands: Sequence[Demand]) -> bool:
 def _returns_by(node: Node) -> float:
     """Until when a node that is down may come back and keep its copy. Infinite if it is up."""
     return float("inf") if node.status.state == NODE_STATE_READY else seconds_of(node.status.since) + DOWN_GRACE_PERIOD
-
-
-def _zone(node: Node | None) -> str:
-    if node is None:
-        return ""
-    return node.spec.labels.get(ZONE) or node.description.engine_labels.get(ZONE, "")

@@ -6,6 +6,7 @@ A node's *mirror* contains:
   networks;
 * the networks of the node's standalone containers;
 * the volumes that have their primary or a copy on the node (`volumes`);
+* the swarm's own images that the node keeps;
 * the ingress network;
 * all endpoints and services on these networks, but only `samples` of large services;
 * every other node, as a peer.
@@ -72,7 +73,8 @@ class Mirrors:
         # node → its standalone containers, with their networks
         self._attachments: dict[str, frozenset[tuple[str, str]]] = {}
         self._volume_places = VolumeLocations()
-        followed: tuple[Kind[Any], ...] = (kinds.NODE, kinds.VOLUME, kinds.SERVICE, kinds.TASK)
+        self._image_holders: dict[str, set[str]] = {}
+        followed: tuple[Kind[Any], ...] = (kinds.NODE, kinds.VOLUME, kinds.IMAGE, kinds.SERVICE, kinds.TASK)
         self._follow({kind: list(snapshot.table(kind).ids()) for kind in followed}, None)
         self._needs.take()
         self._contents.take(partial(self._threshold.large_size, snapshot))
@@ -94,7 +96,7 @@ class Mirrors:
         self.snapshot = snapshot
         diff = MirrorDiff(snapshot.index)
         for kind, ids in touched.items():
-            if kind.named_by is not None or kind is kinds.SERVICE_LOGINS:
+            if kind.named_by is not None or kind in (kinds.SERVICE_LOGINS, kinds.IMAGE):
                 for id_ in ids:
                     self._send_object((kind, id_), diff)
         self._follow(touched, diff)
@@ -148,6 +150,8 @@ class Mirrors:
             self._follow_peer(node_id, diff)
             self._follow_attachments(node_id)
         self._follow_volumes(touched.get(kinds.VOLUME, ()), node_ids)
+        for digest in touched.get(kinds.IMAGE, ()):
+            self._follow_image(digest)
         for service_id in touched.get(kinds.SERVICE, ()):
             self._follow_service(service_id)
         self._tasks.apply(self.snapshot, touched.get(kinds.TASK, ()), node_ids, diff)
@@ -184,6 +188,17 @@ class Mirrors:
                 self._needs.remove(node_id, [(kinds.VOLUME, volume_id)])
             for node_id in after - before:
                 self._needs.add(node_id, [(kinds.VOLUME, volume_id)])
+
+    def _follow_image(self, digest: str) -> None:
+        image = self.snapshot.table(kinds.IMAGE).get(digest)
+        before = self._image_holders.pop(digest, set())
+        after = {holder.node_id for variant in image.variants for holder in variant.holders} if image else set()
+        if after:
+            self._image_holders[digest] = after
+        for node_id in before - after:
+            self._needs.remove(node_id, [(kinds.IMAGE, digest)])
+        for node_id in after - before:
+            self._needs.add(node_id, [(kinds.IMAGE, digest)])
 
     def _follow_service(self, service_id: str) -> None:
         service = self.snapshot.services.get(service_id)

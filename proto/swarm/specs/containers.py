@@ -188,6 +188,7 @@ class Image(One):
         if self.flag in given:
             spec.task.container.image = given[self.flag]
             spec.task.container.ClearField("image_digest")
+            spec.task.container.ClearField("image_in_swarm")
             if spec.task.HasField("placement"):
                 spec.task.placement.ClearField("platforms")
 
@@ -201,7 +202,8 @@ class Image(One):
 
     def show(self, spec: types.ServiceSpec, names: Mapping[str, str]) -> Iterable[str]:
         container = spec.task.container
-        yield container.image + (f"@{container.image_digest}" if container.image_digest else "")
+        digest = f"@{container.image_digest}" if container.image_digest else ""
+        yield container.image + digest + (" (the swarm's own)" if container.image_in_swarm else "")
 
 
 class Arguments(One):

@@ -179,6 +179,9 @@ class FakeImages:
         self.rootfs: set[str] = set()
         self.logins = Logins()
         self.held = 0
+        self.named: dict[str, float] = {}
+        self.stored: set[str] = set()  # ids, for `keep`
+        self.kept: tuple[set[str], set[str]] = set(), set()  # used, published
         self.calls: list[str] = []
 
     async def ensure(
@@ -252,6 +255,16 @@ class FakeImages:
 
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         return []
+
+    def note_name(self, reference: str, at: float) -> None:
+        self.named[reference] = at
+
+    def named_at(self, reference: str, image_id: str) -> float:
+        return self.named.get(reference, 0.0)
+
+    async def keep(self, *, used: Collection[str], published: Collection[str]) -> set[str]:
+        self.kept = set(used), set(published)
+        return self.stored.intersection(published)
 
     async def remove(self, reference: str, *, force: bool) -> str:
         return self.image.id

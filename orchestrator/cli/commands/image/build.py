@@ -16,6 +16,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.images import Push, has_own_registry
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.publishing import publish_new
 
 
 @dataclass
@@ -58,4 +59,7 @@ def build(
         push=pushed,
         labels=labels(options.label or (), "--label"),
     )
-    output.line(build_image(client, directory, wanted, quiet=options.quiet))
+    image_id = build_image(client, directory, wanted, quiet=options.quiet)
+    if options.push is None and not pushed:
+        publish_new(client, wanted.tags, image_id, quiet=options.quiet)
+    output.line(image_id)

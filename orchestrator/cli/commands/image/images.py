@@ -1,6 +1,6 @@
 """`swarmctl image pull | push | ls | inspect | tag | rm | prune | import | load | save`: manages the images of one host.
 
-The commands call the node daemon of this host.
+The commands call the node daemon of this host. Names without a registry are also published to the swarm.
 """
 
 from __future__ import annotations
@@ -9,13 +9,16 @@ import contextlib
 import json
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO
 
 import typer
-from swarm.errors import InvalidArgument
+from swarm.errors import InvalidArgument, NotFound
+from swarm.specs.registries import PUBLIC_REGISTRY
 from swarm.v1 import node_pb2 as node
 
+from orchestrator.cli.commands.image.published import list_published, unpublish
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.output import ListOptions
@@ -23,6 +26,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.images import TRANSFER_TIMEOUT, Push, chunks, has_own_registry, registry_auth, show, write_archive
 from orchestrator.cli.invocation import JsonFormat, NoConfirmation, for_each, inspect_each, session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.publishing import publish_new
 
 PRUNE_TIMEOUT = 600.0
 NO_NAME = "<none>"
@@ -83,9 +87,19 @@ def with_password(creds: str | None) -> str | None:
 ImageLine = tuple[node.ImageInfo, Sequence[str | Cell]]
 
 
-@takes(ListOptions)
-def ls(context: typer.Context, *, options: ListOptions) -> None:
-    """List the images of a host."""
+@dataclass
+class ListFlags(ListOptions):
+    swarm: Annotated[bool, typer.Option("--swarm", help="List the swarm's own images, with holders and services")] = (
+        False
+    )
+
+
+@takes(ListFlags)
+def ls(context: typer.Context, *, options: ListFlags) -> None:
+    """List the images of a host, or of the swarm."""
+    if options.swarm:
+        list_published(session(context), options)
+        return
     response = session(context).images().call(lambda stub: stub.List, node.ListImagesRequest(), timeout=60.0)
     if options.quiet or options.format == "full":
         lines: list[ImageLine] = [(image, ()) for image in response.images]
@@ -127,13 +141,19 @@ def rm(
     images: Images,
     force: Annotated[bool, typer.Option("--force", "-f", help="Even if it has other names or is in use")] = False,
 ) -> None:
-    """Remove images from a host."""
-    caller = session(context).images()
+    """Remove images from a host, and their names from the swarm."""
+    client = session(context)
+    caller = client.images()
 
     def remove(reference: str) -> None:
+        removed = unpublish(client, reference, force=force)
         request = node.RemoveImageRequest(reference=reference, force=force)
-        response = caller.call(lambda stub: stub.Remove, request, timeout=60.0)
-        output.line(response.image_id or reference)
+        try:
+            removed = caller.call(lambda stub: stub.Remove, request, timeout=60.0).image_id
+        except NotFound:
+            if not removed:
+                raise
+        output.line(removed or reference)
 
     for_each(images, remove)
 
@@ -187,6 +207,8 @@ def import_(
                 yield node.ImportRequest(archive=chunk)
 
         last = show(caller.send_stream(lambda stub: stub.Import, requests(), timeout=TRANSFER_TIMEOUT), quiet)
+    if push is None and not pushed:
+        publish_new(client, [reference], last.image_id or reference, quiet=quiet)
     output.line(last.image_id or last.reference or reference)
 
 
@@ -198,7 +220,8 @@ def load(
     quiet: Quiet = False,
 ) -> None:
     """Load images from an archive."""
-    caller = session(context).images()
+    client = session(context)
+    caller, loaded = client.images(), []
     with opened(archive) as stream:
         requests = (node.ImageChunk(data=chunk) for chunk in chunks(stream))
         for response in caller.send_stream(lambda stub: stub.Load, requests, timeout=TRANSFER_TIMEOUT):
@@ -206,6 +229,10 @@ def load(
             if name:
                 said = "Loaded image ID" if name.startswith("sha256:") else "Loaded image"
                 output.line(name if quiet else f"{said}: {name}")
+                loaded.append(name)
+    for name in loaded:
+        if not name.startswith("sha256:"):  # archives do not tell `web` from `docker.io/library/web`
+            publish_new(client, [name.removeprefix(f"{PUBLIC_REGISTRY}/")], name, quiet=quiet)
 
 
 def save(
@@ -267,5 +294,7 @@ def tag(
 ) -> None:
     """Add a tag to an image."""
     request = node.TagImageRequest(source=source, target=target)
-    response = session(context).images().call(lambda stub: stub.Tag, request, timeout=60.0)
+    client = session(context)
+    response = client.images().call(lambda stub: stub.Tag, request, timeout=60.0)
+    publish_new(client, [target], response.image_id)
     output.line(response.reference)

@@ -17,6 +17,7 @@ from orchestrator.cli.formatting import output
 from orchestrator.cli.images import has_own_registry
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
+from orchestrator.cli.publishing import can_publish, publish
 from orchestrator.cli.text_files import read_text_if_there
 from orchestrator.client.session import Session
 from orchestrator.stacks.model import Build, Present, Stack
@@ -24,12 +25,13 @@ from orchestrator.stacks.plan import BUILT
 
 
 def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapping[str, str]:
-    """Builds images and pushes them to a registry if there is one. Returns the id of each image that stays on this host,
-    and "" for the others."""
+    """Builds images and pushes them to their registry or publishes them to the swarm. Returns the id of each image that
+    stays on its host, and "" for the others."""
     own_registry, built = has_own_registry(made), {}
+    publishes = not own_registry and can_publish(made)
     for build in builds:
         push = own_registry or bool(parse_image_reference(build.image).domain)
-        if not push:
+        if not push and not publishes:
             output.note(
                 f"Warning: {build.image} stays on this host, because its name has no registry and the swarm has none of its "
                 "own (`swarmctl swarm update --default-registry`)"
@@ -45,7 +47,9 @@ def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapp
             push=push,
         )
         id_ = build_image(made, build.context, wanted, text=text, quiet=quiet)
-        built[build.image] = "" if push else id_
+        names = build.image, *build.tags
+        is_shared = push or (publishes and publish(made, names, id_))
+        built |= dict.fromkeys(names, "" if is_shared else id_)
     return built
 
 
@@ -61,7 +65,7 @@ def _build_file(build: Build) -> tuple[str, str]:
 
 
 def note_build(spec: types.ServiceSpec, built: Mapping[str, str], resolve: str) -> str:
-    """How to resolve a service's image: the tag of a new image is looked up. If the image is in no registry, a label of the
+    """How to resolve a service's image: the tag of a new image is looked up. If the image stays on its host, a label of the
     containers changes instead, so that the tasks are replaced."""
     image = spec.task.container.image
     if not built.get(image):

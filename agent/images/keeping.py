@@ -1,0 +1,136 @@
+"""Keeps the swarm's own images for which the managers chose this node: protects them, fetches them, and reports.
+
+It reports a copy only if it has arrived and is not confirmed yet, or if it is confirmed and gone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import random
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from swarm.errors import SwarmError
+from swarm.pulse import Pulse
+from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.rpc.retry import Backoff
+from swarm.v1 import types_pb2 as types
+
+from agent.images.interface import ImageStore
+
+log = logging.getLogger(__name__)
+
+CHECK_INTERVAL = 5.0  # seconds between two checks that the images are still there
+NO_NAME = "swarm-image"  # under which an image without a name is fetched
+_BACKOFF = Backoff(first=1.0, maximum=60.0)
+
+
+class _Duty(NamedTuple):
+    image: types.Image
+    variant: types.ImageVariant
+    holder: types.ImageHolder
+
+    @property
+    def name(self) -> str:
+        return self.image.names[0].name if self.image.names else NO_NAME
+
+
+class ImageKeeper:
+    """`assigned` returns the images in the node's mirror. `report` is called when `reports` has changed."""
+
+    def __init__(
+        self,
+        images: ImageStore,
+        node_id: str,
+        assigned: Callable[[], Sequence[types.Image]],
+        report: Callable[[], None],
+        rng: random.Random,
+    ) -> None:
+        self.reports: list[types.ImageReport] = []
+        self._images = images
+        self._node_id = node_id
+        self._assigned = assigned
+        self._report = report
+        self._rng = rng
+        self._missing: dict[str, str] = {}  # image id → name
+        self._changed, self._checked = Pulse(), Pulse()
+
+    def changed(self) -> None:
+        """Call this when the mirror has changed."""
+        self._changed.beat()
+
+    def only_here(self) -> list[str]:
+        """The images that services use and that no other holder has confirmed, as NAME or id."""
+        return sorted(
+            duty.name if duty.image.names else duty.image.id[7:19]
+            for duty in self._duties()
+            if duty.image.used and [each for each in duty.variant.holders if each.confirmed] == [duty.holder]
+        )
+
+    async def run(self, until_assigned: Callable[[], Awaitable[object]]) -> None:
+        """Until a manager has sent assignments, the store protects what it protected before."""
+        await until_assigned()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._fetch_missing())
+            while True:
+                upcoming, duties = self._changed.upcoming, list(self._duties())
+                try:
+                    await self._check(duties)
+                except SwarmError as error:
+                    raise_if_cancelled()
+                    log.warning("cannot check the images that this node keeps for the swarm: %s", error)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(CHECK_INTERVAL if duties else None):
+                        await upcoming.wait()
+
+    def _duties(self) -> Iterator[_Duty]:
+        for image in self._assigned():
+            for variant in image.variants:
+                yield from (_Duty(image, variant, each) for each in variant.holders if each.node_id == self._node_id)
+
+    async def _check(self, duties: Sequence[_Duty]) -> None:
+        present = await self._images.keep(
+            used={duty.variant.image_id for duty in duties if duty.image.used},
+            published={duty.variant.image_id for duty in duties},
+        )
+        reports = [
+            types.ImageReport(image_id=variant.image_id, since=holder.since, present=not holder.confirmed)
+            for _, variant, holder in duties
+            if holder.confirmed != (variant.image_id in present)
+        ]
+        unconfirmed = {duty.variant.image_id: duty.name for duty in duties if not duty.holder.confirmed}
+        self._missing = {id_: name for id_, name in unconfirmed.items() if id_ not in present}
+        self._checked.beat()
+        if reports != self.reports:
+            self.reports = reports
+            self._report()
+
+    async def _fetch_missing(self) -> None:
+        """Fetches one image at a time, so that tasks keep most of the node's bandwidth."""
+        while True:
+            await self._checked.wait_until(lambda: self._missing)
+            for delay in _BACKOFF.delays(self._rng):
+                tried = set(self._missing)
+                for image_id in sorted(tried):
+                    await self._fetch(image_id)
+                if not self._missing:
+                    break
+                await self._checked.wait_until(partial(self._has_new, tried), delay)
+
+    def _has_new(self, tried: set[str]) -> bool:
+        return not self._missing.keys() <= tried
+
+    async def _fetch(self, image_id: str) -> None:
+        if image_id not in self._missing:
+            return
+        try:
+            await self._images.ensure(self._missing[image_id], image_id)
+        except (SwarmError, OSError) as error:
+            raise_if_cancelled()
+            log.warning("cannot fetch the image %s, which this node should keep: %s", image_id[7:19], error)
+        else:
+            self._missing.pop(image_id, None)
+            self._changed.beat()

@@ -1,0 +1,75 @@
+"""What the swarm needs to remember about this node's images. Each is a small file, so it is known right after a restart."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Collection, Iterable
+from pathlib import Path
+from typing import Any
+
+from agent.host.disk import text_or_empty
+
+log = logging.getLogger(__name__)
+
+
+class Holds:
+    """The images that this node keeps for the swarm, by hexadecimal id.
+
+    Nothing removes the `used` ones. The `published` ones include them; the others go only if a user asks for it.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._held: dict[str, bool] = _read(path)  # id → whether it is used
+        self._is_saved = True
+
+    @property
+    def used(self) -> set[str]:
+        return {id_ for id_, used in self._held.items() if used}
+
+    @property
+    def published(self) -> set[str]:
+        return set(self._held)
+
+    def replace(self, used: Iterable[str], published: Iterable[str]) -> None:
+        held = dict.fromkeys(published, False) | dict.fromkeys(used, True)
+        if held != self._held or not self._is_saved:
+            self._held, self._is_saved = held, _write(self._path, held)
+
+
+class GivenNames:
+    """When users gave their names to images. The managers publish the newest such image if a service names it."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def note(self, name: str, image_id: str, at: float, existing: Collection[str]) -> None:
+        """`at` is a wall-clock time, or 0 if the name means a registry's image. Forgets names that are not `existing`."""
+        known = {each: entry for each, entry in _read(self._path).items() if each in existing}
+        _write(self._path, known | {name: [image_id, at]})
+
+    def given_at(self, name: str, image_id: str) -> float:
+        """The `at` of `note`, or 0 if no user gave this name to this image."""
+        noted, at = _read(self._path).get(name, ("", 0.0))
+        return float(at) if noted == image_id else 0.0
+
+
+def _read(path: Path) -> dict[str, Any]:
+    try:
+        return dict(json.loads(text_or_empty(path) or "{}"))
+    except (ValueError, TypeError) as error:
+        log.warning("%s is damaged, and is ignored: %s", path, error)
+        return {}
+
+
+def _write(path: Path, content: dict[str, Any]) -> bool:
+    """Returns False if that failed. A full disk must not stop the removal of images."""
+    unfinished = path.with_suffix(".new")
+    try:
+        unfinished.write_text(json.dumps(content))
+        unfinished.replace(path)
+    except OSError as error:
+        log.warning("cannot write %s: %s", path, error.strerror)
+        return False
+    return True

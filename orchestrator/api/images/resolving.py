@@ -1,0 +1,62 @@
+"""Finds out whether a service's image is one of the swarm's own. It asks no registry.
+
+A name means the image that got it last: by being published, or on the host of a manager, as with `docker build`. The latter is
+published when a service uses it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from swarm.clock import seconds_of
+from swarm.specs.references import swarm_name
+from swarm.v1.node_pb2 import ResolveImageResponse
+from swarm.v1.types_pb2 import Image
+
+from orchestrator.api.images.on_nodes import newest_named
+from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.images import catalog, publishing
+from orchestrator.store import Snapshot
+
+
+@dataclass(frozen=True)
+class OwnImage:
+    image: Image
+    digest: str  # of the image, or of one of its variants
+    publish_as: str = ""  # set if the name has this meaning only on a manager's host so far
+    warnings: Sequence[str] = ()
+
+    @property
+    def resolved(self) -> ResolveImageResponse:
+        variants = [each for each in self.image.variants if self.digest in (self.image.id, each.image_id)]
+        return ResolveImageResponse(digest=self.digest, platforms=[each.platform for each in variants])
+
+
+async def find_own(
+    snapshot: Snapshot, reference: str, digest: str, channel: AgentChannel, now: float
+) -> OwnImage | None:
+    """`digest` is empty unless the caller has chosen one. `now` is the wall-clock time. Raises InvalidArgument."""
+    name = swarm_name(reference)
+    if not name:
+        return None
+    found = await _by_name(snapshot, name, channel, now)
+    if not digest or (found is not None and found.digest == digest):
+        return found
+    image = catalog.by_digest(snapshot, digest)
+    return None if image is None else OwnImage(image, digest)
+
+
+async def _by_name(snapshot: Snapshot, name: str, channel: AgentChannel, now: float) -> OwnImage | None:
+    variant, ago, silent = await newest_named(snapshot, name, channel)
+    warnings = [f"a newer {name} on a manager's host would be missed: {problem}" for problem in silent]
+    if (image := catalog.by_name(snapshot, name)) is not None:
+        published_at = next(seconds_of(each.published_at) for each in image.names if each.name == name)
+        if variant is None or now - ago <= published_at:
+            return OwnImage(image, image.id, warnings=warnings)
+        if image.index and variant.image_id in catalog.digests_of(image):
+            return OwnImage(image, image.id, warnings=warnings)
+    if variant is None:
+        return None
+    warnings += publishing.hiding_warnings(snapshot, [name])
+    return OwnImage(publishing.image_of([variant]), variant.image_id, name, warnings)

@@ -1,0 +1,53 @@
+"""Images of the swarm's own that services need, and that fewer than two nodes have."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.clock import seconds_of
+from swarm.names import some_of
+from swarm.specs.platforms import show_platform
+from swarm.v1.overview_pb2 import Finding
+from swarm.v1.types_pb2 import Image, ImageVariant
+
+from orchestrator.findings.finding import CRITICAL, NOTE, WARNING, finding
+from orchestrator.images import catalog
+from orchestrator.images.holders import FETCH_TIMEOUT, can_hold
+from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
+
+_AGAIN = "build or push the image again, and update its services"
+
+
+def image_findings(snapshot: Snapshot, now: float) -> Iterator[Finding]:
+    """`now` is the wall-clock time."""
+    for image in sorted((each for each in catalog.table(snapshot) if each.used), key=lambda each: each.id):
+        for variant in image.variants:
+            yield from _of_variant(snapshot, image, variant, now)
+
+
+def _of_variant(snapshot: Snapshot, image: Image, variant: ImageVariant, now: float) -> Iterator[Finding]:
+    holders = catalog.live_holders(snapshot, variant)
+    if len(holders) >= min(2, len(snapshot.nodes)) or not (services := catalog.services_of(snapshot, image)):
+        return
+    name = f"{catalog.used_as(snapshot, image)}@{image.id[7:19]}"
+    running = [each.spec.name for each in services if catalog.runs(each, image)]
+    need = f"service {some_of(running)}" if running else f"a rollback of {some_of([s.spec.name for s in services])}"
+    subject = f"for {show_platform(variant.platform)} " if image.index else ""
+    others = [each for each in variant.holders if all(each.node_id != node.id for node in holders)]
+    if not holders:
+        away = [snapshot.nodes.name_of(each.node_id) for each in others if each.confirmed]
+        advice = f"bring back node {some_of(away)}; or {_AGAIN}" if away else _AGAIN
+        problem = f"{subject}is on no ready node that keeps it, and {need} needs it"
+        yield finding("image", name, "image-lost", problem, advice, severity=CRITICAL if running else WARNING)
+        return
+    problem = f"{subject}is only on node {node_name(holders[0])}, and {need} needs it"
+    asked = [each for each in others if not each.confirmed and can_hold(snapshot.nodes.get(each.node_id))]
+    names = some_of([snapshot.nodes.name_of(each.node_id) for each in asked]) if asked else ""
+    if asked and all(now < seconds_of(each.since) + FETCH_TIMEOUT for each in asked):
+        yield finding("image", name, "image-one-holder", f"{problem}; {names} is fetching it", "", severity=NOTE)
+    elif asked:
+        yield finding("image", name, "image-one-holder", problem, f"swarmd's log on {names} says why it has no copy")
+    else:
+        advice = "add a node, or make one ready, active, up to date and with room on its disk"
+        yield finding("image", name, "image-one-holder", problem, advice)
