@@ -74,13 +74,15 @@ def plan_formation(layout: LabLayout, states: Mapping[str, node_pb2.LocalState])
     return Formation(None, outside, managers)
 
 
-async def form_swarm(layout: LabLayout, say: Say) -> None:
-    """Creates the swarm if there is none, starts the registry, and lets the remaining hosts join."""
+async def form_swarm(layout: LabLayout, say: Say, *, with_registry: bool = True) -> None:
+    """Creates the swarm if there is none, starts its registry, and lets the remaining hosts join.
+
+    Without `with_registry` a new swarm has no default registry. An existing swarm keeps what it has."""
     formation = plan_formation(layout, await _settled_states(layout))
     initializer = formation.initializer
     if initializer is not None:
         say(f"Creating the swarm on {initializer.name}")
-        spec = types_pb2.ClusterSpec(name=layout.name, default_registry=layout.registry)
+        spec = types_pb2.ClusterSpec(name=layout.name, default_registry=layout.registry if with_registry else "")
         request = node_pb2.InitRequest(
             advertise_address=initializer.address, listen_address=initializer.address, spec=spec
         )
@@ -91,9 +93,10 @@ async def form_swarm(layout: LabLayout, say: Say) -> None:
         )
     except Unavailable as error:
         raise Unavailable(f"{error}{recovery_advice(layout, formation)}") from error
-    say(f"Starting the registry on {layout.registry}")
-    await registry.issue_certificate(layout, formation.managers[0], response.cluster.ca.certificate_pem)
-    await registry.start(layout)
+    if response.cluster.spec.default_registry == layout.registry or registry.exists(layout):
+        say(f"Starting the registry on {layout.registry}{'' if with_registry else ', which this lab had before'}")
+        await registry.issue_certificate(layout, formation.managers[0], response.cluster.ca.certificate_pem)
+        await registry.start(layout)
     if not formation.joining:
         return
     tokens = await ask_managers(

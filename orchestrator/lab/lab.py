@@ -40,7 +40,9 @@ class HostStatus:
     state: str
 
 
-async def up(name: str, managers: int, workers: int, say: Say, *, log_level: str = "info") -> LabLayout:
+async def up(
+    name: str, managers: int, workers: int, say: Say, *, log_level: str = "info", with_registry: bool = True
+) -> LabLayout:
     """Builds a lab, or restarts the stopped parts of an existing one.
 
     Raises AlreadyExists if the lab has another size, FailedPrecondition if its hosts are no longer in one swarm.
@@ -65,7 +67,7 @@ async def up(name: str, managers: int, workers: int, say: Say, *, log_level: str
         async with errors_ungrouped(), asyncio.TaskGroup() as group:
             for host in layout.hosts:
                 group.create_task(_power_on(layout, host, log_level))
-    await form_swarm(layout, say)
+    await form_swarm(layout, say, with_registry=with_registry)
     say("Waiting until every host is ready")
     await wait_ready(layout, {host.name for host in layout.hosts})
     return layout

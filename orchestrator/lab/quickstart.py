@@ -76,7 +76,7 @@ async def build_lab() -> LabLayout:
     """
     lab.require_root()  # only root can read a lab's files
     try:
-        return await lab.up(DEFAULT_LAB, 3, 2, say)
+        return await lab.up(DEFAULT_LAB, 3, 2, say, with_registry=False)
     except (DeadlineExceeded, FailedPrecondition, Unavailable) as error:
         layout = load(DEFAULT_LAB)
         if layout is None:
@@ -89,7 +89,7 @@ async def build_lab() -> LabLayout:
             ) from error
         say(f"The existing lab does not come up and has no swarm left ({error}); rebuilding it")
         await lab.down(DEFAULT_LAB, say)
-        return await lab.up(DEFAULT_LAB, 3, 2, say)
+        return await lab.up(DEFAULT_LAB, 3, 2, say, with_registry=False)
 
 
 async def build_image() -> None:
@@ -226,7 +226,7 @@ async def call(
 
 async def main() -> None:
     layout = await build_lab()
-    say("Building the image `web` and pushing it to the lab's registry")
+    say("Building the image `web` on one host; the others fetch it when they need it")
     await build_image()
     await deploy()
     say("Calling it through the hosts' published port")

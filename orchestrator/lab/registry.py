@@ -26,6 +26,11 @@ def _directory(layout: LabLayout) -> Path:
     return layout.state_directory / "registry"
 
 
+def exists(layout: LabLayout) -> bool:
+    """Whether the lab has had a registry, whose images services may still name."""
+    return _directory(layout).exists()
+
+
 def _configuration(layout: LabLayout) -> str:
     directory = _directory(layout)
     return f"""version: 0.1

@@ -454,10 +454,10 @@ def lab_name() -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def temporary_lab(managers: int, workers: int) -> Iterator[TestLab]:
+def temporary_lab(managers: int, workers: int, *, with_registry: bool = True) -> Iterator[TestLab]:
     """A new lab for the block."""
     with lab_name() as name:
-        yield TestLab(asyncio.run(lab.up(name, managers, workers, print)))
+        yield TestLab(asyncio.run(lab.up(name, managers, workers, print, with_registry=with_registry)))
 
 
 def _comm(pid: int) -> str:

@@ -91,6 +91,9 @@ def up(
     log_level: Annotated[
         str, typer.Option(metavar="LEVEL", help="Log level of the daemons: debug, info, warning, error")
     ] = "info",
+    no_registry: Annotated[
+        bool, typer.Option("--no-registry", help="A new swarm gets no default registry, and keeps its images itself")
+    ] = False,
 ) -> None:
     """Build a lab and form a swarm of it. If the lab exists, start its stopped hosts and daemons.
 
@@ -105,7 +108,9 @@ def up(
     if workers is None:
         workers = len(there.hosts) - len(there.managers) if there is not None else DEFAULT_WORKERS
     with Reminders(output.line) as steps:
-        layout = asyncio.run(lab.up(name, managers, workers, steps.begin, log_level=log_level))
+        layout = asyncio.run(
+            lab.up(name, managers, workers, steps.begin, log_level=log_level, with_registry=not no_registry)
+        )
     output.line(f"Lab {name!r} is up: {', '.join(f'{host.name} {host.address}' for host in layout.hosts)}")
     if (current := contexts.current()) != contexts.DEFAULT:
         output.note(f'Commands still go to the context "{current}". For this lab: export SWARM_LAB={name}')

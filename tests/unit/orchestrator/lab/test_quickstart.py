@@ -174,7 +174,8 @@ class Labs:
         monkeypatch.setattr(lab, "hosts_with_state", lambda layout: hosts_with_state)
         monkeypatch.setattr(quickstart, "load", lambda name: layout)
 
-    async def up(self, name: str, managers: int, workers: int, say: object) -> LabLayout:
+    async def up(self, name: str, managers: int, workers: int, say: object, *, with_registry: bool) -> LabLayout:
+        assert not with_registry
         self.did.append("up")
         failure, self.failure = self.failure, None
         if failure is not None:

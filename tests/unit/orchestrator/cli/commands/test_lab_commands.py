@@ -236,7 +236,7 @@ def test_a_lab_that_is_there_keeps_its_size(
 ) -> None:
     asked: list[tuple[int, int]] = []
 
-    async def up(name: str, managers: int, workers: int, say: object, *, log_level: str) -> LabLayout:
+    async def up(name: str, managers: int, workers: int, say: object, **_: object) -> LabLayout:
         asked.append((managers, workers))
         return layout.plan(name, managers, workers, [])
 

@@ -1,0 +1,125 @@
+"""A node keeps the images for which the managers chose it."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest_asyncio
+from swarm.errors import Unavailable
+from swarm.pulse import Pulse
+from swarm.rpc.cancellation import cancelled
+from swarm.v1 import types_pb2 as types
+
+from agent.images.keeping import ImageKeeper
+from agent.images.storage.marks import GivenNames, Holds
+
+
+class Node:
+    """Both the image store and the mirror. Peers have the images in `offered`."""
+
+    def __init__(self) -> None:
+        self.mirror: list[types.Image] = []
+        self.stored: set[str] = set()
+        self.offered: set[str] = set()
+        self.used: set[str] | None = None
+        self.fetched: list[str] = []
+        self.session = asyncio.Event()
+        self._pulse = Pulse()
+        store: Any = self
+        self.keeper = ImageKeeper(store, "me", lambda: self.mirror, self._pulse.beat, random.Random(1))
+
+    async def keep(self, *, used: set[str], published: set[str]) -> set[str]:
+        self.used = used
+        self._pulse.beat()
+        return self.stored & published
+
+    async def ensure(self, reference: str, digest: str, **_: object) -> None:
+        self.fetched.append(digest)
+        self._pulse.beat()
+        if digest not in self.offered:
+            raise Unavailable("no peer has it")
+        self.stored.add(digest)
+
+    def assign(self, *images: types.Image) -> None:
+        self.mirror = list(images)
+        self.keeper.changed()
+
+    def reports(self) -> list[tuple[str, bool]]:
+        return [(each.image_id, each.present) for each in self.keeper.reports]
+
+    async def until(self, condition: Callable[[], object]) -> None:
+        assert await self._pulse.wait_until(condition, 30)
+
+
+def image(id_: str, *, used: bool = True, **confirmed: bool) -> types.Image:
+    holders = [types.ImageHolder(node_id=node, confirmed=value) for node, value in confirmed.items()]
+    variant = types.ImageVariant(image_id=id_, holders=holders)
+    return types.Image(id=id_, names=[types.ImageName(name=f"{id_}:1")], used=used, variants=[variant])
+
+
+@pytest_asyncio.fixture
+async def node() -> AsyncIterator[Node]:
+    made = Node()
+    running = asyncio.create_task(made.keeper.run(made.session.wait))
+    yield made
+    await cancelled(running)
+
+
+async def test_a_new_holder_fetches_reports_and_is_silent_once_confirmed(node: Node) -> None:
+    node.session.set()
+    node.offered = {"web"}
+    node.assign(image("lost", me=False), image("web", me=False, other=True), image("foreign", other=True))
+    await node.until(lambda: node.reports() == [("web", True)])
+    assert node.used == {"lost", "web"} and "foreign" not in node.fetched
+    node.assign(image("web", me=True, other=True))
+    await node.until(lambda: not node.reports())
+
+
+async def test_a_failed_fetch_is_repeated(node: Node) -> None:
+    node.session.set()
+    node.assign(image("web", me=False))
+    await node.until(lambda: node.fetched)
+    node.offered = {"web"}
+    await node.until(lambda: node.reports() == [("web", True)])
+
+
+async def test_a_lost_image_is_reported_and_only_fetched_if_the_managers_say_so(node: Node) -> None:
+    node.session.set()
+    node.assign(image("web", used=False, me=True))
+    await node.until(lambda: node.reports() == [("web", False)])
+    assert node.used == set() and not node.fetched
+
+
+async def test_without_managers_the_protection_stays_as_it_is(node: Node) -> None:
+    node.assign()
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert node.used is None
+
+
+async def test_the_node_knows_what_only_it_keeps(node: Node) -> None:
+    node.assign(image("a", me=True, other=False), image("b", me=True, other=True), image("c", used=False, me=True))
+    assert node.keeper.only_here() == ["a:1"]
+
+
+def test_holds_survive_a_restart_and_a_failed_write_is_repeated(tmp_path: Path) -> None:
+    path = tmp_path / "missing" / "held"
+    holds = Holds(path)
+    holds.replace(["a"], ["a", "b"])
+    assert holds.used == {"a"}
+    path.parent.mkdir()
+    holds.replace(["a"], ["a", "b"])
+    assert (Holds(path).used, Holds(path).published) == ({"a"}, {"a", "b"})
+    path.write_text("[1")
+    assert not Holds(path).published
+
+
+def test_a_name_counts_as_given_only_for_the_image_that_got_it(tmp_path: Path) -> None:
+    names = GivenNames(tmp_path / "named")
+    names.note("old", "a", 4.0, {"old"})
+    names.note("web", "a", 5.0, {"web"})
+    assert [names.given_at(*each) for each in (("web", "a"), ("web", "b"), ("old", "a"))] == [5.0, 0.0, 0.0]

@@ -1,0 +1,249 @@
+"""Publishing, resolving, listing and removing the swarm's own images, through the API and the command line."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound
+from swarm.rpc.channels import open_local
+from swarm.rpc.servers import RpcServer
+from swarm.specs.references import swarm_name
+from swarm.v1 import control_pb2 as control
+from swarm.v1 import image_catalog_pb2 as messages
+from swarm.v1 import node_pb2 as node
+from swarm.v1 import types_pb2 as types
+from swarm.v1.node_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
+
+from orchestrator.cli import main
+from orchestrator.images import catalog
+from orchestrator.stacks.plan import BUILT, merged
+from orchestrator.store import Create, Update, copy_of, features
+from tests.unit.orchestrator.api.support import DIGEST, ServedApi, web
+from tests.unit.orchestrator.images.swarm import image_id, ready_node
+
+ONE, TWO, ARM = map(image_id, ("one", "two", "arm"))
+
+
+class Host(ImagesServicer):
+    """Has every image id. `names` has the id of each name, and the seconds since a user gave it, or None after a pull."""
+
+    def __init__(self) -> None:
+        self.names: dict[str, tuple[str, float | None]] = {}
+
+    async def Inspect(self, request: node.InspectImageRequest, context: Any) -> node.InspectImageResponse:
+        if request.reference not in (ONE, TWO, ARM, *self.names):
+            raise NotFound(f"image {request.reference} is not on this node")
+        id_, ago = self.names.get(request.reference, (request.reference, None))
+        image, architecture = node.ImageInfo(id=id_, size_bytes=2_000_000), "arm64" if id_ == ARM else "amd64"
+        return node.InspectImageResponse(image=image, architecture=architecture, os="linux", named_ago=ago)
+
+    async def Remove(self, request: node.RemoveImageRequest, context: Any) -> node.RemoveImageResponse:
+        return node.RemoveImageResponse(image_id=self.names.pop(request.reference)[0])
+
+
+class Swarm:
+    """The managers m2 and m3, and the worker w1, have agents."""
+
+    def __init__(self, served: ServedApi, hosts: dict[str, Host]) -> None:
+        self.served, self.api, self.hosts = served, served.api, hosts
+
+    def set_cluster(self, level: int = features.IMAGES, registry: str = "") -> None:
+        assert self.api.snapshot.cluster is not None
+        cluster = copy_of(self.api.snapshot.cluster)
+        cluster.feature_level, cluster.spec.default_registry = level, registry
+        self.served.commit([Update(cluster)])
+
+    def publish(self, name: str, *ids: str, on: str = "w1") -> messages.PublishImageResponse:
+        sources = [messages.ImageSource(node=on, image_id=id_) for id_ in ids]
+        response: messages.PublishImageResponse = self.served.call(
+            "PublishImage", messages.PublishImageRequest(names=[name], sources=sources)
+        )
+        return response
+
+    def create(self, image: str, digest: str = "", name: str = "web") -> types.Service:
+        """With a digest, as Docker's API does it."""
+        spec = web(name, image=image)
+        spec.task.container.image_digest = digest
+        request = control.CreateServiceRequest(spec=spec, no_resolve_image=bool(digest))
+        service: types.Service = self.served.call("CreateService", request).service
+        return service
+
+    def deploy_again(self, spec: types.ServiceSpec | None = None, **options: bool) -> types.Service:
+        stored = self.api.snapshot.services.by_name("web")
+        assert stored is not None
+        spec = spec or merged(web(image=stored.spec.task.container.image), stored.spec, keep_digest=False)
+        request = control.UpdateServiceRequest(reference="web", spec=spec, version=stored.meta.version, **options)  # type: ignore[arg-type]
+        service: types.Service = self.served.call("UpdateService", request).service
+        return service
+
+    def means(self, name: str) -> str:
+        image = catalog.by_name(self.api.snapshot, name)
+        return "" if image is None else image.id
+
+
+@pytest.fixture
+def swarm(tmp_path: Path) -> Iterator[Swarm]:
+    hosts = {name: Host() for name in ("m2", "m3", "w1")}
+    servers: list[RpcServer] = []
+    channels: dict[str, Any] = {}
+
+    async def start() -> None:
+        for name, host in hosts.items():
+            servers.append(server := RpcServer())
+            add_ImagesServicer_to_server(host, server.server)
+            server.listen_unix(tmp_path / name)
+            await server.start()
+            channels[name] = open_local(tmp_path / name)
+        channels["m1"] = channels["w1"]  # the first manager has not reported its version, so it is asked nothing new
+
+    async def stop() -> None:
+        for channel in channels.values():
+            await channel.close()
+        for server in servers:
+            await server.stop(0)
+
+    with ServedApi(tmp_path / "api", lambda each: channels[each.id]) as served:
+        served.run(start())
+        served.commit([Create(ready_node(name, number)) for number, name in enumerate(hosts, 2)])
+        made = Swarm(served, hosts)
+        made.set_cluster()
+        yield made
+        served.run(stop())
+
+
+def pinned(service: types.Service) -> tuple[str, bool, list[str]]:
+    task = service.spec.task
+    return (
+        task.container.image_digest,
+        task.container.image_in_swarm,
+        [p.architecture for p in task.placement.platforms],
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [("web", "web:latest"), ("library/web:1", "web:1"), ("ann/web", "ann/web:latest"), ("docker.io/library/web", "")],
+)
+def test_the_swarm_knows_only_names_without_a_registry(text: str, name: str) -> None:
+    assert swarm_name(text) == name
+
+
+def test_a_rebuild_updates_the_service_and_a_rollback_gets_the_old_image(swarm: Swarm) -> None:
+    swarm.publish("web", ONE)
+    first = swarm.create("web")
+    assert pinned(first) == (ONE, True, ["amd64"])
+    swarm.publish("web:latest", ONE)
+    assert swarm.deploy_again().revision_id == first.revision_id
+    assert merged(web(image="web"), first.spec).task == first.spec.task, "`stack diff` is empty"
+    swarm.publish("web", TWO)
+    assert pinned(swarm.deploy_again()) == (TWO, True, ["amd64"])
+    assert pinned(swarm.deploy_again(rollback=True)) == (ONE, True, ["amd64"])
+    assert swarm.api.asked == []
+
+
+def test_several_platforms_get_one_digest_in_any_order(swarm: Swarm) -> None:
+    image = swarm.publish("web", ONE, ARM).image
+    assert swarm.publish("web", ARM, ONE).image.id == image.id == image_id(image.index.decode())
+    assert [entry["digest"] for entry in json.loads(image.index)["manifests"]] == [ONE, ARM]
+    assert pinned(swarm.create("web")) == (image.id, True, ["amd64", "arm64"])
+    assert pinned(swarm.create(f"web@{ARM}", name="arm")) == (ARM, True, ["arm64"])
+
+
+def test_the_image_that_got_the_name_last_wins(swarm: Swarm) -> None:
+    swarm.hosts["m2"].names["web:latest"] = ONE, 50.0
+    swarm.hosts["m3"].names["web:latest"] = TWO, 20.0
+    (found,) = swarm.served.call("CheckImages", control.CheckImagesRequest(images=["web"])).found
+    assert found.digest == TWO and not swarm.means("web"), "a check changes nothing"
+    assert pinned(swarm.create("web:latest", found.digest))[:2] == (TWO, True) and swarm.means("web") == TWO
+    swarm.publish("web", ARM)
+    assert pinned(swarm.deploy_again())[0] == ARM
+    swarm.api.clock.advance(60)
+    assert pinned(swarm.deploy_again(dry_run=True))[0] == TWO and swarm.means("web") == ARM
+    assert pinned(swarm.deploy_again())[0] == TWO == swarm.means("web")
+    assert swarm.api.asked == []
+
+
+def test_images_of_workers_and_pulled_images_are_not_published(swarm: Swarm) -> None:
+    swarm.hosts["w1"].names["web:latest"] = ONE, 1.0
+    swarm.hosts["m2"].names["nginx:1"] = TWO, None
+    swarm.api.images["web"] = NotFound("404")
+    with pytest.raises(
+        NotFound, match="built on a worker, an administrator publishes it with `swarmctl image push --node"
+    ):
+        swarm.create("web")
+    assert pinned(swarm.create("nginx:1"))[:2] == (DIGEST, False)
+    assert not catalog.table(swarm.api.snapshot)
+
+
+def test_a_name_that_hides_docker_hub_is_announced_and_can_be_removed(swarm: Swarm) -> None:
+    swarm.create("nginx:1")
+    swarm.hosts["m2"].names["nginx:1"] = ONE, 1.0
+    (warning,) = swarm.publish("nginx:1", ONE, on="m2").warnings
+    assert "hides the image of that name on Docker Hub, also for the next update of web" in warning
+    assert pinned(swarm.create("docker.io/library/nginx:1", name="hub"))[:2] == (DIGEST, False)
+    assert pinned(swarm.deploy_again())[:2] == (ONE, True)
+    with pytest.raises(InUse, match=r'"nginx:1" is used by the service web; .* --force'):
+        swarm.served.call("UnpublishImage", messages.UnpublishImageRequest(name="nginx:1"))
+    assert not swarm.served.call("UnpublishImage", messages.UnpublishImageRequest(name="nginx:1", force=True)).warnings
+    assert catalog.by_digest(swarm.api.snapshot, ONE) is not None, "the service still needs it"
+    assert pinned(swarm.deploy_again())[:2] == (DIGEST, False)
+
+
+def test_the_label_of_an_older_client_replaces_the_digest_and_the_reverse(swarm: Swarm) -> None:
+    swarm.publish("web", ONE)
+    spec = swarm.create("web").spec
+    spec.task.container.labels[BUILT] = TWO
+    assert pinned(swarm.deploy_again(spec, no_resolve_image=True)) == ("", False, [])
+    assert not swarm.deploy_again().spec.task.container.labels
+
+
+@pytest.mark.parametrize("settings", [{"level": 4}, {"registry": "registry.example"}])
+def test_other_swarms_ask_the_registry_as_before(swarm: Swarm, settings: dict[str, Any]) -> None:
+    swarm.set_cluster(**settings)
+    swarm.hosts["m2"].names["web:latest"] = ONE, 1.0
+    with pytest.raises(FailedPrecondition):
+        swarm.publish("web", ONE)
+    assert pinned(swarm.create("web"))[:2] == (DIGEST, False)
+
+
+@pytest.mark.parametrize(
+    ("name", "ids", "on", "error", "words"),
+    [
+        ("registry.example/web", [ONE], "w1", InvalidArgument, "without a registry"),
+        (f"web@{ONE}", [ONE], "w1", InvalidArgument, "write NAME or NAME:TAG"),
+        ("web", [], "w1", InvalidArgument, "1 to 16 images"),
+        ("web", ["web:1"], "w1", InvalidArgument, "64 hexadecimal digits"),
+        ("web", [ONE, TWO], "w1", InvalidArgument, "one variant for each platform"),
+        ("web", [DIGEST], "w1", NotFound, 'node "w1": image .* is not on this node'),
+        ("web", [ONE], "m1", FailedPrecondition, "update its swarmd"),
+    ],
+)
+def test_a_bad_request_publishes_nothing(
+    swarm: Swarm, name: str, ids: list[str], *, on: str, error: type[Exception], words: str
+) -> None:
+    with pytest.raises(error, match=words):
+        swarm.publish(name, *ids, on=on)
+    assert not catalog.table(swarm.api.snapshot)
+
+
+def test_the_list_shows_names_holders_and_services(swarm: Swarm, capsys: pytest.CaptureFixture[str]) -> None:
+    swarm.publish("web", ONE)
+    swarm.create("web")
+    swarm.publish("web", TWO, ARM, on="m2")
+    digest = pinned(swarm.deploy_again())[0]
+    command = ["--host", swarm.served.host, "image", "ls", "--swarm"]
+    assert main.run(command) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert [line.split() for line in lines[1:]] == [
+        ["web:<none>", ONE[7:19], "amd64", "2MB", "w1", "(web)"],
+        ["web:latest", digest[7:19], "amd64,arm64", "2MB", "m2", "web"],
+    ]
+    assert max(map(len, lines)) <= 80
+    assert main.run([*command, "--format", "full"]) == 0
+    old, new = json.loads(capsys.readouterr().out)
+    assert (old["names"], old["rollback_services"], old["variants"][0]["holders"]) == ([], ["web"], ["w1"])
+    assert (new["id"], new["services"], len(new["variants"])) == (digest, ["web"], 2)
