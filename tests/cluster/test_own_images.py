@@ -1,0 +1,167 @@
+"""A swarm without a registry runs the images that its users build, and keeps them."""
+
+from __future__ import annotations
+
+import io
+import json
+import shutil
+import subprocess
+import tarfile
+from collections.abc import Iterator
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import pytest
+from swarm.errors import InUse
+
+from agent.images.store import BuildahImages
+from orchestrator.lab.quickstart import BUSYBOX
+from tests.cluster.registry import Authority
+from tests.cluster.test_images import authority, base, store
+from tests.support import docker26
+from tests.support.lab import TestLab, eventually, temporary_lab
+
+__all__ = ["authority", "base"]  # fixtures
+
+DOCKERFILE = """FROM scratch
+COPY busybox /bin/busybox
+COPY version /www/version
+STOPSIGNAL SIGKILL
+CMD ["/bin/busybox", "httpd", "-f", "-h", "/www"]
+"""
+COMPOSE = """
+services:
+  web:
+    build: .
+    ports: ["8080:80"]
+    deploy:
+      mode: global
+      update_config: {parallelism: 0, monitor: 100ms}
+      rollback_config: {parallelism: 0, monitor: 100ms}
+"""
+
+
+def isolate(lab: TestLab, *names: str) -> None:
+    """Removes the default route, so that no host can ask Docker Hub."""
+    for name in names:
+        command = ["nsenter", f"--net={lab.host(name).namespace_path}", "ip", "route", "flush", "exact", "0.0.0.0/0"]
+        subprocess.run(command, check=True, timeout=30)
+
+
+@pytest.fixture(scope="module")
+def bare_lab() -> Iterator[TestLab]:
+    with temporary_lab(3, 1, with_registry=False) as lab:
+        isolate(lab, *(host.name for host in lab.layout.hosts))
+        yield lab
+
+
+def project(directory: Path, version: str) -> Path:
+    shutil.copy(BUSYBOX, directory / "busybox")
+    (directory / "Dockerfile").write_text(DOCKERFILE)
+    (directory / "version").write_text(version)
+    return directory
+
+
+def wait_for_version(lab: TestLab, version: str, requests: int = 8) -> None:
+    eventually(lambda: {lab.get("w1", 8080, "/version") for _ in range(requests)} == {version}, timeout=60)
+
+
+def used_images(lab: TestLab) -> list[dict[str, Any]]:
+    listed = json.loads(lab.swarmctl("image", "ls", "--swarm", "--format", "full"))
+    return [image for image in listed if image["services"] or image["rollback_services"]]
+
+
+def wait_for_holders(lab: TestLab, images: int, *, without: str = "") -> None:
+    def check() -> bool:
+        holders = [set(image["variants"][0]["holders"]) - {without} for image in used_images(lab)]
+        assert len(holders) == images and all(len(each) >= 2 for each in holders), holders
+        return True
+
+    eventually(check, timeout=60, period=0.3)
+
+
+def task_ids(lab: TestLab, service: str) -> set[str]:
+    return set(lab.swarmctl("service", "ps", "--quiet", service).split())
+
+
+def test_dockers_clients_build_on_a_follower_and_deploy(bare_lab: TestLab, tmp_path: Path) -> None:
+    lab = bare_lab
+    follower = next(name for name in ("m1", "m2") if name != lab.leader())
+    docker = docker26.Client(f"unix://{lab.host(follower).docker_socket}", tmp_path / "docker")
+    (context := tmp_path / "site").mkdir()
+    (tmp_path / "stack.yaml").write_text('version: "3.8"' + COMPOSE.replace("build: .", "image: site"))
+    for version in ("one", "two"):
+        docker("build", "-t", "site", project(context, version))
+        docker("stack", "deploy", "-c", tmp_path / "stack.yaml", "site")
+        wait_for_version(lab, version)
+        lab.wait_running("site_web", 4)
+    before = task_ids(lab, "site_web")
+    docker("stack", "deploy", "-c", tmp_path / "stack.yaml", "site")
+    assert task_ids(lab, "site_web") == before
+
+    docker26.Client(f"unix://{lab.host('w1').docker_socket}", tmp_path / "docker")("build", "-t", "mine", context)
+    done = lab.run("service", "create", "--detach", "--replicas", "0", "--name", "mine", "mine")
+    assert "swarmctl image push --node NODE mine" in done.stderr
+
+    assert "is used by the service site_web" in lab.refused("image", "rm", "site")[1]
+    lab.remove_services()
+    lab.swarmctl("image", "rm", "site")
+    assert "site" not in lab.swarmctl("image", "ls", "--swarm") + docker("image", "ls", "--filter", "reference=site")
+
+
+def test_a_stack_survives_its_builder_and_pruning_and_rolls_back(bare_lab: TestLab, tmp_path: Path) -> None:
+    lab = bare_lab
+    (tmp_path / "compose.yaml").write_text(COMPOSE)
+
+    def deploy(version: str) -> str:
+        return lab.swarmctl(
+            "stack", "deploy", "-c", str(project(tmp_path, version) / "compose.yaml"), "shop", node="m1"
+        )
+
+    deploy("one")
+    assert "is up to date" in deploy("one")
+    deploy("two")
+    wait_for_version(lab, "two")
+    wait_for_holders(lab, 2)
+    lab.swarmctl("system", "prune", "--all", "--force")
+    lab.kill("m1")
+    eventually(lambda: lab.state("m1") == "down", timeout=60)
+    wait_for_holders(lab, 2, without="m1")
+    lab.swarmctl(
+        "system", "prune", "--all", "--force", "--filter", "node=m2", "--filter", "node=m3", "--filter", "node=w1"
+    )
+    lab.swarmctl("service", "rollback", "shop_web")
+    wait_for_version(lab, "one")
+    lab.wait_running("shop_web", 3)
+
+
+async def add(images: BuildahImages, directory: Path, content: str, *names: str) -> str:
+    archive = directory / f"{content}.tar"
+    with tarfile.open(archive, "w") as tar:
+        tar.addfile(tarfile.TarInfo(content), io.BytesIO())
+    diff_id = f"sha256:{sha256(archive.read_bytes()).hexdigest()}"
+    config = {"os": "linux", "architecture": "amd64", "rootfs": {"type": "layers", "diff_ids": [diff_id]}}
+    return await images.add(json.dumps(config).encode(), {diff_id: archive}, names)
+
+
+async def test_no_clean_up_removes_a_held_image_even_right_after_a_restart(base: Path, authority: Authority) -> None:
+    images = store(base, "a", authority)
+    tagged, bare = await add(images, base, "tagged", "web"), await add(images, base, "bare")
+    fresh, other = await add(images, base, "fresh"), await add(images, base, "other")
+    held = {tagged, bare, fresh}
+    assert await images.keep(used={tagged, bare}, published={*held, "sha256:" + "0" * 64}) == held
+
+    images = store(base, "a", authority)
+    assert [image.id for image in (await images.evict(lambda: False)).images] == [other]
+    assert not (await images.prune(every=False)).images
+    assert [image.id for image in (await images.prune(every=True)).images] == [fresh]
+    for reference in ("web", bare):
+        with pytest.raises(InUse, match="keeps the image .* for the swarm"):
+            await images.remove(reference, force=False)
+        await images.remove(reference, force=True)
+    await images.discard("any")
+    assert not await images.images()
+    assert await images.keep(used=(), published=held) == {tagged, bare}
+    await images.keep(used=(), published=())
+    assert {image.id for image in (await images.evict(lambda: False)).images} == {tagged, bare}
