@@ -157,7 +157,7 @@ async def test_no_clean_up_removes_a_held_image_even_right_after_a_restart(base:
     assert not (await images.prune(every=False)).images
     assert [image.id for image in (await images.prune(every=True)).images] == [fresh]
     for reference in ("web", bare):
-        with pytest.raises(InUse, match="keeps the image .* for the swarm"):
+        with pytest.raises(InUse, match=r"keeps the image .* for the swarm"):
             await images.remove(reference, force=False)
         await images.remove(reference, force=True)
     await images.discard("any")

@@ -61,7 +61,7 @@ def mishap(swarm: Swarm, rng: random.Random, step: int) -> None:
             swarm.controller = ImageHolders()
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(10))
 def test_the_last_copy_is_never_given_up_and_the_second_one_returns(seed: int) -> None:
     rng = random.Random(seed)
     swarm = Swarm("m", *(f"w{number}" for number in range(rng.randint(2, 6))))

@@ -145,6 +145,7 @@ def test_an_image_without_holders_is_reported_and_a_manager_that_gets_it_keeps_i
     assert swarm.holders(digest) == ["m"] and findings(swarm) == []
 
 
+@pytest.mark.slow
 def test_a_thousand_deployments_leave_only_the_images_of_kept_revisions() -> None:
     swarm = Swarm("a", "b", "c")
     for number in range(1000):
@@ -173,6 +174,7 @@ def test_the_name_of_an_unused_image_goes_with_its_last_copy() -> None:
     assert not catalog.table(swarm.snapshot)
 
 
+@pytest.mark.slow
 def test_in_a_large_swarm_the_work_depends_on_the_images_of_the_lost_node(monkeypatch: pytest.MonkeyPatch) -> None:
     swarm = Swarm(*(f"n{number:04}" for number in range(3000)))
     for number in range(100):

@@ -354,6 +354,7 @@ def test_images_have_dockers_short_commands(script: Script, swarmctl: Run) -> No
 
 
 def test_tagging_prints_the_whole_name(script: Script, swarmctl: Run) -> None:
+    script.answers["GetCluster"] = control.GetClusterResponse()
     script.answers["Tag"] = node.TagImageResponse(image_id="sha256:abc", reference="r/web:2")
     assert swarmctl("image", "tag", "web", "web:2").out == "r/web:2\n"
     assert (script.only("Tag").source, script.only("Tag").target) == ("web", "web:2")
