@@ -11,6 +11,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
+import grpc
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import InvalidArgument, NotFound
 from swarm.filters import matches
@@ -53,6 +54,10 @@ class ImagesService(ImagesServicer):
         self._images = images
         self._uploads = state / "uploads"
         self._containers_of = containers_of
+
+    async def Solve(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "")  # clients then call `Build`
+        yield None
 
     async def Build(
         self, requests: AsyncIterator[node.BuildRequest], context: Any

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
@@ -142,7 +142,7 @@ class Caller(Generic[StubT]):
         requests: Iterator[RequestT],
         *,
         timeout: float | None,
-    ) -> Iterator[ResponseT]:
+    ) -> Generator[ResponseT, None, None]:
         """Sends a stream and yields the responses. There is no retry, because `requests` can be read only once. If
         `requests` raises an error, cancels the call and raises the same error."""
         stub = self._retry(lambda stub, _: stub, timeout)

@@ -18,13 +18,24 @@ class Build:
     """An image that is built before the services are deployed."""
 
     image: str
-    context: str  # a directory
+    context: str  # a directory or a URL
     dockerfile: str  # relative to the context; empty: the default name
     text: str  # instead of a dockerfile
     arguments: Mapping[str, str]
     target: str
     no_cache: bool
-    tags: tuple[str, ...]
+    tags: tuple[str, ...]  # further names, also the images of other services with the same build
+    labels: Mapping[str, str] = field(default_factory=dict)
+    contexts: Mapping[str, str] = field(default_factory=dict)  # by name: a directory, a URL or docker-image://IMAGE
+    secrets: Mapping[str, str | bytes] = field(default_factory=dict, repr=False)  # by id: a path, or the content
+    ssh: Mapping[str, str] = field(default_factory=dict)  # by id: a socket or a key; empty: the user's agent
+    network: str = ""
+    hosts: tuple[str, ...] = ()  # NAME:ADDRESS
+    shm_size_bytes: int = 0
+    ulimits: tuple[str, ...] = ()  # NAME=SOFT:HARD
+    pull: bool = False
+    no_cache_stages: tuple[str, ...] = ()
+    platforms: tuple[str, ...] = ()
 
 
 @dataclass
@@ -32,7 +43,7 @@ class Stack:
     """The specs of a project. `external`: (kind, name) of objects that must exist already."""
 
     name: str
-    builds: list[Build] = field(default_factory=list)
+    builds: list[Build] = field(default_factory=list)  # each after those whose images it uses
     networks: list[types.NetworkSpec] = field(default_factory=list)
     volumes: list[types.VolumeSpec] = field(default_factory=list)  # only those with x-copies or x-backups
     secrets: list[types.FileSpec] = field(default_factory=list)

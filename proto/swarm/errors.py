@@ -225,6 +225,14 @@ def _cut(message: str) -> str:
 
 # What grpc.aio says, with the status INTERNAL, if the connection breaks while it sends a message.
 _BROKEN_WHILE_SENDING = "Internal error from Core"
+_CLOSED_WHILE_SENDING = "it closed while a message was sent"
+_UNKNOWN_METHOD = "does not offer this call"
+
+
+def is_unknown_method(error: SwarmError) -> bool:
+    """Whether a streaming call may have failed because the server is too old to have it. A manager that relays the call
+    can lose that reason, if it arrives while the manager sends the first message."""
+    return _UNKNOWN_METHOD in str(error) or _CLOSED_WHILE_SENDING in str(error)
 
 
 def from_rpc(error: grpc.RpcError, peer: str = "") -> SwarmError:
@@ -242,7 +250,7 @@ def from_rpc(error: grpc.RpcError, peer: str = "") -> SwarmError:
                 return kind(details)
     code = error.code().name
     if details == _BROKEN_WHILE_SENDING:
-        code, details = "UNAVAILABLE", "it closed while a message was sent"
+        code, details = "UNAVAILABLE", _CLOSED_WHILE_SENDING
     return _BY_STATUS.get(code, InternalError)(_describe(code, details, peer or "the other side"))
 
 
@@ -257,7 +265,7 @@ def _describe(code: str, details: str, peer: str) -> str:
         case "DEADLINE_EXCEEDED":
             return f"{peer} did not answer in time"
         case "UNIMPLEMENTED":
-            return f"{peer} does not offer this call; use port 2378, and the same version of the program on both sides"
+            return f"{peer} {_UNKNOWN_METHOD}; use port 2378, and the same version of the program on both sides"
         case _:
             return f"{peer}: {details}"
 

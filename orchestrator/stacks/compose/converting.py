@@ -19,6 +19,7 @@ from swarm.specs.setting import Field, SettingContext
 from swarm.specs.volumes import DRIVER, check_volume_spec, failover_warning
 from swarm.v1 import types_pb2 as types
 
+from orchestrator.stacks.compose.builds import build_only_secrets, builds_of, image_of
 from orchestrator.stacks.compose.finishing import dependencies
 from orchestrator.stacks.compose.keys import MODEL, SERVICE
 from orchestrator.stacks.compose.loading import Project
@@ -26,7 +27,7 @@ from orchestrator.stacks.compose.mounts import Mounts
 from orchestrator.stacks.compose.nodes import Node, Problems, plain
 from orchestrator.stacks.compose.project_files import Files, ProjectFiles
 from orchestrator.stacks.compose.shapes import Items, Names, Record, Shape, Table
-from orchestrator.stacks.model import Build, Kind, Stack, in_order
+from orchestrator.stacks.model import Kind, Stack, in_order
 
 IMAGE = "com.docker.stack.image"
 _RESTARTS = {"no": "none", "always": "any", "unless-stopped": "any", "on-failure": "on-failure"}
@@ -64,15 +65,18 @@ def converted(project: Project, environment: Mapping[str, str], files: Files, pr
                     problems.warn(entry, warning)
     stack.external += [("secret", volume.backups.secret) for volume in stack.volumes if volume.backups.secret]
     file_specs: dict[Kind, list[types.FileSpec]] = {"secret": stack.secrets, "config": stack.configs}
+    for_builds = build_only_secrets(model)
     for kind, specs in file_specs.items():
-        for entry in model.value.get(f"{kind}s", Node({})).value.values():
+        for key, entry in model.value.get(f"{kind}s", Node({})).value.items():
+            if kind == "secret" and key in for_builds:
+                continue
             if entry.get("external"):
                 stack.external.append((kind, entry.get("name")))
                 continue
             with problems.at(entry):
                 specs.append(_file(entry, project.name, environment, files))
     services = model.value["services"].value
-    stack.builds = _builds(services, project, environment, problems)
+    stack.builds = builds_of(project, environment, problems)
     mounted = ProjectFiles(project.name, project.directory, files, problems)
     made = {
         key: _Service(key, service, project, names, mounted=mounted, problems=problems).spec()
@@ -154,40 +158,6 @@ def _volume(entry: Node, stack: str) -> types.VolumeSpec:
     return spec
 
 
-def _builds(
-    services: Mapping[str, Node], project: Project, environment: Mapping[str, str], problems: Problems
-) -> list[Build]:
-    """Each image once, also if several services use it."""
-    found: dict[str, Build] = {}
-    for key, service in services.items():
-        node = service.value.get("build")
-        if node is None:
-            continue
-        if "dockerfile" in node.value and "dockerfile_inline" in node.value:
-            problems.error(node, "dockerfile and dockerfile_inline exclude each other")
-        arguments = {
-            name: environment.get(name) if value is None else value for name, value in (node.get("args") or {}).items()
-        }
-        build = Build(
-            image=_image(key, service, project),
-            context=node.get("context") or project.directory,
-            dockerfile=node.get("dockerfile") or "",
-            text=node.get("dockerfile_inline") or "",
-            arguments={name: value for name, value in arguments.items() if value is not None},
-            target=node.get("target") or "",
-            no_cache=bool(node.get("no_cache")),
-            tags=tuple(node.get("tags") or ()),
-        )
-        if found.setdefault(build.image, build) != build:
-            problems.error(node, f"another service builds {build.image} in another way; give one of them another image")
-    return list(found.values())
-
-
-def _image(key: str, service: Node, project: Project) -> str:
-    """The image of a service. An image that is built needs no name in the file. Empty if the service has no image."""
-    return service.get("image") or (f"{project.name}-{key}" if "build" in service.value else "")
-
-
 def _mode(key: str, services: Mapping[str, Node]) -> str:
     """The mode of a service. Without one in the file, a service is a job if another waits for it to complete."""
     dependencies = (service.get("depends_on") or {} for service in services.values())
@@ -225,7 +195,7 @@ class _Service:
         """None if it has problems."""
         node, before = self._node, len(self._problems.errors)
         mode = _mode(self._key, self._project.model.value["services"].value)
-        image = _image(self._key, node, self._project)
+        image = image_of(self._key, node, self._project)
         if not image:
             self._problems.error(node, "needs an image, or build with a context directory")
             return None

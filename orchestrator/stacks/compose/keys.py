@@ -14,6 +14,7 @@ from swarm.specs import quantities
 from orchestrator.stacks.compose import syntaxes
 from orchestrator.stacks.compose.shapes import (
     Boolean,
+    BuildSource,
     Command,
     File,
     HealthTest,
@@ -190,26 +191,41 @@ ENV_FILE = Record(
     {"path": File(), "required": Boolean(), "format": Text(words=("raw",))}, "path", ("path",), {"required": "true"}
 )
 
+_NOT_IN_BUILDS = "builds do not support it; leave it out"
 BUILD = Record({
-    "context": File(),
+    "context": BuildSource(),
+    "additional_contexts": Pairs(item=BuildSource()),
     "dockerfile": Text(),
     "dockerfile_inline": Text(),
     "args": Pairs(bare=None),
+    "labels": Pairs(),
     "target": Text(),
     "no_cache": Boolean(),
+    "no_cache_filter": Texts(),
+    "pull": Boolean(),
     "tags": Texts(),
-    **{
-        key: Shape().ignored("the build host uses its own build cache")
-        for key in ("cache_from", "cache_to", "pull")
-    },
-    **{key: Shape().refused("write it into the Dockerfile") for key in ("labels", "secrets", "ssh", "extra_hosts")},
-    **{
-        key: Shape().refused("builds do not support it; leave it out")
-        for key in (
-            "additional_contexts", "entitlements", "isolation", "network", "platforms", "privileged", "provenance", "sbom",
-            "shm_size", "ulimits",
-        )
-    },
+    "platforms": Texts(),
+    "secrets": Items(
+        Record(
+            {
+                "source": Text(),
+                "target": Text(),
+                **{key: Text().ignored("set it in RUN --mount=type=secret") for key in ("uid", "gid", "mode")},
+            },
+            "source",
+            ("source",),
+        ),
+        lambda node: node.get("target") or node.get("source"),
+    ),
+    "ssh": Pairs(item=File()),
+    "network": Text(),
+    "extra_hosts": Hosts(),
+    "shm_size": _size(),
+    "ulimits": Table(syntaxes.Ulimit()),
+    **{key: Shape().ignored("the build host uses its own build cache") for key in ("cache_from", "cache_to")},
+    **{key: Shape().refused(_NOT_IN_BUILDS, False) for key in ("privileged", "provenance", "sbom")},
+    "entitlements": Shape().refused(_NOT_IN_BUILDS, [], ["network.host"]),
+    "isolation": Shape().refused(_NOT_IN_BUILDS, "default"),
 }, "context")  # fmt: skip
 
 SERVICE = Record({

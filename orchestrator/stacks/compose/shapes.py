@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
+from swarm.builds.urls import is_url
 from swarm.errors import InvalidArgument
 
 from orchestrator.stacks.compose.nodes import OVERRIDE, RESET, Node, Problems
@@ -110,6 +111,14 @@ class File(Text):
 
     def read(self, node: Node, context: ReadContext) -> Node:
         return node.with_value(context.path(super().read(node, context).value))
+
+
+class BuildSource(File):
+    """A build context: a path on this machine, a URL, or `service:NAME`."""
+
+    def read(self, node: Node, context: ReadContext) -> Node:
+        text = Text().read(node, context).value
+        return node if is_url(text) or "://" in text or text.startswith("service:") else super().read(node, context)
 
 
 class Number(Text):
@@ -311,8 +320,8 @@ class Table(Shape):
 class Pairs(Table):
     """A mapping from text to text, or a list of `NAME=VALUE`. `bare` is what a name without a value has."""
 
-    def __init__(self, bare: str | None = "") -> None:
-        super().__init__(Text(), null=True, listed=True)
+    def __init__(self, bare: str | None = "", item: Text | None = None) -> None:
+        super().__init__(item or Text(), null=True, listed=True)
         self.item.keeps_null = True
         self._bare = bare
 

@@ -8,8 +8,10 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from swarm.builds.limits import MAX_SECRET_BYTES
 from swarm.errors import InvalidArgument
 from swarm.rpc.cancellation import carried_through
+from swarm.specs.registries import registry_name
 from swarm.v1.builds_pb2 import BuildOutput, ListFiles, ReadFiles
 from swarm.v1.types_pb2 import LoginSpec
 
@@ -18,8 +20,6 @@ from agent.images.build.transfer import ssh_agents
 from agent.images.build.transfer.conversation import Channel, Conversation
 from agent.images.build.transfer.kept import KeptContexts
 from agent.images.build.transfer.mirror import Mirror
-
-MAX_SECRET_BYTES = 500 << 10
 
 
 class RemoteClient:
@@ -82,7 +82,7 @@ class RemoteClient:
             found = None
             with self._conversation.channel(f"the login for {registry}") as channel:
                 async for login in channel.ask(BuildOutput(get_login=registry), "login"):
-                    found = login
+                    found = LoginSpec(name=registry_name(registry), username=login.username, password=login.password)
             self._logins[registry] = found
         return self._logins[registry]
 

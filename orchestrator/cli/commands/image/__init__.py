@@ -1,1 +1,1 @@
-"""`swarmctl image` and `swarmctl registry`. They build on `cli.images` and `cli.build_context`."""
+"""`swarmctl image` and `swarmctl registry`. They build on `cli.images` and `cli.builds`."""

@@ -3,63 +3,162 @@
 from __future__ import annotations
 
 import os
+import sys
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Annotated
 
 import typer
+from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.errors import InvalidArgument
 from swarm.specs.fields import environment, labels
-from swarm.v1 import node_pb2 as node
+from swarm.specs.quantities import byte_count
+from swarm.v1.builds_pb2 import BuildOptions
 
-from orchestrator.cli.build_context import build_image
+from orchestrator.cli.builds import flags
+from orchestrator.cli.builds.inputs import STDIN, Export, ImageBuild
+from orchestrator.cli.builds.running import build_image
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images import Push, has_own_registry
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.publishing import publish_new
 
+_PROGRESS = ("auto", "plain", "quiet")
+Words = list[str] | None
+
 
 @dataclass
 class BuildFlags:
-    tag: Annotated[list[str] | None, typer.Option("--tag", "-t", metavar="NAME[:TAG]", help="Name of the image")] = None
+    tag: Annotated[Words, typer.Option("--tag", "-t", metavar="NAME[:TAG]", help="Name of the image")] = None
     file: Annotated[
-        str | None, typer.Option("--file", "-f", metavar="FILE", help="Default: DIR/Containerfile, DIR/Dockerfile")
+        str,
+        typer.Option("--file", "-f", metavar="FILE", help="Default: Containerfile, Dockerfile; - for standard input"),
+    ] = ""
+    add_host: Annotated[
+        Words, typer.Option("--add-host", metavar="NAME:ADDRESS", help="Line for /etc/hosts of the steps")
     ] = None
     build_arg: Annotated[
-        list[str] | None, typer.Option("--build-arg", metavar="NAME=VALUE", help="Value for an ARG of the file")
+        Words, typer.Option("--build-arg", metavar="NAME=VALUE", help="Value for an ARG of the file")
     ] = None
-    label: Annotated[list[str] | None, typer.Option("--label", metavar="KEY=VALUE", help="Label of the image")] = None
-    target: Annotated[str, typer.Option("--target", metavar="STAGE", help="Build up to this stage")] = ""
+    build_context: Annotated[
+        Words,
+        typer.Option("--build-context", metavar="NAME=SOURCE", help="Further directory, URL or docker-image://IMAGE"),
+    ] = None
+    iidfile: Annotated[str, typer.Option("--iidfile", metavar="FILE", help="Write the image's id to this file")] = ""
+    label: Annotated[Words, typer.Option("--label", metavar="KEY=VALUE", help="Label of the image")] = None
+    network: Annotated[
+        str, typer.Option("--network", metavar="default|none|host|NAME", help="Network of the steps")
+    ] = ""
     no_cache: Annotated[bool, typer.Option("--no-cache", help="Do not use the build cache")] = False
+    no_cache_filter: Annotated[
+        Words, typer.Option("--no-cache-filter", metavar="STAGE", help="Do not use the build cache for this stage")
+    ] = None
+    output: Annotated[
+        str,
+        typer.Option(
+            "--output", "-o", metavar="type=local|tar,dest=PATH", help="Write the result's files instead of an image"
+        ),
+    ] = ""
+    platform: Annotated[Words, typer.Option("--platform", metavar="OS/ARCH", help="Platform of the image")] = None
+    progress: Annotated[str, typer.Option("--progress", metavar="|".join(_PROGRESS), help="Progress output")] = "auto"
+    pull: Annotated[bool, typer.Option("--pull", help="Ask registries for newer base images")] = False
     push: Push = None
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print the image's id only")] = False
+    secret: Annotated[
+        Words, typer.Option("--secret", metavar="id=ID,src=FILE|env=NAME", help="Secret for RUN --mount=type=secret")
+    ] = None
+    shm_size: Annotated[str, typer.Option("--shm-size", metavar="SIZE", help="Size of /dev/shm of the steps")] = ""
+    ssh: Annotated[
+        Words,
+        typer.Option("--ssh", metavar="ID[=SOCKET|KEY]", help="SSH agent for RUN --mount=type=ssh; try `default`"),
+    ] = None
+    target: Annotated[str, typer.Option("--target", metavar="STAGE", help="Build up to this stage")] = ""
+    ulimit: Annotated[Words, typer.Option("--ulimit", metavar="NAME=SOFT[:HARD]", help="Limit of the steps")] = None
 
 
 @takes(BuildFlags)
 def build(
     context: typer.Context,
-    directory: Annotated[str, typer.Argument(metavar="DIR", help="Build context")],
+    source: Annotated[
+        str,
+        typer.Argument(
+            metavar="CONTEXT", help="Directory, URL of a Git repository or archive, or - for standard input"
+        ),
+    ],
     *,
     options: BuildFlags,
 ) -> None:
-    """Build an image from a directory."""
+    """Build an image from a Dockerfile."""
+    wanted = _wanted(source, options)
+    if "," in wanted.options.platform:
+        raise InvalidArgument("--platform takes one platform")
     client = session(context)
-    pushed = options.push
-    if pushed is None:
-        pushed = bool(options.tag) and has_own_registry(client)
-    if pushed and not options.tag:
-        raise InvalidArgument("--push needs --tag: an image without a name has no place in a registry")
-    arguments = environment(options.build_arg or (), os.environ, "--build-arg")
-    wanted = node.BuildRequest.Options(
-        tags=options.tag or (),
-        file=options.file or "",
-        build_args=dict(word.split("=", 1) for word in arguments),
-        target=options.target,
-        no_cache=options.no_cache,
-        push=pushed,
-        labels=labels(options.label or (), "--label"),
-    )
-    image_id = build_image(client, directory, wanted, quiet=options.quiet)
-    if options.push is None and not pushed:
-        publish_new(client, wanted.tags, image_id, quiet=options.quiet)
+    if options.push is None:
+        wanted.options.push = bool(options.tag) and has_own_registry(client)
+    is_quiet = options.quiet or options.progress == "quiet"
+    result = build_image(client, wanted, progress="quiet" if is_quiet else options.progress)
+    if options.push is None and not wanted.options.push:
+        publish_new(client, wanted.options.tags, result.image_id, quiet=is_quiet)
+    if wanted.output is None:
+        _report(result.image_id or result.reference, options.iidfile)
+
+
+def _report(image_id: str, iidfile: str) -> None:
     output.line(image_id)
+    try:
+        if iidfile:
+            Path(iidfile).write_text(image_id)
+    except OSError as error:
+        raise InvalidArgument(f"--iidfile {iidfile} cannot be written: {error.strerror}") from error
+
+
+def _wanted(source: str, given: BuildFlags) -> ImageBuild:
+    """Raises InvalidArgument."""
+    if given.progress not in _PROGRESS:
+        raise InvalidArgument(f"--progress {given.progress!r} is not one of {', '.join(_PROGRESS)}")
+    if given.push and not given.tag:
+        raise InvalidArgument("--push needs --tag: an image without a name has no place in a registry")
+    if given.iidfile and not Path(given.iidfile).parent.is_dir():
+        raise InvalidArgument(f"--iidfile {given.iidfile}: its directory does not exist")
+    from_stdin = given.file == STDIN
+    if from_stdin and source == STDIN:
+        raise InvalidArgument("standard input cannot be both the Dockerfile and the context")
+    export = _export(given)
+    options = BuildOptions(
+        tags=given.tag,
+        build_args=dict(word.split("=", 1) for word in environment(given.build_arg or (), os.environ, "--build-arg")),
+        labels=labels(given.label or (), "--label"),
+        target=given.target,
+        platform=",".join(given.platform or ()),
+        no_cache=given.no_cache,
+        no_cache_stages=[stage for text in given.no_cache_filter or () for stage in text.split(",") if stage],
+        pull=given.pull,
+        hosts=[flags.host(one) for text in given.add_host or () for one in text.split(",")],
+        network=flags.network_mode(given.network),
+        output=BuildOptions.OUTPUT_FILES if export else BuildOptions.OUTPUT_IMAGE,
+        push=bool(given.push),
+        shm_size_bytes=byte_count(given.shm_size or "0", "--shm-size"),
+        ulimits=map(flags.ulimit, given.ulimit or ()),
+    )
+    return ImageBuild(
+        options,
+        source,
+        file="" if from_stdin else given.file,
+        text=sys.stdin.buffer.read(MAX_DOCKERFILE_BYTES + 1) if from_stdin else None,
+        contexts=dict(map(flags.named_context, given.build_context or ())),
+        secrets=dict(flags.secret(text, os.environ) for text in given.secret or ()),
+        ssh=dict(map(flags.ssh, given.ssh or ())),
+        output=export,
+    )
+
+
+def _export(given: BuildFlags) -> Export | None:
+    if not given.output:
+        return None
+    export = flags.export(given.output)
+    if given.tag or given.iidfile:
+        raise InvalidArgument("--output writes files and makes no image; leave out --tag and --iidfile")
+    if export.destination == "-" and sys.stdout.isatty():
+        raise InvalidArgument("--output would write an archive to the terminal; redirect it, or add dest=FILE")
+    return export

@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Mapping
-from pathlib import Path
 
 from swarm.errors import NotFound
 from swarm.specs.references import parse_image_reference
 from swarm.v1 import control_pb2 as control
-from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.build_context import build_image
+from orchestrator.cli.commands.stack.building import build_service_image
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images import has_own_registry
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
 from orchestrator.cli.publishing import can_publish, publish
-from orchestrator.cli.text_files import read_text_if_there
 from orchestrator.client.session import Session
 from orchestrator.stacks.model import Build, Present, Stack
 from orchestrator.stacks.plan import BUILT
@@ -37,31 +33,11 @@ def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapp
                 "own (`swarmctl swarm update --default-registry`)"
             )
         output.line(f"Building {build.image}")
-        file, text = _build_file(build)
-        wanted = node.BuildRequest.Options(
-            tags=[build.image, *build.tags],
-            file=file,
-            build_args=build.arguments,
-            target=build.target,
-            no_cache=build.no_cache,
-            push=push,
-        )
-        id_ = build_image(made, build.context, wanted, text=text, quiet=quiet)
+        id_ = build_service_image(made, build, push=push, quiet=quiet).image_id
         names = build.image, *build.tags
         is_shared = push or (publishes and publish(made, names, id_))
         built |= dict.fromkeys(names, "" if is_shared else id_)
     return built
-
-
-def _build_file(build: Build) -> tuple[str, str]:
-    """The path of the Dockerfile, or its text if it is not in the context. Raises NotFound."""
-    if not build.dockerfile:
-        return "", build.text
-    path = os.path.normpath(Path(build.context, build.dockerfile))
-    text = read_text_if_there(path)
-    if text is None:
-        raise NotFound(f"{path}, which should build {build.image}, does not exist")
-    return (path, "") if Path(path).is_relative_to(build.context) else ("", text)
 
 
 def note_build(spec: types.ServiceSpec, built: Mapping[str, str], resolve: str) -> str:

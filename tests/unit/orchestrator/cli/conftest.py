@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
 from swarm.errors import NotFound
 from swarm.rpc.servers import RpcServer
@@ -110,6 +112,7 @@ class Served:
             node_pb2_grpc.add_LocalNodeServicer_to_server(local, server.server)
             streams = {"Build", "Pull", "Push", "Import", "Load", "Save"}
             images = _servicer(node_pb2_grpc.ImagesServicer, self.script, streams, {"Build", "Import", "Load"})
+            images.Solve = self._solve
             node_pb2_grpc.add_ImagesServicer_to_server(images, server.server)
             server.listen_unix(self.directory / "swarmd.sock")
             servers.append(server)
@@ -119,6 +122,19 @@ class Served:
         await self._stop.wait()
         for server in servers:
             await server.stop(0)
+
+    async def _solve(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
+        """The answer is a stream for the options, or a `Builds` that serves the call. Without one, the node is an old one."""
+        answer = self.script.answers.get("Solve")
+        if answer is None:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
+        elif hasattr(answer, "solve"):
+            async with aclosing(answer.solve(requests)) as outputs:
+                async for output in outputs:
+                    yield output
+        else:
+            for output in self.script.stream("Solve", (await anext(requests)).options):
+                yield output
 
     def start(self) -> Served:
         self._thread.start()

@@ -169,7 +169,7 @@ def test_restart_no_means_never() -> None:
         ("cap_add: ['a b']", "'a b' is not a capability"),
         ("command: []", "cannot be cleared"),
         ("restart: always\nuser: a b", "a.yaml:5: services.web.user: 'a b' is not USER or USER:GROUP"),
-        ("build: {context: ., ssh: [default]}", "build.ssh: write it into the Dockerfile"),
+        ("build: {context: ., privileged: true}", "build.privileged: builds do not support it"),
         ("tmpfs: /t\nvolumes: ['/t']", "services.web.volumes: two mounts"),
     ],
 )
@@ -181,9 +181,11 @@ def test_what_the_swarm_cannot_do(text: str, reason: str) -> None:
 
 def test_what_changes_nothing_is_only_remarked() -> None:
     problems = Problems()
-    service("pull_policy: always\nprivileged: false\nbuild: {context: ., pull: true}\nexpose: [80]", problems=problems)
+    service(
+        "pull_policy: always\nprivileged: false\nbuild: {context: ., cache_from: [a]}\nexpose: [80]", problems=problems
+    )
     assert [warning.split(": ")[1] for warning in problems.warnings] == [
-        "services.web.pull_policy", "services.web.build.pull",
+        "services.web.pull_policy", "services.web.build.cache_from",
     ]  # fmt: skip
 
 
@@ -364,6 +366,58 @@ def test_images_that_are_built() -> None:
     assert {spec.task.container.image for spec in found.services} == {"r.corp/web:2", "s-db"}
     with pytest.raises(InvalidArgument, match="another service builds x in another way"):
         stack("services: {a: {image: x, build: ./a}, b: {image: x, build: ./b}}")
+
+
+def test_a_build_has_the_keys_of_compose() -> None:
+    found = stack(
+        """
+        services:
+          web:
+            build:
+              context: https://example.com/web.git#main:app
+              additional_contexts: [assets=../assets, "base=service:base", "tools=docker-image://alpine"]
+              secrets: [token, {source: key, target: deploy}]
+              ssh: [default, git=keys/git]
+              labels: [tier=web]
+              network: host
+              extra_hosts: {db: 10.0.0.1}
+              shm_size: 1m
+              ulimits: {nofile: 100}
+              pull: true
+              platforms: [linux/arm64]
+            secrets: [key]
+          base: {build: ./base}
+        secrets: {token: {file: ./missing}, key: {environment: KEY}}
+        """
+    )
+    base, web = found.builds
+    assert (base.image, web.context) == ("s-base", "https://example.com/web.git#main:app")
+    assert web.contexts == {"assets": "/assets", "base": "docker-image://s-base", "tools": "docker-image://alpine"}
+    assert web.secrets == {"token": "/p/missing", "deploy": b"sesame"}
+    assert web.ssh == {"default": "", "git": "/p/keys/git"}
+    assert (web.labels, web.network, web.hosts) == ({"tier": "web"}, "host", ("db:10.0.0.1",))
+    assert (web.shm_size_bytes, web.ulimits) == (1 << 20, ("nofile=100:100",))
+    assert (web.pull, web.platforms) == (True, ("linux/arm64",))
+    assert [secret.name for secret in found.secrets] == ["s_key"], "a secret of builds alone is not sent to the swarm"
+
+
+def test_services_with_the_same_build_share_it() -> None:
+    shared, other = stack("services: {web: {build: .}, worker: {build: .}, db: {build: ./db}}").builds
+    assert (shared.image, shared.tags, other.tags) == ("s-web", ("s-worker",), ())
+
+
+@pytest.mark.parametrize(
+    ("keys", "reason"),
+    [
+        ("additional_contexts: ['a=service:web']", "needs its own image"),
+        ("additional_contexts: ['a=service:db']", "there is no service 'db'"),
+        ("secrets: [other]", "'other' is not declared under secrets"),
+        ("secrets: [outside]", "builds cannot read the swarm's secrets"),
+    ],
+)
+def test_a_build_that_lacks_an_input_is_refused(keys: str, reason: str) -> None:
+    with pytest.raises(InvalidArgument, match=reason):
+        stack(f"services: {{web: {{build: {{{keys}}}}}}}\nsecrets: {{outside: {{external: true}}}}")
 
 
 def test_services_start_after_those_that_they_depend_on() -> None:

@@ -1,4 +1,4 @@
-"""Images through the node daemon: what is sent, what is printed, and what of a directory is packed."""
+"""Images through the node daemon: what is sent and what is printed."""
 
 from __future__ import annotations
 
@@ -6,163 +6,19 @@ import base64
 import io
 import json
 import os
-import tarfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
-from swarm.errors import InvalidArgument, NotFound, PermissionDenied
+from swarm.errors import InvalidArgument, NotFound
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
-from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.build_context import build_file, packed
 from orchestrator.cli.commands.image.images import split_name
-from orchestrator.cli.ignore import Ignored
 from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
 DONE = node.ImageProgress(image_id="sha256:abc", digest="sha256:def", reference="r:5000/web:latest")
-
-
-@pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    root = tmp_path / "context"
-    (root / "src").mkdir(parents=True)
-    (root / "node_modules" / "big").mkdir(parents=True)
-    (root / "Dockerfile").write_text("FROM scratch\n")
-    (root / "src" / "main.py").write_text("print()\n")
-    (root / "src" / "main.pyc").write_text("x")
-    (root / "node_modules" / "big" / "file").write_text("x" * 1000)
-    (root / "link").symlink_to("src")
-    (root / ".dockerignore").write_text("# comment\nnode_modules\n**/*.pyc\nDockerfile\n")
-    return root
-
-
-def names_in(data: bytes) -> list[str]:
-    with tarfile.open(fileobj=io.BytesIO(data)) as archive:
-        return archive.getnames()
-
-
-def test_a_build_sends_options_then_the_directory(script: Script, swarmctl: Run, directory: Path) -> None:
-    cluster = types.Cluster(spec=types.ClusterSpec(default_registry="r:5000"))
-    script.answers["GetCluster"] = control.GetClusterResponse(cluster=cluster)
-    script.answers["Build"] = [node.ImageProgress(line="STEP 1"), DONE]
-    result = swarmctl(
-        "image", "build", "-t", "web", "--build-arg", "A=1", "--label", "b=2", "--no-cache", str(directory)
-    )
-    assert (result.code, result.out, result.err) == (0, "sha256:abc\n", "STEP 1\n")
-    (parts,) = script.asked("Build")
-    options = parts[0].options
-    assert list(options.tags) == ["web"]
-    assert (options.file, dict(options.build_args), options.no_cache) == ("Dockerfile", {"A": "1"}, True)
-    assert dict(options.labels) == {"b": "2"}
-    assert options.push  # the swarm has a registry of its own
-    sent = names_in(b"".join(part.context for part in parts[1:]))
-    assert sent == [".dockerignore", "Dockerfile", "link", "src", "src/main.py"]
-
-
-def test_the_ignore_file_of_a_build_file_comes_first(script: Script, swarmctl: Run, directory: Path) -> None:
-    (directory / "Dockerfile.dockerignore").write_bytes(b"\xef\xbb\xbfsrc\r\nnode_modules\r\n")
-    script.answers["Build"] = [DONE]
-    assert swarmctl("image", "build", "-t", "web", "--push=false", str(directory)).code == 0
-    (parts,) = script.asked("Build")
-    sent = names_in(b"".join(part.context for part in parts[1:]))
-    assert sent == [".dockerignore", "Dockerfile", "Dockerfile.dockerignore", "link"]
-
-
-@pytest.mark.parametrize(("words", "pushed"), [([], False), (["--push"], True)])
-def test_a_build_stays_here_without_a_registry(
-    script: Script, swarmctl: Run, directory: Path, words: list[str], pushed: bool
-) -> None:
-    script.answers["GetCluster"] = control.GetClusterResponse()
-    script.answers["Build"] = [DONE]
-    assert swarmctl("image", "build", "-t", "web", *words, str(directory)).code == 0
-    assert script.asked("Build")[0][0].options.push is pushed
-
-
-def test_nothing_is_built_if_the_managers_do_not_say_where_the_image_goes(
-    script: Script, swarmctl: Run, directory: Path
-) -> None:
-    """On a slow host, the image stayed where it was built, and no other node found it."""
-    script.answers["GetCluster"] = PermissionDenied("not for you")
-    result = swarmctl("image", "build", "-t", "web", str(directory))
-    assert (result.code, result.err) == (6, "Error: not for you\n") and not script.asked("Build")
-
-
-def test_a_file_that_cannot_be_packed_is_named_and_nothing_is_built(
-    script: Script, swarmctl: Run, directory: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    """A file that went while the directory was packed, or may not be read: a traceback, and "Exception iterating requests!"."""
-    script.answers["Build"] = [node.ImageProgress(image_id="sha256:1")]
-    monkeypatch.setattr("orchestrator.cli.build_context.contents", lambda root, keep: iter(["Dockerfile", "gone"]))
-    result = swarmctl("image", "build", str(directory))
-    assert (result.code, result.out) == (2, "")
-    assert result.err.startswith(f"Error: {directory} cannot be packed") and "gone" in result.err
-    assert "Traceback" not in caplog.text
-
-
-def test_a_build_reads_all_directories_except_ignored_ones(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An unreadable directory was packed as an empty one, and node_modules was searched for nothing."""
-    scan = os.scandir
-
-    def refuse(path: str) -> Any:
-        if path.endswith(("node_modules", "private")):
-            raise PermissionError(13, "Permission denied", path)
-        return scan(path)
-
-    monkeypatch.setattr(os, "scandir", refuse)
-    assert "src/main.py" in names_in(b"".join(packed(directory, keep={"Dockerfile"})))
-    (directory / "private").mkdir()
-    with pytest.raises(InvalidArgument, match=r"cannot be packed: .*Permission denied: .*private"):
-        list(packed(directory, keep={"Dockerfile"}))
-
-
-def test_a_pattern_of_an_ignore_file_that_makes_no_sense_is_named() -> None:
-    """`image build` "failed unexpectedly (error: bad character range z-a …)", and did not say where that stood."""
-    with pytest.raises(InvalidArgument, match=r"the pattern '\[z-a\]' of the ignore file"):
-        Ignored(["[z-a]"])
-
-
-def test_build_complaints(script: Script, swarmctl: Run, directory: Path, tmp_path: Path) -> None:
-    assert swarmctl("image", "build", str(tmp_path / "none")).code == 2
-    assert swarmctl("image", "build", "--push", str(directory)).code == 2
-    with pytest.raises(InvalidArgument, match="neither a Containerfile nor a Dockerfile"):
-        build_file(tmp_path, None)
-    with pytest.raises(InvalidArgument, match="outside"):
-        (tmp_path / "Elsewhere").touch()
-        build_file(directory, str(tmp_path / "Elsewhere"))
-    assert not script.asked("Build")
-
-
-def test_a_reader_that_stops_leaves_no_packer_behind(directory: Path) -> None:
-    import threading
-
-    (directory / "large").write_bytes(b"x" * (4 << 20))
-    chunks = packed(directory, keep=set())
-    next(chunks)
-    chunks.close()  # type: ignore[attr-defined]
-    for thread in threading.enumerate():
-        if thread.name == "pack":
-            thread.join(10)
-            assert not thread.is_alive()
-
-
-@pytest.mark.parametrize(
-    ("patterns", "path", "ignored"),
-    [
-        (["*.log"], "a.log", True), (["*.log"], "d/a.log", False), (["**/*.log"], "d/e/a.log", True),
-        (["**/*.log"], "a.log", True), (["d"], "d/e/f", True), (["d/"], "d/e", True), (["/d"], "d", True),
-        (["d/**"], "d/e", True), (["d/**"], "d", False),
-        (["d", "!d/keep"], "d/keep", False), (["!d/keep", "d"], "d/keep", True),
-        (["a?c"], "abc", True), (["a?c"], "a/c", False), (["a[0-9]"], "a5", True), (["a[!0-9]"], "a5", False),
-        (["a[0"], "a[0", True), (["a.c"], "abc", False), (["d/*/f"], "d/e/f", True), (["d/*/f"], "d/e/e/f", False),
-        (["./d"], "d", True), (["*"], "anything/below", True), ([r"\*"], "a", False), ([r"\*"], "*", True),
-    ],
-)  # fmt: skip
-def test_ignore_patterns(patterns: list[str], path: str, ignored: bool) -> None:
-    assert Ignored(patterns).covers(path) is ignored
 
 
 def test_images_are_listed_by_name(script: Script, swarmctl: Run) -> None:

@@ -15,7 +15,7 @@ from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.build_context import INLINE
+from orchestrator.cli.builds.older_nodes import INLINE
 from orchestrator.cli.commands.stack.files import find_files
 from orchestrator.stacks.plan import BUILT
 from orchestrator.store import features

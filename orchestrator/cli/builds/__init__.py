@@ -1,0 +1,11 @@
+"""Builds an image on a node, for `image build` and `stack deploy`.
+
+    inputs        what the user wants to build, and the files, secrets and agents that this names
+    flags         parses the values of the flags
+    running       runs the build
+    progress      shows its steps
+    exports       writes the result's files for `--output`
+    older_nodes   sends the context as an archive to a node without `Solve`
+
+A rebuild must start quickly, so `exports` and `older_nodes` are imported only when they are needed.
+"""

@@ -1,0 +1,195 @@
+"""What the user wants to build, and how that becomes the node's options and the client's offer."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import os
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+from swarm.builds.limits import MAX_DOCKERFILE_BYTES, MAX_SECRET_BYTES
+from swarm.builds.patterns import Ignored, ignore_file_names, read_ignore_file
+from swarm.builds.urls import is_url
+from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.escaping import as_text
+from swarm.v1.builds_pb2 import BuildOptions
+
+from orchestrator.cli.formatting import output
+from orchestrator.cli.images import CHUNK, chunks
+from orchestrator.client.builds.directories import Directory
+from orchestrator.client.builds.solving import Offer
+
+if TYPE_CHECKING:
+    from swarm.v1.types_pb2 import LoginSpec
+
+STDIN = "-"
+IMAGE = "docker-image://"
+DOCKERFILES = ("Containerfile", "Dockerfile")
+_COMPRESSED = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd")  # gzip, bzip2, xz, zstd
+_TAR_MAGIC = slice(257, 262)
+
+
+class Export(NamedTuple):
+    """Where the result's files go."""
+
+    type: Literal["local", "tar"]
+    destination: str
+
+
+@dataclass(frozen=True)
+class ImageBuild:
+    options: BuildOptions  # without the Dockerfile and the contexts
+    context: str  # a directory, a URL or STDIN
+    file: str = ""  # the Dockerfile's path; inside the context if that is a URL or an archive
+    text: bytes | None = None  # the Dockerfile, instead of `file`
+    contexts: Mapping[str, str] = field(default_factory=dict)  # by name: directories, URLs and images
+    secrets: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    ssh: Mapping[str, Sequence[str]] = field(default_factory=dict)  # by id: a socket, keys, or none for SSH_AUTH_SOCK
+    output: Export | None = None
+
+
+@contextmanager
+def prepared(build: ImageBuild) -> Iterator[tuple[BuildOptions, Offer]]:
+    """Reads the Dockerfile and the ignore files, and finds the SSH agents. Raises SwarmError."""
+    options = BuildOptions()
+    options.CopyFrom(build.options)
+    options.file = as_text(build.file)
+    directories: dict[str, Directory | None] = {}
+    archive: Iterator[bytes] = iter(())
+    text, dockerfile = build.text, ""
+    if is_url(build.context):
+        options.contexts[""] = build.context
+    elif build.context != STDIN:
+        root = _existing(build.context)
+        if text is None:
+            found = find_dockerfile(root, build.file)
+            text, dockerfile = read_limited(found, MAX_DOCKERFILE_BYTES), str(found.absolute())
+            options.file = as_text(str(found.relative_to(root) if found.is_relative_to(root) else found))
+        directories[""] = _directory(root, dockerfile)
+    elif _is_archive(start := sys.stdin.buffer.read(CHUNK)):
+        options.contexts[""] = "archive:"
+        archive = itertools.chain([start], chunks(sys.stdin.buffer))
+    elif build.file:
+        raise InvalidArgument("standard input is not a tar archive, so it is the Dockerfile; leave out --file")
+    else:
+        text, directories[""] = start + sys.stdin.buffer.read(MAX_DOCKERFILE_BYTES), None
+    if text is not None:
+        options.file = options.file or "Dockerfile"
+        options.dockerfile = _checked(text, options.file)
+    options.contexts.update({name: source for name, source in build.contexts.items() if _is_remote(name, source)})
+    local = {name: source for name, source in build.contexts.items() if name not in options.contexts}
+    directories |= {name: _directory(_existing(source), "") for name, source in local.items()}
+    for name, directory in directories.items():
+        options.contexts[name] = f"client:{_key(directory, dockerfile)}"
+    for name, secret in build.secrets.items():
+        if len(secret) > MAX_SECRET_BYTES:
+            raise InvalidArgument(f"the secret {name!r} is larger than {MAX_SECRET_BYTES >> 10} KiB")
+    with ExitStack() as stack:
+        agents = {name: stack.enter_context(_ssh_agent(name, paths)) for name, paths in build.ssh.items()}
+        yield options, Offer(directories, archive, build.secrets, agents, _login)
+
+
+def _is_remote(name: str, source: str) -> bool:
+    if source.startswith(IMAGE) or is_url(source):
+        return True
+    if "://" in source:
+        raise InvalidArgument(f"the build context {name!r} must be a directory, a URL or {IMAGE}IMAGE, not {source}")
+    return False
+
+
+def _is_archive(start: bytes) -> bool:
+    return start.startswith(_COMPRESSED) or start[_TAR_MAGIC] == b"ustar"
+
+
+def _existing(directory: str) -> Path:
+    if not directory or not Path(directory).is_dir():
+        raise InvalidArgument(f"{directory} is not a directory; name the one with the files to build from")
+    return Path(directory)
+
+
+def find_dockerfile(root: Path, named: str) -> Path:
+    """A `named` file is looked for in the current directory, then in the context. Raises InvalidArgument."""
+    for candidate in (Path(named), root / named) if named else (root / name for name in DOCKERFILES):
+        if candidate.exists() and not candidate.is_dir():  # it may be a pipe, as of `<(…)`
+            return candidate
+    if named:
+        raise InvalidArgument(f"--file {named} does not exist")
+    raise InvalidArgument(f"{root} has neither a {' nor a '.join(DOCKERFILES)}; name the build file with --file")
+
+
+def read_limited(path: Path, limit: int) -> bytes:
+    """The file's content, but at most one byte more than `limit`. Raises InvalidArgument."""
+    try:
+        with path.open("rb") as file:
+            return file.read(limit + 1)
+    except OSError as error:
+        raise InvalidArgument(f"{path} cannot be read: {error.strerror}") from error
+
+
+def _checked(dockerfile: bytes, name: str) -> bytes:
+    if not dockerfile:
+        raise InvalidArgument(f"{name} is empty; a build begins with FROM")
+    if len(dockerfile) > MAX_DOCKERFILE_BYTES:
+        raise InvalidArgument(f"{name} is larger than {MAX_DOCKERFILE_BYTES >> 20} MiB; COPY long texts from files")
+    return dockerfile
+
+
+def _directory(root: Path, dockerfile: str) -> Directory:
+    """`dockerfile` is an absolute path, or empty."""
+    for name in ignore_file_names(dockerfile)[0 if dockerfile else 1 :]:
+        if (root / name).is_file():
+            return Directory(root, Ignored(read_ignore_file((root / name).read_bytes())))
+    return Directory(root, Ignored([]))
+
+
+def _key(directory: Directory | None, dockerfile: str) -> str:
+    """Each Dockerfile of a directory gets its own copy on the node, because it uses other files."""
+    parts = (os.uname().nodename, str(os.getuid()), str(directory.root.resolve()), dockerfile) if directory else ()
+    return hashlib.sha256(os.fsencode("\0".join(parts))).hexdigest()
+
+
+def _login(registry: str) -> LoginSpec | None:
+    """Many images need no credentials. So if they cannot be read, the build continues."""
+    from orchestrator.cli.user_credentials import own_login
+
+    try:
+        return own_login(registry)
+    except SwarmError as error:
+        output.note(f"Warning: {error}")
+        return None
+
+
+@contextmanager
+def _ssh_agent(name: str, paths: Sequence[str]) -> Iterator[str]:
+    """Yields the socket of an agent. For key files, it starts an agent that has only these."""
+    if not paths and not os.environ.get("SSH_AUTH_SOCK"):
+        raise InvalidArgument(f"ssh {name!r}: SSH_AUTH_SOCK is not set; start ssh-agent, or write {name}=KEY-FILE")
+    found = [Path(path).expanduser().absolute() for path in paths or [os.environ["SSH_AUTH_SOCK"]]]
+    if len(found) == 1 and found[0].is_socket():
+        yield str(found[0])
+        return
+    for path in found:
+        if not path.is_file():
+            raise InvalidArgument(f"ssh {name!r}: {path} is neither a key file nor the only socket of an agent")
+    import subprocess
+    import tempfile
+
+    with tempfile.TemporaryDirectory(prefix="swarm-ssh-") as directory:
+        # The agent exits after its command, and `cat` exits when this process does, even if that is killed.
+        script = 'trap \'kill "$SSH_AGENT_PID"\' EXIT; ssh-add -q "$@" 2>&1 </dev/null && echo && cat'
+        words = ["ssh-agent", "-a", f"{directory}/agent", "sh", "-c", script, "sh", *map(str, found)]
+        try:
+            agent = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        except FileNotFoundError:
+            raise FailedPrecondition(f"ssh {name!r}: key files need the program ssh-agent; install OpenSSH") from None
+        with agent:
+            said = agent.stdout.readline() if agent.stdout else b""
+            if said != b"\n":
+                reason = said.decode(errors="replace").strip(" @\r\n") or "check its permissions and passphrase"
+                raise InvalidArgument(f"ssh {name!r}: ssh-add cannot use {', '.join(paths)}: {reason}")
+            yield f"{directory}/agent"

@@ -1,0 +1,63 @@
+"""Builds the image of a service's `build` key."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from swarm.builds.limits import MAX_SECRET_BYTES
+from swarm.builds.urls import is_url
+from swarm.errors import InvalidArgument, NotFound
+from swarm.v1.builds_pb2 import BuildOptions, BuildResult
+
+from orchestrator.cli.builds.flags import network_mode
+from orchestrator.cli.builds.inputs import ImageBuild, read_limited
+from orchestrator.cli.builds.running import build_image
+from orchestrator.client.session import Session
+from orchestrator.stacks.model import Build
+
+
+def build_service_image(made: Session, build: Build, *, push: bool, quiet: bool) -> BuildResult:
+    """Raises SwarmError."""
+    if len(build.platforms) > 1:
+        raise InvalidArgument(f"{build.image} can be built for one platform only")
+    return build_image(made, _wanted(build, push), progress="quiet" if quiet else "auto")
+
+
+def _wanted(build: Build, push: bool) -> ImageBuild:
+    options = BuildOptions(
+        tags=[build.image, *build.tags],
+        build_args=build.arguments,
+        labels=build.labels,
+        target=build.target,
+        platform=",".join(build.platforms),
+        no_cache=build.no_cache,
+        no_cache_stages=build.no_cache_stages,
+        pull=build.pull,
+        hosts=build.hosts,
+        network=network_mode(build.network),
+        push=push,
+        shm_size_bytes=build.shm_size_bytes,
+        ulimits=build.ulimits,
+    )
+    return ImageBuild(
+        options,
+        build.context,
+        file=_dockerfile(build),
+        text=build.text.encode() or None,
+        contexts=build.contexts,
+        secrets={
+            name: secret if isinstance(secret, bytes) else read_limited(Path(secret), MAX_SECRET_BYTES)
+            for name, secret in build.secrets.items()
+        },
+        ssh={name: [path] if path else [] for name, path in build.ssh.items()},
+    )
+
+
+def _dockerfile(build: Build) -> str:
+    if not build.dockerfile or is_url(build.context):
+        return build.dockerfile
+    path = os.path.normpath(Path(build.context, build.dockerfile))
+    if not Path(path).is_file():
+        raise NotFound(f"{path}, which should build {build.image}, does not exist")
+    return path

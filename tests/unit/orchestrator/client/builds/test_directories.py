@@ -1,0 +1,35 @@
+"""Files that change while a build reads them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from swarm.builds.patterns import Ignored
+from swarm.errors import InvalidArgument
+
+from orchestrator.client.builds.directories import Directory, list_files, read_files, stamp
+
+
+def test_a_file_that_was_just_written_has_no_stamp(tmp_path: Path) -> None:
+    """A second write within the same tick of the clock would keep the stamp."""
+    found = tmp_path.stat()
+    assert not stamp(found, found.st_ctime_ns + 10**6) and stamp(found, found.st_ctime_ns + 3 * 10**9)
+
+
+def test_files_may_grow_or_go_after_they_were_listed(tmp_path: Path) -> None:
+    for name in ("grows", "goes"):
+        (tmp_path / name).write_text("a")
+    (files,) = list_files(Directory(tmp_path, Ignored([])), ["."], 0)
+    (tmp_path / "grows").write_text("ab")
+    (tmp_path / "goes").unlink()
+    (contents,) = read_files(tmp_path, files.entries, [0, 1])
+    assert [(part.gone, part.data, part.last) for part in contents.parts] == [(True, b"", False), (False, b"ab", True)]
+
+
+@pytest.mark.parametrize("position", [0, 1])
+def test_only_listed_files_are_read(tmp_path: Path, position: int) -> None:
+    (tmp_path / "link").symlink_to("elsewhere")
+    (files,) = list_files(Directory(tmp_path, Ignored([])), ["."], 0)
+    with pytest.raises(InvalidArgument, match="not in the build context"):
+        list(read_files(tmp_path, files.entries, [position]))
