@@ -7,13 +7,17 @@ import contextlib
 import os
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from pathlib import Path
+from typing import Any, TypeVar
 
 from swarm.errors import InternalError, ResourceExhausted, SwarmError, is_disk_full
 from swarm.host.process import run
+from swarm.rpc.cancellation import stopped
 
 from agent.host.mount_calls import last_error, libc
+
+T = TypeVar("T")
 
 MAKE_ROOM = "free some space, `swarmctl image prune` helps"
 REMOVAL_TIMEOUT = 600.0
@@ -21,6 +25,7 @@ SIZE_TIMEOUT = 60.0
 # Uploads, builds and pulls leave this share of a disk to the host's daemons, but at most MAX_RESERVE bytes.
 RESERVE = 0.02
 MAX_RESERVE = 1 << 30
+ROOM_CHECK_INTERVAL = 0.1  # seconds; a program can write a GiB in a second
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2  # from linux/fcntl.h, linux/fs.h
 
 
@@ -44,6 +49,20 @@ def check_room(place: Path, coming: int = 0) -> None:
     disk = os.statvfs(place)
     if disk.f_bavail * disk.f_frsize - coming < reserve(disk):
         raise ResourceExhausted(f"there is not enough space on the disk of this node; {MAKE_ROOM}")
+
+
+async def within_room(place: Path, work: Coroutine[Any, Any, T]) -> T:
+    """Runs work that writes to `place`. Cancels it and raises ResourceExhausted before it uses the disk's reserve."""
+    task = asyncio.create_task(work)
+    try:
+        while not task.done():
+            check_room(place)
+            await asyncio.wait({task}, timeout=ROOM_CHECK_INTERVAL)
+        if task.exception() is not None:
+            check_room(place)  # the likely cause
+        return task.result()
+    finally:
+        await stopped(task)
 
 
 def reserve(disk: os.statvfs_result) -> float:

@@ -6,16 +6,16 @@ layout that contains only what is new, because it finds the other layers in the 
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from swarm.errors import InternalError, NotFound
+from swarm.errors import NotFound
 from swarm.host.operations import Values, call
-from swarm.host.process import kill_group, run
+from swarm.host.process import run
 
 from agent.images.build.builder import Builds
 from agent.images.build.instructions import check_changes
@@ -23,9 +23,9 @@ from agent.images.changes import Change, ChangeKind
 from agent.images.interface import ImageDetails, RootSize
 from agent.images.storage.directory import Storage
 from agent.images.storage.importing import add_image
+from agent.images.storage.rootfs import archive_of
 
 COMPARISON_TIMEOUT = 600.0
-_CHUNK_BYTES = 1 << 18
 _JOINED = ("ExposedPorts", "Labels", "Volumes")  # merged from both configurations
 _REPLACED = ("Healthcheck", "OnBuild", "Shell", "StopSignal", "StopTimeout", "User", "WorkingDir")
 
@@ -85,28 +85,10 @@ class ContainerFiles:
         return layers.details(record)
 
     async def export(self, container_id: str) -> AsyncIterator[bytes]:
-        """See `ImageStore`. Names have no leading dot, as in Docker."""
-        merged = await self._mount(container_id)
-        names = "\0".join(sorted(path.name for path in merged.iterdir()))
-        process = await asyncio.create_subprocess_exec(
-            *("tar", "--create", "--numeric-owner", "--one-file-system", "--sparse", "--warning=none"),
-            *("--null", "--verbatim-files-from", "--files-from=-"),
-            cwd=merged,
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            limit=4 * _CHUNK_BYTES,
-            start_new_session=True,
-        )
-        assert process.stdin is not None and process.stdout is not None
-        try:
-            process.stdin.write(names.encode(errors="surrogateescape"))
-            process.stdin.close()
-            while chunk := await process.stdout.read(_CHUNK_BYTES):
+        """See `ImageStore`."""
+        async with aclosing(archive_of(await self._mount(container_id), f"container {container_id}")) as archive:
+            async for chunk in archive:
                 yield chunk
-            if await process.wait() > 1:  # 1: a file changed while it was read
-                raise InternalError(f"the files of container {container_id} cannot be read completely")
-        finally:
-            await asyncio.shield(kill_group(process))
 
     async def commit(
         self,

@@ -35,14 +35,17 @@ _OPAQUE = "trusted.overlay.opaque"
 _DEPTH = 10_000  # nested directories
 
 
-def compare(written: str, image: str, *, whole: bool) -> list[Change]:
+def compare(written: str, image: str, *, whole: bool, exact: bool = False) -> list[Change]:
     """Returns how a container's files differ from those of its image, sorted by path.
 
-    `written` is the overlay's `upper`. With `whole` it is the container's whole file tree."""
-    return sorted(_compare(written, image, "", whole, whole))
+    `written` is the overlay's `upper`. With `whole` it is the container's whole file tree. `exact` also compares the
+    contents of files with equal size and time, and reports empty mount points."""
+    return sorted(_compare(written, image, "", whole, whole, exact=exact))
 
 
-def _compare(written: str, image: str | None, inside: str, hidden: bool, whole: bool) -> Iterator[Change]:
+def _compare(
+    written: str, image: str | None, inside: str, hidden: bool, whole: bool, *, exact: bool
+) -> Iterator[Change]:
     """`image` is the same directory of the image, if it has one. `hidden`: its files do not show through."""
     names = set()
     with os.scandir(written) as entries:
@@ -57,13 +60,14 @@ def _compare(written: str, image: str | None, inside: str, hidden: bool, whole: 
             elif stat.S_ISDIR(status.st_mode):
                 below = f"{image}/{entry.name}" if before is not None and stat.S_ISDIR(before.st_mode) else None
                 covers = hidden or _attribute(entry.path, _OPAQUE) == b"y"
-                inner = list(_compare(entry.path, below, path, covers, whole))
-                if inner or (path not in MOUNT_POINTS if before is None else _owned(before) != _owned(status)):
+                inner = list(_compare(entry.path, below, path, covers, whole, exact=exact))
+                if inner or (exact or path not in MOUNT_POINTS if before is None else _owned(before) != _owned(status)):
                     yield Change(path, kind)
                 yield from inner
             elif whole and before is not None and _content(before) == _content(status):
-                continue
-            elif before is not None or status.st_size or path not in MOUNT_POINTS:
+                if exact and not _same_data(entry.path, f"{image}/{entry.name}", status):
+                    yield Change(path, kind)
+            elif exact or before is not None or status.st_size or path not in MOUNT_POINTS:
                 yield Change(path, kind)
     if hidden and image is not None:
         with os.scandir(image) as entries:
@@ -85,6 +89,16 @@ def _owned(status: os.stat_result) -> tuple[int, ...]:
 
 def _content(status: os.stat_result) -> tuple[int, ...]:
     return *_owned(status), status.st_size, status.st_mtime_ns, status.st_rdev
+
+
+def _same_data(one: str, other: str, status: os.stat_result) -> bool:
+    if stat.S_ISLNK(status.st_mode):
+        return Path(one).readlink() == Path(other).readlink()
+    if not stat.S_ISREG(status.st_mode):
+        return True
+    with Path(one).open("rb") as first, Path(other).open("rb") as second:
+        same = hashlib.file_digest(first, "sha256").digest() == hashlib.file_digest(second, "sha256").digest()
+    return same and _attribute(one, _CAPABILITY) == _attribute(other, _CAPABILITY)
 
 
 def _attribute(path: str, name: str) -> bytes:

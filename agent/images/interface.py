@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from swarm.v1 import system_pb2 as system
+from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
 from agent.host.layout import Owner
+from agent.images.build.client import BuildClient
+from agent.images.build.transfer.kept import KeptContexts
 from agent.images.changes import Change
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 
@@ -86,11 +89,26 @@ MayPrune = Callable[[float, Mapping[str, str]], bool]
 
 
 @dataclass(frozen=True)
+class CacheRecord:
+    """One entry of the build cache, as users see it."""
+
+    id: str
+    type: str
+    description: str
+    size_bytes: int
+    created_at: float  # seconds since the epoch
+    used_at: float
+    in_use: bool = False  # by a running build
+    shared: bool = False  # a stored image has its layer
+
+
+@dataclass(frozen=True)
 class Pruned:
     """What pruning removed."""
 
     images: tuple[StoredImage, ...]
-    reclaimed_bytes: int
+    reclaimed_bytes: int  # of the images
+    cache: tuple[CacheRecord, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -127,6 +145,7 @@ class ImageStore(Protocol):
     refused access), Unavailable (the registry is not reachable) and ResourceExhausted (disk full).
     """
 
+    contexts: KeptContexts
     logins: Logins  # for registries; `auth` (base64 of user:password) precedes them for the image's registry
 
     async def ensure(
@@ -228,6 +247,23 @@ class ImageStore(Protocol):
         inputs: BuildInputs = NO_INPUTS,
     ) -> AsyncIterator[str]: ...
 
+    def solve(
+        self, options: BuildOptions, client: BuildClient, network: Path | None = None
+    ) -> AsyncGenerator[BuildOutput, None]:
+        """Builds an image, and yields its progress, warnings, files and at last its result. Closing cancels the build.
+
+        `network` is the network namespace of the steps, or HOST_NETWORK; None: new ones. It replaces `options.network`.
+        The caller carries out `options.push`."""
+        ...
+
+    async def build_cache(self) -> list[CacheRecord]: ...
+
+    async def prune_build_cache(
+        self, allowed: Callable[[CacheRecord], bool], *, keep_bytes: int = 0
+    ) -> list[CacheRecord]:
+        """Removes unused records, least recently used first, until the cache has `keep_bytes`. Returns them."""
+        ...
+
     def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
 
     def push(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
@@ -269,7 +305,8 @@ class ImageStore(Protocol):
         ...
 
     async def prune(self, *, every: bool, allowed: MayPrune = lambda _created_at, _labels: True) -> Pruned:
-        """Removes unused images without a tag, or with `every` all unused images, if they are `allowed`.
+        """Removes unused images without a tag, or with `every` all unused images, if they are `allowed`. Also removes the
+        build cache, except for the steps whose layers the remaining images have.
 
         Raises InUse if pulls, builds or pushes do not end in time.
         """

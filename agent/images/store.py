@@ -22,7 +22,7 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from swarm.errors import InUse, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarm.host.process import run
@@ -35,6 +35,7 @@ from swarm.v1.types_pb2 import LoginSpec
 from agent.host.layout import Owner
 from agent.images import confined
 from agent.images.build.builder import Builds
+from agent.images.build.node_builds import Builder
 from agent.images.build.steps import Steps
 from agent.images.container_files import ContainerFiles
 from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, Result, StoredImage
@@ -42,7 +43,7 @@ from agent.images.messages import NoVariant, explain_login
 from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import Reference
 from agent.images.registry.credentials import OwnLogins, auth_of, check_auth, no_logins
-from agent.images.registry.sources import sources_of
+from agent.images.registry.sources import Source, sources_of
 from agent.images.storage import lookup, pruning
 from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage, disk_error
@@ -53,7 +54,7 @@ from agent.images.storage.rootfs import RootFilesystems
 from agent.images.storage.usage import disk_usage
 
 if TYPE_CHECKING:
-    from agent.images.registry.client import Registries
+    from agent.images.registry.client import FindLogin, Registries
 
 log = logging.getLogger(__name__)
 
@@ -79,10 +80,21 @@ class BuildahImages:
         *,
         cgroup_parent: str = "/swarm",
         apparmor_profile: str = "",
+        build_cache_bytes: int = 0,
     ) -> None:
         self._tls = tls if isinstance(tls, TlsFiles) else TlsFiles(tls)
+        self._builder = Builder(
+            self,
+            state_dir,
+            run_dir,
+            cgroup_parent=cgroup_parent,
+            apparmor_profile=apparmor_profile,
+            cache_bytes=build_cache_bytes,
+        )
+        self.solve, self.contexts, self.tidy = self._builder.build, self._builder.contexts, self._builder.tidy
+        self.build_cache, self.prune_build_cache = self._builder.records, self._builder.prune
         steps = Steps(run_dir, cgroup_parent, apparmor_profile)
-        self.storage = Storage(state_dir, run_dir, self._tls, default_registry, steps.clear)
+        self.storage = Storage(state_dir, run_dir, self._tls, default_registry, self._builder.prepare)
         self._buildah = self.storage.buildah
         self.directory, self.use_registry = self.storage.directory, self.storage.use_registry
         self.logins = self.storage.logins
@@ -138,6 +150,14 @@ class BuildahImages:
                 return await filesystems.remount(container_id, record)
             return await filesystems.mount(container_id, record, owner=owner, brief=brief)
 
+    async def reserve(self, user: str, image_id: str) -> bool:
+        """Protects an image like that of a container, until `discard(user)`. Returns False if it is not stored."""
+        layers, filesystems = await self.storage.open()
+        async with self._in_use_lock:
+            filesystems.reserved.setdefault(user, set()).add(image_id)
+            layers.record_use(image_id)
+            return layers.by_id(image_id) is not None
+
     async def unmount(self, container_id: str) -> None:
         """See `ImageStore`."""
         _, filesystems = await self.storage.open()
@@ -181,6 +201,14 @@ class BuildahImages:
             raise
 
     async def _resolve(self, wanted: Reference, auth: str) -> ResolvedImage:
+        found = await self._registries.look_up(*self._registry_access(wanted, auth))
+        return ResolvedImage(str(wanted), found.digest, found.platforms)
+
+    async def variants(self, reference: str, auth: str = "") -> list[tuple[str, dict[str, Any]]]:
+        """Asks the registry for the digest and the platform of each variant of an image."""
+        return await self._registries.variants(*self._registry_access(self.storage.reference(reference), auth))
+
+    def _registry_access(self, wanted: Reference, auth: str) -> tuple[Sequence[Source], FindLogin, TlsFiles | None]:
         tls = self._tls if wanted.registry == self._buildah.default_registry and self._tls.exists() else None
 
         async def find_login(registry: str) -> LoginSpec | None:
@@ -189,8 +217,7 @@ class BuildahImages:
                 return LoginSpec(username=username, password=password)
             return await self.logins.find(registry)
 
-        found = await self._registries.look_up(sources_of(wanted, self._buildah.host_registries()), find_login, tls)
-        return ResolvedImage(str(wanted), found.digest, found.platforms)
+        return sources_of(wanted, self._buildah.host_registries()), find_login, tls
 
     async def check_login(self, login: LoginSpec) -> None:
         """See `ImageStore`."""
@@ -310,6 +337,10 @@ class BuildahImages:
             users = filesystems.image_users().get(record.id, set())
             last = set(record.visible_names) <= set(names)
             if users and last and not force:
+                if all(user in filesystems.reserved for user in users):
+                    raise InUse(
+                        f"image {reference} is in use by a build; wait for it, or use --force to remove only its name"
+                    )
                 count = "1 container" if len(users) == 1 else f"{len(users)} containers"
                 ids = ", ".join(user[:12] for user in sorted(users)[:3])
                 raise InUse(
@@ -351,7 +382,8 @@ class BuildahImages:
     async def disk_usage(self) -> list[system.DiskUsage]:
         """See `ImageStore`."""
         layers, filesystems = await self.storage.open()
-        return disk_usage(layers.records(), layers.sizes(), filesystems.image_users())
+        cache = await self.build_cache()
+        return disk_usage(layers.records(), layers.sizes(), filesystems.image_users(), cache)
 
     async def prune(self, *, every: bool, allowed: MayPrune = lambda _created_at, _labels: True) -> Pruned:
         """See `ImageStore`. If an image cannot be removed, it is skipped."""
@@ -362,10 +394,23 @@ class BuildahImages:
             chosen = unneeded(layers.records(), {*used, *held}, layers.parents(), every=every)
             return [record for record in chosen if allowed(record.created_at, layers.labels(record))]
 
-        return await self._prune(choose)
+        pruned = await self._prune(choose)
+        cache = await self.prune_build_cache(lambda record: not record.shared and allowed(record.used_at, {}))
+        return replace(pruned, cache=tuple(cache))
+
+    async def remove_superseded(self) -> None:
+        """Removes the older ones of the images whose tags newer builds have taken. Raises InUse like `prune`."""
+        layers, filesystems = await self.storage.open()
+
+        def choose(used: Collection[str]) -> list[Record]:
+            return pruning.superseded(layers.records(), {*used, *self.storage.holds.published}, layers.superseded_at)
+
+        if choose(filesystems.image_users()):
+            await self._prune(choose)
 
     async def evict(self, is_enough: Callable[[], bool]) -> Pruned:
-        """Removes unused images that can be pulled again, least recently used first, until `is_enough()` is true.
+        """Removes the build cache, and then unused images that can be pulled again, each least recently used first, until
+        `is_enough()` is true.
 
         Raises InUse if pulls, builds or pushes do not finish in time.
         """
@@ -375,7 +420,8 @@ class BuildahImages:
             kept = {*used, *self.storage.holds.published}
             return replaceable(layers.records(), kept, layers.parents(), layers.last_used)
 
-        return await self._prune(choose, is_enough)
+        cache = await self._builder.prune(is_enough=is_enough)
+        return replace(await self._prune(choose, is_enough), cache=tuple(cache))
 
     async def _prune(
         self, choose: Callable[[Collection[str]], list[Record]], is_enough: Callable[[], bool] = lambda: False

@@ -17,6 +17,7 @@ from swarm.errors import InvalidArgument, NotFound
 from swarm.filters import matches
 from swarm.rpc.streams import first_of
 from swarm.specs.image_uploads import parse_configuration
+from swarm.v1 import build_cache_pb2 as cache
 from swarm.v1 import node_pb2 as node
 from swarm.v1.control_pb2 import CheckLoginResponse
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, FindLayersResponse, UploadRequest
@@ -25,7 +26,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
 from agent.images import confined
-from agent.images.interface import BuildInputs, ErrorLine, ImageStore, Result, StoredImage
+from agent.images.interface import BuildInputs, CacheRecord, ErrorLine, ImageStore, Result, StoredImage
 from agent.images.limits import MAX_CONTEXT_BYTES
 from agent.images.reference import is_image_id
 from agent.services import archives
@@ -196,7 +197,20 @@ class ImagesService(ImagesServicer):
 
         pruned = await self._images.prune(every=request.all, allowed=allowed)
         removed = [_information(image, 0) for image in pruned.images]
-        return node.PruneImagesResponse(removed=removed, reclaimed_bytes=pruned.reclaimed_bytes)
+        reclaimed = pruned.reclaimed_bytes + sum(record.size_bytes for record in pruned.cache)
+        return node.PruneImagesResponse(removed=removed, reclaimed_bytes=reclaimed)
+
+    async def ListBuildCache(self, request: cache.ListBuildCacheRequest, context: Any) -> cache.BuildCacheRecords:
+        return _cache_records(await self._images.build_cache())
+
+    async def PruneBuildCache(self, request: cache.PruneBuildCacheRequest, context: Any) -> cache.BuildCacheRecords:
+        until = seconds_of(request.until) if request.HasField("until") else math.inf
+
+        def allowed(record: CacheRecord) -> bool:
+            named = record.id.startswith(tuple(request.ids) or "") and record.type in (request.types or [record.type])
+            return named and record.used_at < until and (request.all or not record.shared)
+
+        return _cache_records(await self._images.prune_build_cache(allowed, keep_bytes=request.keep_bytes))
 
     async def Import(
         self, requests: AsyncIterator[node.ImportRequest], context: Any
@@ -253,6 +267,24 @@ class ImagesService(ImagesServicer):
     async def CheckLogin(self, request: LoginSpec, context: Any) -> CheckLoginResponse:
         await self._images.check_login(request)
         return CheckLoginResponse()
+
+
+def _cache_records(records: list[CacheRecord]) -> cache.BuildCacheRecords:
+    return cache.BuildCacheRecords(
+        records=[
+            cache.BuildCacheRecord(
+                id=record.id,
+                type=record.type,
+                description=record.description,
+                size_bytes=record.size_bytes,
+                created_at=timestamp(record.created_at),
+                last_used_at=timestamp(record.used_at),
+                in_use=record.in_use,
+                shared=record.shared,
+            )
+            for record in records
+        ]
+    )
 
 
 def _information(image: StoredImage, containers: int) -> node.ImageInfo:

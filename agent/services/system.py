@@ -132,7 +132,7 @@ class SystemService(NodeSystemServicer):
         return [system.DiskItem(name=one.name, size_bytes=one.size_bytes, tasks=users.get(one.name)) for one in stored]
 
     async def Prune(self, request: system.PruneRequest, context: Any) -> system.PruneResponse:
-        """Removes images, and the logs of tasks that have exited."""
+        """Removes images, the build cache, and the logs of tasks that have exited."""
         until = seconds_of(request.until) if request.HasField("until") else math.inf
 
         def allowed(created_at: float, labels: Mapping[str, str]) -> bool:
@@ -147,7 +147,12 @@ class SystemService(NodeSystemServicer):
                 logs.names.append(container.short_name)
                 logs.reclaimed_bytes += size
         names = [short_name(image.id, image.names) for image in images.images]
-        removed = [system.Pruned(type="Images", names=names, reclaimed_bytes=images.reclaimed_bytes), logs]
+        cache = system.Pruned(
+            type="Build Cache",
+            names=[record.id[:12] for record in images.cache],
+            reclaimed_bytes=sum(record.size_bytes for record in images.cache),
+        )
+        removed = [system.Pruned(type="Images", names=names, reclaimed_bytes=images.reclaimed_bytes), cache, logs]
         return system.PruneResponse(pruned=[one for one in removed if one.names])
 
 

@@ -1,6 +1,6 @@
 """Creates the network for a build's `RUN` steps. They can reach what the host can reach, but not the host itself.
 
-Each build has a network namespace with one interface on its own bridge. The host forwards its packets and masquerades
+Each running step has a network namespace with one interface on its own bridge. The host forwards its packets and masquerades
 the source address, as it does for tasks. Firewall rules block the host's own services and the ports of all managers and
 agents.
 
@@ -46,7 +46,7 @@ def bridge_name(number: int) -> str:
     return f"{BUILD_BRIDGE_PREFIX}{number}"
 
 
-def wiring(number: int) -> Wiring:
+def wiring(number: int, mtu: int = DEFAULT_MTU) -> Wiring:
     """Returns the wiring of a build's namespace, which has one interface."""
     gateway = _ADDRESSES[number * _ADDRESSES_EACH + 1]
     address = gateway + 1
@@ -58,7 +58,7 @@ def wiring(number: int) -> Wiring:
         vni=0,
         cidr=f"{address}/30",
         mac=names.endpoint_mac(str(address)),
-        mtu=DEFAULT_MTU,
+        mtu=mtu,
         gateway=str(gateway),
         ingress=False,
     )
@@ -112,6 +112,7 @@ class BuildNetworks:
         tools = Tools(threads, NftContexts(2))
         try:
             number = self._free_number(await threads.run(_interfaces))
+            self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             path = self._directory / str(number)
             self._open.add(number)
             try:
@@ -171,7 +172,7 @@ def _interfaces() -> set[str]:
 def _make(tools: Tools, forwarding: Forwarding, path: Path, number: int) -> None:
     forwarding.enable(IPV4)
     devices.unfilter_our_bridges()
-    wired = wiring(number)
+    wired = wiring(number, devices.underlay("").mtu or DEFAULT_MTU)
     interface = wired.interfaces[0]
     devices.provide_bridge(
         interface.bridge,

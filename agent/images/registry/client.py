@@ -33,7 +33,7 @@ from swarm.v1.types_pb2 import LoginSpec, Platform
 from agent.images.messages import untrusted
 from agent.images.reference import PUBLIC_HOST, PUBLIC_REGISTRY, Reference
 from agent.images.registry.challenges import Challenge, parse_challenges
-from agent.images.registry.manifests import MANIFESTS, config_digest, platforms_of
+from agent.images.registry.manifests import MANIFESTS, config_digest, platforms_of, variants_of
 from agent.images.registry.proxies import proxy_for
 from agent.images.registry.sources import Source, certificates_of
 
@@ -76,27 +76,48 @@ class Registries:
         `tls` is the node's certificate, for a registry that uses the cluster's CA. Raises NotFound, PermissionDenied,
         Unavailable and other SwarmErrors.
         """
+        client, digest = await self._first(sources, find_login, tls)
+        if digest not in self._platforms:
+            with contextlib.suppress(SwarmError, TimeoutError):
+                async with asyncio.timeout(self._timeouts.platforms), self._slots:
+                    known = platforms_of(*await client.documents(digest))
+                while len(self._platforms) >= MAX_CACHED:
+                    del self._platforms[next(iter(self._platforms))]
+                self._platforms[digest] = known
+        return Found(digest, self._platforms.get(digest, ()))
+
+    async def variants(
+        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None = None
+    ) -> list[tuple[str, dict[str, Any]]]:
+        """Like `look_up`, but returns the manifest's digest and the platform of each variant of the image."""
+        client, digest = await self._first(sources, find_login, tls)
+        try:
+            async with asyncio.timeout(self._timeouts.digest), self._slots:
+                return variants_of(digest, *await client.documents(digest))
+        except TimeoutError:
+            raise Unavailable(
+                f"image {sources[-1].reference}: the registry did not send its manifest in time"
+            ) from None
+
+    async def _first(
+        self, sources: Sequence[Source], find_login: FindLogin, tls: TlsFiles | None
+    ) -> tuple[_Client, str]:
+        """Returns a client for the first source that has the image, and the image's digest."""
         *mirrors, registry = sources
         for mirror in mirrors:
             with contextlib.suppress(SwarmError):
                 return await self._ask(mirror, find_login, tls, self._timeouts.mirror)
         return await self._ask(registry, find_login, tls, self._timeouts.digest)
 
-    async def _ask(self, source: Source, find_login: FindLogin, tls: TlsFiles | None, deadline: float) -> Found:
+    async def _ask(
+        self, source: Source, find_login: FindLogin, tls: TlsFiles | None, deadline: float
+    ) -> tuple[_Client, str]:
         client = _Client(source, await find_login(source.reference.registry), tls, self._timeouts.idle)
         try:
             async with asyncio.timeout(deadline), self._slots:
-                digest = await client.digest()
+                return client, await client.digest()
         except TimeoutError:
             raise Unavailable(f"image {source.reference}: the registry did not answer within {deadline:g} s") from None
-        if digest not in self._platforms:
-            with contextlib.suppress(SwarmError, TimeoutError):
-                async with asyncio.timeout(self._timeouts.platforms), self._slots:
-                    known = await client.platforms(digest)
-                while len(self._platforms) >= MAX_CACHED:
-                    del self._platforms[next(iter(self._platforms))]
-                self._platforms[digest] = known
-        return Found(digest, self._platforms.get(digest, ()))
 
 
 class _Client:
@@ -126,10 +147,11 @@ class _Client:
             found = f"sha256:{hashlib.sha256(manifest.body).hexdigest()}"
         return found
 
-    async def platforms(self, digest: str) -> Sequence[Platform]:
+    async def documents(self, digest: str) -> tuple[Any, Any]:
+        """Returns the manifest, and the configuration unless the manifest is an index."""
         manifest = await self._json(f"manifests/{digest}")
         config = config_digest(manifest)
-        return platforms_of(manifest, await self._json(f"blobs/{config}") if config else None)
+        return manifest, await self._json(f"blobs/{config}") if config else None
 
     async def _json(self, path: str) -> Any:
         try:

@@ -38,6 +38,15 @@ def platforms_of(manifest: Any, config: Any) -> Sequence[Platform]:
     return _known([config])
 
 
+def variants_of(digest: str, manifest: Any, config: Any) -> list[tuple[str, dict[str, Any]]]:
+    """Returns the digest of each image's own manifest, with the description of its platform. See `platforms_of`."""
+    entries = manifest.get("manifests") if isinstance(manifest, dict) else None
+    if not isinstance(entries, list):
+        entries = [{"digest": digest, "platform": config}]
+    found = [(entry.get("digest"), entry.get("platform")) for entry in entries if isinstance(entry, dict)]
+    return [(own, platform) for own, platform in found if isinstance(own, str) and isinstance(platform, dict)]
+
+
 def _known(descriptions: Iterable[Any]) -> Sequence[Platform]:
     """Returns the platforms without duplicates. Variants such as arm/v7 count as one."""
     found: dict[str, Platform] = {}

@@ -1,4 +1,4 @@
-"""Removes the least recently used images when their disk fills up.
+"""Removes the build cache and the least recently used images when their disk fills up.
 
 It removes only images that no container uses and that can be pulled again. An image that has only a tag stays, because
 it may have been built on this host and exist nowhere else. So do the images that the node keeps for the swarm.
@@ -46,10 +46,10 @@ async def evict_once(images: _Images, used: Callable[[], float], high: int, low:
     except SwarmError as error:
         log.warning("the disk is %.0f %% full, and images cannot be removed now: %s", before, error)
         return
-    if pruned.images:
+    if pruned.images or pruned.cache:
         log.warning(
-            "the disk was %.0f %% full: %d images were removed that no container uses; now it is %.0f %% full",
-            before, len(pruned.images), used(),
+            "the disk was %.0f %% full: removed %d unused images and %d build cache records; now it is %.0f %% full",
+            before, len(pruned.images), len(pruned.cache), used(),
         )  # fmt: skip
 
 

@@ -116,6 +116,18 @@ class Layers:
         with suppress(OSError):
             os.utime(self._images_directory / image_id)
 
+    def mark_superseded(self, image_id: str) -> None:
+        """Records that a build has just taken a tag from the image."""
+        with suppress(OSError):
+            (self._images_directory / image_id / "superseded").touch()
+
+    def superseded_at(self, record: Record) -> float:
+        """Returns when a build last took a tag from the image, or 0."""
+        try:
+            return (self._images_directory / record.id / "superseded").stat().st_mtime
+        except OSError:
+            return 0.0
+
     def by_name(self, name: str) -> Record | None:
         """Finds an image by its fully qualified name with a tag or digest."""
         return next((record for record in self.records() if name in record.names), None)
@@ -141,11 +153,12 @@ class Layers:
 
     def _configuration(self, image_id: str) -> ImageConfig:
         try:
-            return parse_configuration(self._document(image_id))
+            return parse_configuration(self.document(image_id))
         except (TypeError, ValueError, AttributeError) as error:  # the configuration is untrusted
             raise _damaged(image_id, f"its configuration cannot be parsed: {error}") from error
 
-    def _document(self, image_id: str) -> dict[str, Any]:
+    def document(self, image_id: str) -> dict[str, Any]:
+        """Returns the image's whole configuration. Raises InternalError."""
         path = self.big_data(image_id, f"sha256:{image_id}")
         try:
             document = json.loads(path.read_bytes())
@@ -157,7 +170,7 @@ class Layers:
 
     def details(self, record: Record) -> ImageDetails:
         """Returns the image with details from its configuration."""
-        document, sizes = self._document(record.id), self.sizes()
+        document, sizes = self.document(record.id), self.sizes()
         return ImageDetails(
             self._stored(record, sizes),
             architecture=str(document.get("architecture") or ""),

@@ -3,8 +3,8 @@
 Images are pruned by `swarmctl image prune` and when the disk fills up (`eviction`). Two rules protect images:
 
 * Images that containers use are never chosen (`unneeded`).
-* Pruning and other image operations exclude each other (`PruneLock`). Other operations are pulls, builds, loads, saves
-  and pushes, and the time between fetching an image for a container and mounting it.
+* Pruning and other image operations exclude each other (`PruneLock`). Other operations are pulls, loads, saves, pushes,
+  the export of a build, and the time between fetching an image for a container and mounting it.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from swarm.errors import InUse
 from agent.images.storage.layers import KEPT, Record
 
 WAIT = 30.0  # seconds that pruning waits for other image operations
+KEPT_SUPERSEDED = 10  # users can still go back to these by their ids
 
 
 def unneeded(
@@ -64,6 +65,14 @@ def replaceable(
     """
     only_here = {record.id for record in records if record.visible_names and all(map(_is_tag, record.visible_names))}
     return sorted(unneeded(records, {*used, *only_here}, parents, every=True), key=last_used)
+
+
+def superseded(
+    records: Collection[Record], used: Collection[str], superseded_at: Callable[[Record], float]
+) -> list[Record]:
+    """Returns the unused images that lost their last name to a newer build, except the latest KEPT_SUPERSEDED."""
+    found = [record for record in records if not record.names and record.id not in used and superseded_at(record)]
+    return sorted(found, key=superseded_at)[:-KEPT_SUPERSEDED]
 
 
 def _is_tag(name: str) -> bool:

@@ -15,10 +15,11 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+from collections.abc import AsyncGenerator
 from pathlib import Path
 
 from swarm.errors import InternalError, NotFound, SwarmError, is_disk_full, is_host_exhausted
-from swarm.host.process import run
+from swarm.host.process import kill_group, run
 
 from agent.host import mounting
 from agent.host.disk import REMOVAL_TIMEOUT
@@ -27,6 +28,7 @@ from agent.host.mounting import OverlayMounter, mount_error
 from agent.images.storage.layers import Layers, Record
 
 COPY_TIMEOUT = 600.0
+_CHUNK_BYTES = 1 << 18
 VOLATILE = "volatile"  # skips syncing; a crash of the host destroys the overlay
 PLAIN = "index=off,redirect_dir=off,metacopy=off"  # so that `upper` contains all that differs from the image
 
@@ -39,6 +41,7 @@ class RootFilesystems:
         self._lasting = lasting or directory / ".lasting"
         self._layers = layers
         self._mounter = OverlayMounter(layers.root / "overlay")
+        self.reserved: dict[str, set[str]] = {}  # the images that each running build uses
 
     def place(self, container_id: str) -> Path:
         """The directory of an existing root filesystem."""
@@ -73,7 +76,7 @@ class RootFilesystems:
                 self._copy_root_attributes(place, record)
                 await self._mount_overlay(place, record, options)
             elif record.layer:
-                await self._copy(self._layers.tree(record.layer), merged)
+                await copy_tree(self._layers.tree(record.layer), merged)
             (place / "image").write_text(record.id)
         except BaseException as error:
             await asyncio.shield(self.remove(container_id))
@@ -107,11 +110,6 @@ class RootFilesystems:
             lower = [str(place / "empty")]
         await self._mounter.mount(lower, place / "upper", place / "work", place / "merged", options)
 
-    async def _copy(self, tree: Path, merged: Path) -> None:
-        done = await run(["cp", "-a", "--reflink=auto", f"{tree}/.", str(merged)], timeout=COPY_TIMEOUT, check=False)
-        if done.exit_code != 0:
-            raise _copy_error(done.complaint, merged)
-
     async def unmount(self, container_id: str) -> None:
         """Unmounts a root filesystem and keeps everything written to it. Does nothing if it is not mounted."""
         place = self.place(container_id)
@@ -122,6 +120,7 @@ class RootFilesystems:
 
     async def remove(self, container_id: str) -> None:
         """Removes a root filesystem with everything written to it. Does nothing if it does not exist."""
+        self.reserved.pop(container_id, None)
         place = self.place(container_id)
         try:
             await asyncio.to_thread(_remove, place)
@@ -145,12 +144,15 @@ class RootFilesystems:
             raise NotFound(f"container {container_id} has no files on this node") from error
 
     def image_users(self) -> dict[str, set[str]]:
-        """Returns a map from image ids (hexadecimal) to the containers that use them.
+        """Returns a map from image ids (hexadecimal) to the containers and builds that use them.
 
         Raises InternalError if a file cannot be read. Skipping it would let pruning remove the layers of a running
         container.
         """
         users: dict[str, set[str]] = {}
+        for build, images in self.reserved.items():
+            for image in images:
+                users.setdefault(image, set()).add(build)
         for directory in (self._directory, self._lasting):
             for place in directory.iterdir() if directory.is_dir() else ():
                 try:
@@ -177,6 +179,38 @@ def _remove(place: Path) -> None:
         shutil.rmtree(place)
     except FileNotFoundError:
         return
+
+
+async def copy_tree(tree: Path, target: Path) -> None:
+    """Copies the content and the attributes of a directory into another one."""
+    done = await run(["cp", "-a", "--reflink=auto", f"{tree}/.", str(target)], timeout=COPY_TIMEOUT, check=False)
+    if done.exit_code != 0:
+        raise _copy_error(done.complaint, target)
+
+
+async def archive_of(root: Path, subject: str) -> AsyncGenerator[bytes, None]:
+    """Yields a tar archive of a root filesystem. Names have no leading dot, as in Docker."""
+    names = "\0".join(sorted(await asyncio.to_thread(os.listdir, root)))
+    process = await asyncio.create_subprocess_exec(
+        *("tar", "--create", "--numeric-owner", "--one-file-system", "--sparse", "--warning=none"),
+        *("--null", "--verbatim-files-from", "--files-from=-"),
+        cwd=root,
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.PIPE,
+        limit=4 * _CHUNK_BYTES,
+        start_new_session=True,
+    )
+    assert process.stdin is not None and process.stdout is not None
+    try:
+        process.stdin.write(names.encode(errors="surrogateescape"))
+        process.stdin.close()
+        while chunk := await process.stdout.read(_CHUNK_BYTES):
+            yield chunk
+        if await process.wait() > 1:  # 1: a file changed while it was read
+            raise InternalError(f"the files of {subject} cannot be read completely")
+    finally:
+        # asyncio reports the exit only when the output has been read.
+        await asyncio.shield(asyncio.gather(kill_group(process), process.stdout.read()))
 
 
 def _copy_error(complaint: str, merged: Path) -> SwarmError:

@@ -7,13 +7,17 @@ from collections.abc import Collection, Iterable, Mapping
 from swarm.clock import timestamp
 from swarm.v1 import system_pb2 as system
 
+from agent.images.interface import CacheRecord
 from agent.images.storage.layers import Record
 
 
 def disk_usage(
-    records: Collection[Record], sizes: Mapping[str, tuple[str, int]], users: Mapping[str, Collection[str]]
+    records: Collection[Record],
+    sizes: Mapping[str, tuple[str, int]],
+    users: Mapping[str, Collection[str]],
+    cache: Iterable[CacheRecord] = (),
 ) -> list[system.DiskUsage]:
-    """Returns the usage of images, then of the build cache, which consists of the images without a name.
+    """Returns the usage of images, then of the build cache, which consists of `cache` and the images without a name.
 
     Images share layers with each other and with the cache. Each layer counts once, and counts as part of an image if it
     can. `sizes` maps each layer to (layer below it, own size), and `users` maps the ids of images to the containers
@@ -44,7 +48,20 @@ def disk_usage(
                 items=items,
             )
         )
+    for one in cache:
+        _add_record(found[1], one)
     return found
+
+
+def _add_record(usage: system.DiskUsage, record: CacheRecord) -> None:
+    users = ["a build"] if record.in_use else []
+    usage.items.add(
+        name=record.id[:12], size_bytes=record.size_bytes, tasks=users, created_at=timestamp(record.created_at)
+    )
+    usage.total += 1
+    usage.active += record.in_use
+    usage.size_bytes += record.size_bytes
+    usage.reclaimable_bytes += 0 if record.in_use else record.size_bytes
 
 
 def short_name(image_id: str, names: Iterable[str]) -> str:

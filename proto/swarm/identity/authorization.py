@@ -147,7 +147,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
         "/swarm.v1.NodeSystem/" + method: _MANAGER_OR_LOCAL
         for method in ("FindPortConflicts", "GetDiskUsage", "Prune", "Diagnose", "ExchangeProbes")
     },
-    **{_IMAGES + method: _MANAGER_OR_LOCAL for method in (*_IMAGE_CALLS, "CheckLogin")},
+    **{_IMAGES + method: _MANAGER_OR_LOCAL for method in (*_IMAGE_CALLS, "CheckLogin", "ListBuildCache", "PruneBuildCache")},
     **{_LOCAL_NODE + method: _LOCAL for method in ("GetState", "ListTasks", "Init", "Join", "Leave", "Recover", "Restore")},
 }  # fmt: skip
 

@@ -12,7 +12,8 @@ error. `cancelled` cancels a task again until it is done.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -45,3 +46,25 @@ async def carried_through(work: Coroutine[Any, Any, T]) -> T:
         return await asyncio.shield(task)
     finally:
         await asyncio.wait({task})
+
+
+async def stopped(task: asyncio.Task[Any]) -> None:
+    """Cancels the task once, and waits for its clean-up even if the caller is cancelled meanwhile. Drops its error."""
+    task.cancel()
+    try:
+        await asyncio.wait({task})
+    finally:
+        await asyncio.wait({task})
+        if not task.cancelled():
+            task.exception()
+
+
+@asynccontextmanager
+async def first_failure() -> AsyncIterator[asyncio.TaskGroup]:
+    """A task group that raises the first error of its tasks instead of a group of errors."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            yield group
+    except ExceptionGroup as failures:
+        first = failures.exceptions[0]
+        raise first from first.__cause__

@@ -86,6 +86,12 @@ class KeptContexts:
 
         return [KeptCopy(*found, in_use=found[0] in self._in_use) for found in await asyncio.to_thread(read)]
 
+    async def remove(self, name: str) -> bool:
+        """Removes a copy unless it is in use. Returns whether it did."""
+        unused = name not in self._in_use
+        await self._remove([KeptCopy(name, 0, 0, in_use=False)])
+        return unused
+
     async def prune(self, allowed: Callable[[float], bool] = lambda _used_at: True) -> int:
         """Removes the unused copies that are `allowed`. Returns their bytes."""
         return await self._remove([copy for copy in await self.usage() if allowed(copy.used_at)])

@@ -1,0 +1,140 @@
+"""Finds the base images of a build in the store, and pulls those that are missing."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Collection
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol
+
+from swarm.errors import FailedPrecondition, NotFound, SwarmError, kind_named
+from swarm.specs.registries import registry_name
+from swarm.v1.types_pb2 import LoginSpec
+
+from agent.images.build import platforms
+from agent.images.build.client import BuildClient
+from agent.images.build.graph import BaseImage
+from agent.images.build.keys import digest_of
+from agent.images.build.progress import Progress, StepReport
+from agent.images.build.snapshots import Snapshot
+from agent.images.reference import PUBLIC_REGISTRY, Reference, image_id
+from agent.images.registry.credentials import auth_of
+from agent.images.storage import lookup
+from agent.images.storage.directory import Storage
+from agent.images.storage.layers import Layers, Record
+
+
+class BaseStore(Protocol):
+    """What builds need of the image store."""
+
+    storage: Storage
+
+    def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
+
+    async def variants(self, reference: str, auth: str = "") -> list[tuple[str, dict[str, Any]]]: ...
+
+    async def reserve(self, user: str, image_id: str) -> bool: ...
+
+    async def remove_superseded(self) -> None: ...
+
+    def holding(self) -> AbstractAsyncContextManager[None]: ...
+
+    async def discard(self, container_id: str) -> None: ...
+
+
+class BaseImages:
+    """Resolves the images of one build, and reserves them for `user`.
+
+    `pull` asks the registry also for stored images, except for those of `named` that were built here: they are the other
+    services of a stack. `variants` remembers the digests of images for other platforms, which are stored without their tag.
+    """
+
+    def __init__(
+        self,
+        store: BaseStore,
+        client: BuildClient,
+        progress: Progress,
+        variants: dict[tuple[str, str], str],
+        *,
+        user: str,
+        pull: bool,
+        named: Collection[str],
+    ) -> None:
+        self._store = store
+        self._client = client
+        self._progress = progress
+        self._variants = variants
+        self._user = user
+        self._pull = pull
+        self._named = named
+
+    async def resolve(self, image: BaseImage) -> Snapshot:
+        """Raises SwarmError."""
+        layers, _ = await self._store.storage.open()
+        with self._progress.step(f"[internal] load metadata for {image.reference}") as report:
+            async with self._store.holding():
+                record = self._stored(layers, image) or await self._pulled(layers, image, report)
+                if record is None or not await self._store.reserve(self._user, record.id):
+                    raise NotFound(f"image {image.reference} was removed while the build started; build again")
+        document = layers.document(record.id)
+        if not platforms.matches(image.platform, document):
+            found = platforms.platform_of(document)
+            self._progress.warn(f"the base image {image.reference} is for {found}, not for {image.platform}")
+        if layers.driver == "overlay":
+            directories = [layers.root / "overlay" / short for short in layers.lower_directories(record.layer)]
+        else:
+            directories = [layers.tree(record.layer)] if record.layer else []
+        diff_ids = (document.get("rootfs") or {}).get("diff_ids") or ()
+        return Snapshot(digest_of("image", diff_ids), tuple(directories), document, len(diff_ids))
+
+    def _stored(self, layers: Layers, image: BaseImage) -> Record | None:
+        try:
+            record, name = lookup.by_id_or_name(layers, image.reference, self._store.storage.reference)
+        except NotFound:
+            if image.reference.startswith("sha256:") or len(image_id(image.reference)) == 64:
+                raise
+            record, name = None, self._store.storage.reference(image.reference)
+        if name is None:
+            return record
+        if record is None or not platforms.matches(image.platform, layers.document(record.id)):
+            digest = self._variants.get((str(name), image.platform))
+            record = layers.by_digest(digest) if digest else None
+        if record is not None and self._pull and not name.digest:
+            return record if image.reference in self._named and layers.details(record).built_here else None
+        return record
+
+    async def _pulled(self, layers: Layers, image: BaseImage, report: StepReport) -> Record | None:
+        name = wanted = self._store.storage.reference(image.reference)
+        login = await self._client.login(name.registry)
+        auth = auth_of([_named(login, name.registry)] if login else [], name.registry)
+        try:
+            if not platforms.matches(image.platform, platforms.fields_of(platforms.native())):
+                wanted = Reference(name.registry, name.path, "", await self._variant(name, image.platform, auth))
+            async for line in self._store.pull(str(wanted), auth):
+                await report.status(line)
+        except SwarmError as error:
+            raise kind_named(error.kind)(f"{error}{_advice(layers, image, name, error)}") from error
+        record = lookup.by_reference(layers, wanted)
+        if record is not None and record.digest:
+            self._variants[str(name), image.platform] = wanted.digest or record.digest
+        return record
+
+    async def _variant(self, name: Reference, platform: str, auth: str) -> str:
+        """Pulling by the tag, or by the digest of the index, would take that name from the node's own variant."""
+        variants = await self._store.variants(str(name), auth)
+        digest = next((digest for digest, described in variants if platforms.matches(platform, described)), None)
+        if digest is None:
+            raise FailedPrecondition(f"image {name} has no variant for {platform}")
+        return digest
+
+
+def _named(login: LoginSpec, registry: str) -> LoginSpec:
+    return LoginSpec(name=registry_name(registry), username=login.username, password=login.password)
+
+
+def _advice(layers: Layers, image: BaseImage, name: Reference, error: SwarmError) -> str:
+    stored = lookup.by_reference(layers, name)
+    if stored is not None and not platforms.matches(image.platform, document := layers.document(stored.id)):
+        return f"; the image on this node is for {platforms.platform_of(document)}, not for {image.platform}"
+    if isinstance(error, NotFound) and name.registry != PUBLIC_REGISTRY and name.registry not in image.reference:
+        return f"; an image of Docker Hub is called `{PUBLIC_REGISTRY}/library/NAME`"
+    return ""

@@ -1,0 +1,224 @@
+"""The build cache: the results of steps, and the directories of cache mounts.
+
+    ID/files        what the step changed (an overlay's upper directory; with vfs the whole tree), or the mount's files
+    ID/entry.json   its key. It is written last and removed first. Its modification time is the last use
+    ID/synced       the size of the files. It is written after they have reached the disk
+    ID/layer        the digest of the step's layer, once an image has needed it
+
+Builds do not wait for the disk. So an entry counts only if it is synced, or if the host has not restarted since it was
+written. `tidy` syncs new entries, and keeps the cache within its size.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import re
+import secrets
+import shutil
+import time
+import weakref
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from swarm.host.process import run
+from swarm.rpc.cancellation import carried_through
+
+from agent.host.disk import remove_tree, tree_sizes
+from agent.images.build.retention import CACHE_MOUNT, size_limit, to_remove
+from agent.images.interface import CacheRecord
+
+SYNC_TIMEOUT = 600.0
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+_DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
+_MEASURED_AT_ONCE = 200
+
+
+@dataclass(eq=False)
+class Entry:
+    directory: Path
+    type: str
+    key: str
+    description: str
+    created_at: float
+    used_at: float
+    size_bytes: int | None = None  # None: not measured yet
+    synced: bool = False
+    layer: str = ""
+    users: int = 0
+
+    @property
+    def id(self) -> str:
+        """Differs for each run of a step, because a command may give another result each time."""
+        return self.directory.name
+
+    @property
+    def files(self) -> Path:
+        return self.directory / "files"
+
+
+class BuildCache:
+    """The entries below `directory`. Call `open` first. `max_bytes`: by default a share of the disk."""
+
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        max_bytes: int = 0,
+        now: Callable[[], float] = time.time,
+        boot_id: Callable[[], str] = _BOOT_ID.read_text,
+    ) -> None:
+        self._directory = directory
+        self._max_bytes = max_bytes
+        self._now = now
+        self._boot_id = boot_id
+        self._entries: dict[str, Entry] = {}  # by id, oldest first
+        self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
+        self._abandoned: list[Path] = []
+
+    async def open(self) -> None:
+        """Reads the entries. Those that an earlier process left unfinished are removed by `tidy`."""
+        entries, self._abandoned = await asyncio.to_thread(_read_all, self._directory, self._boot_id())
+        self._entries = {entry.id: entry for entry in sorted(entries, key=lambda entry: entry.created_at)}
+
+    # ------------------------------------------------------------------------------------------------------ for builds
+
+    def lock(self, key: str) -> asyncio.Lock:
+        """The same lock for all builds that ask for this key at the same time."""
+        return self._locks.setdefault(key, asyncio.Lock())
+
+    def take(self, key: str, *, unused: bool = False) -> Entry | None:
+        """Returns the newest entry with this key. It is not removed before `release`."""
+        for entry in reversed(self._entries.values()):
+            if entry.key == key and not (unused and entry.users):
+                if entry.type == CACHE_MOUNT:  # the step will change it
+                    (entry.directory / "synced").unlink(missing_ok=True)
+                    entry.synced = False
+                    self._write(entry)
+                entry.users += 1
+                return entry
+        return None
+
+    @contextlib.asynccontextmanager
+    async def new(self, type_: str, key: str, description: str) -> AsyncIterator[Entry]:
+        """Yields an entry whose `files` are empty. If the block succeeds, the entry is added and taken. Raises OSError."""
+        entry = Entry(self._directory / secrets.token_hex(12), type_, key, description, 0, 0, users=1)
+        try:
+            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # the files may be setuid root
+            entry.files.mkdir(parents=True)
+            entry.files.chmod(0o755)
+            yield entry
+            entry.created_at = entry.used_at = self._now()
+            self._write(entry)
+        except BaseException:
+            await carried_through(remove_tree(entry.directory))
+            raise
+        self._entries[entry.id] = entry
+
+    def _write(self, entry: Entry) -> None:
+        fields = {name: getattr(entry, name) for name in ("type", "key", "description", "created_at")}
+        draft = entry.directory / "entry.new"
+        draft.write_text(json.dumps({**fields, "boot_id": self._boot_id()}))
+        draft.rename(entry.directory / "entry.json")
+
+    def release(self, entries: Iterable[Entry]) -> None:
+        """Ends a use of each entry. The first one counts as the least recently used."""
+        for entry in entries:
+            entry.users -= 1
+            entry.used_at = self._now()
+            if entry.type == CACHE_MOUNT:
+                entry.size_bytes = None
+            with contextlib.suppress(OSError):
+                os.utime(entry.directory / "entry.json", (entry.used_at, entry.used_at))
+
+    def set_layer(self, entry: Entry, digest: str) -> None:
+        """Raises OSError."""
+        entry.layer = digest
+        (entry.directory / "layer").write_text(digest)
+
+    async def discard(self, key: str) -> None:
+        """Removes the unused entries with this key."""
+        await self.remove([entry.id for entry in self._entries.values() if entry.key == key])
+
+    # ---------------------------------------------------------------------------------------------------- housekeeping
+
+    async def records(self, stored_layers: Collection[str] = ()) -> list[CacheRecord]:
+        unmeasured = [entry for entry in self._entries.values() if entry.size_bytes is None]
+        for start in range(0, len(unmeasured), _MEASURED_AT_ONCE):
+            some = unmeasured[start : start + _MEASURED_AT_ONCE]
+            for entry, size in zip(some, await tree_sizes([entry.files for entry in some]), strict=True):
+                entry.size_bytes = size
+        return [
+            CacheRecord(
+                entry.id,
+                entry.type,
+                entry.description,
+                entry.size_bytes or 0,
+                entry.created_at,
+                entry.used_at,
+                in_use=entry.users > 0,
+                shared=entry.layer in stored_layers,
+            )
+            for entry in self._entries.values()
+        ]
+
+    async def remove(self, ids: Iterable[str]) -> list[str]:
+        """Removes the entries that no build uses, and returns their ids."""
+        removed = []
+        for id_ in ids:
+            entry = self._entries.get(id_)
+            if entry is not None and not entry.users:
+                del self._entries[id_]
+                with contextlib.suppress(OSError):
+                    (entry.directory / "entry.json").unlink()
+                await carried_through(remove_tree(entry.directory))
+                removed.append(id_)
+        return removed
+
+    @property
+    def is_tidy(self) -> bool:
+        return not self._abandoned and all(entry.synced for entry in self._entries.values())
+
+    async def tidy(self) -> None:
+        """Removes unfinished entries and those beyond the size limit, and syncs the others. Raises SwarmError, OSError."""
+        while self._abandoned:
+            await remove_tree(self._abandoned.pop())
+        if not self._entries:
+            return
+        limit = self._max_bytes or size_limit(shutil.disk_usage(self._directory).total)
+        await self.remove(record.id for record in to_remove(await self.records(), keep_bytes=limit))
+        written = {entry: entry.used_at for entry in self._entries.values() if not entry.synced and not entry.users}
+        if written:
+            await run(["sync", "--file-system", self._directory], timeout=SYNC_TIMEOUT)
+        for entry, used_at in written.items():
+            unchanged = not entry.users and entry.used_at == used_at
+            if unchanged and entry.id in self._entries and entry.size_bytes is not None:
+                (entry.directory / "synced").write_text(f"{entry.size_bytes}\n")
+                entry.synced = True
+
+
+def _read_all(directory: Path, boot_id: str) -> tuple[list[Entry], list[Path]]:
+    """Returns the entries, and the directories that hold none."""
+    found = {path: _read(path, boot_id) for path in directory.glob("*")}
+    return [entry for entry in found.values() if entry], [path for path, entry in found.items() if not entry]
+
+
+def _read(directory: Path, boot_id: str) -> Entry | None:
+    try:
+        path = directory / "entry.json"
+        fields = json.loads(path.read_bytes())
+        same_boot = fields["boot_id"] == boot_id
+        entry = Entry(
+            directory, fields["type"], fields["key"], fields["description"], fields["created_at"], path.stat().st_mtime
+        )
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+    with contextlib.suppress(OSError, ValueError):
+        entry.size_bytes, entry.synced = int((directory / "synced").read_text()), True
+    with contextlib.suppress(OSError, ValueError):
+        layer = (directory / "layer").read_text()
+        entry.layer = layer if _DIGEST.fullmatch(layer) else ""
+    return entry if (entry.synced or same_boot) and entry.files.is_dir() else None

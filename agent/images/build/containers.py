@@ -1,0 +1,157 @@
+"""Runs the command of a `RUN` step in a container with the restrictions of a task.
+
+The OCI runtime runs in the foreground, without conmon: a step must not outlive its build, and its output goes through pipes
+to the client. The runtime's files are in memory, because they contain the secrets that the step gets as variables.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+from swarm.errors import DeadlineExceeded, InternalError, ResourceExhausted
+from swarm.host.process import kill_group
+from swarm.rpc.cancellation import carried_through
+
+from agent.host import mounting
+from agent.host.disk import text_or_empty
+from agent.images.build.mount_points import removed_afterwards
+from agent.images.build.progress import StepReport
+from agent.runtime import cgroups, host, monitor
+from agent.runtime.interface import ContainerSettings
+from agent.runtime.spec.document import HostFacts, Specification, specification
+from agent.runtime.spec.users import Identity, identity
+
+STEP_TIMEOUT = 12 * 3600.0  # seconds
+_CGROUP_ATTEMPTS = 500
+_CGROUP_RETRY_DELAY = 0.02  # seconds
+_PIECE = 1 << 16  # bytes of output in one message
+
+
+def step_specification(
+    settings: ContainerSettings, who: Identity, facts: HostFacts, cgroup_path: str, *, offline: bool
+) -> Specification:
+    """That of a task. With `offline`, the container has only a loopback interface."""
+    spec = specification(settings, who, facts, cgroup_path)
+    if offline:
+        spec.document["linux"]["namespaces"].append({"type": "network"})
+    if not any(pair.startswith("HOSTNAME=") for pair in settings.environment):  # Docker sets it only for containers
+        spec.document["process"]["env"].remove(f"HOSTNAME={settings.hostname}")
+    for mount in spec.document["mounts"]:  # no source has mounts below it, and crun 1.8 fails on a file with "rro"
+        mount["options"] = [option for option in mount["options"] if option != "rro"]
+    return spec
+
+
+@dataclass
+class StepContainers:
+    """`state_dir` may hold a script for the OCI runtime. The AppArmor profile must already be loaded."""
+
+    state_dir: Path
+    cgroup_parent: str
+    apparmor_profile: str = ""
+
+    @cached_property
+    def _programs(self) -> tuple[Path, HostFacts]:
+        return host.choose_runtime(None, self.state_dir), host.facts(self.apparmor_profile)
+
+    async def run(self, settings: ContainerSettings, memory: Path, report: StepReport, *, offline: bool) -> int:
+        """Returns the exit code when all processes of the step have exited. `memory` is from `in_memory`.
+
+        The container's cgroup has the name `settings.id`. Raises SwarmError if the command cannot be started, and OSError.
+        """
+        runtime, facts = self._programs
+        who = identity(settings.rootfs, settings.user)
+        group = f"/{self.cgroup_parent.strip('/')}/{settings.id}"
+        spec = step_specification(settings, who, facts, group, offline=offline)
+        for warning in spec.warnings:
+            await report.status(warning)
+        (memory / "config.json").write_text(json.dumps(spec.document))
+        log, started = memory / "log", memory / "pid"
+        words = [runtime, "--root", memory / "state", "--log", log, "run"]
+        words += ["--bundle", memory, "--pid-file", started, settings.id]
+        with removed_afterwards(settings.rootfs, [mount["destination"] for mount in spec.document["mounts"]]):
+            try:
+                code = await _stream(words, report)
+            finally:
+                await carried_through(self.kill(settings.id))
+        if code and not started.exists():
+            raise monitor.explain(_without_time(text_or_empty(log)), "the command cannot be started")
+        return code
+
+    async def kill(self, container_id: str) -> None:
+        """Kills all processes of a step and removes its cgroup."""
+        hierarchies = cgroups.hierarchies()
+        for _ in range(_CGROUP_ATTEMPTS):
+            if cgroups.remove(hierarchies, self.cgroup_parent, container_id):
+                return
+            cgroups.kill(hierarchies, self.cgroup_parent, container_id)
+            await asyncio.sleep(_CGROUP_RETRY_DELAY)
+        raise InternalError(f"the cgroup {container_id} is still busy; processes of a build do not exit")
+
+    async def kill_all(self, prefix: str) -> None:
+        """Kills the steps whose ids begin with `prefix`."""
+        parents = cgroups.group_paths(cgroups.hierarchies(), self.cgroup_parent, "")
+        for name in {group.name for parent in parents for group in parent.glob(f"{prefix}*")}:
+            await self.kill(name)
+
+
+@contextlib.asynccontextmanager
+async def in_memory(directory: Path) -> AsyncIterator[Path]:
+    """Mounts a tmpfs on the empty directory. Raises OSError."""
+    mounting.mount_memory(directory)
+    try:
+        yield directory
+    finally:
+        await carried_through(asyncio.to_thread(mounting.unmount, directory))
+
+
+def _without_time(log: str) -> str:
+    """crun begins each line with the time."""
+    return log.partition("Z: ")[2] or log
+
+
+async def _stream(words: Sequence[str | Path], report: StepReport) -> int:
+    """Runs a process and passes its output on. The process waits while the client does not read."""
+    with contextlib.ExitStack() as readers:
+        with contextlib.ExitStack() as writers:
+            (stdout, to_stdout), (stderr, to_stderr) = [await _pipe(readers, writers) for _ in range(2)]
+            try:
+                process = await asyncio.create_subprocess_exec(
+                    *words, stdin=asyncio.subprocess.DEVNULL, stdout=to_stdout, stderr=to_stderr, start_new_session=True
+                )
+            except (OSError, RuntimeError) as error:  # as in `swarm.host.process`
+                raise ResourceExhausted(f"the OCI runtime could not be started: {error}") from error
+
+        async def forward(stream: asyncio.StreamReader) -> None:
+            while piece := await stream.read(_PIECE):
+                await report.write(piece, stderr=stream is stderr)
+
+        forwarding = [asyncio.create_task(forward(stream)) for stream in (stdout, stderr)]
+        try:
+            async with asyncio.timeout(STEP_TIMEOUT):
+                await asyncio.gather(*forwarding)
+                return await process.wait()
+        except TimeoutError:
+            raise DeadlineExceeded(f"the command did not finish within {STEP_TIMEOUT / 3600:g} hours") from None
+        finally:
+            for task in forwarding:
+                task.cancel()
+            await carried_through(kill_group(process))
+
+
+async def _pipe(readers: contextlib.ExitStack, writers: contextlib.ExitStack) -> tuple[asyncio.StreamReader, int]:
+    """With asyncio's own pipes, waiting for a killed process also waits until its output has been read."""
+    reading, writing = os.pipe()
+    writers.callback(os.close, writing)
+    stream = asyncio.StreamReader(_PIECE)
+    transport, _ = await asyncio.get_running_loop().connect_read_pipe(
+        lambda: asyncio.StreamReaderProtocol(stream), os.fdopen(reading, "rb", buffering=0)
+    )
+    readers.callback(transport.close)
+    return stream, writing

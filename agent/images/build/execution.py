@@ -1,0 +1,207 @@
+"""Executes the graph of one build. Each step waits for the trees that it reads, and then runs unless it is cached."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from pathlib import Path
+
+from swarm.errors import InternalError, InvalidArgument, SwarmError, kind_named
+from swarm.rpc.cancellation import first_failure
+
+from agent.host.disk import disk_error, within_room
+from agent.images.build import graph, keys
+from agent.images.build.cache import BuildCache, Entry
+from agent.images.build.files import copying
+from agent.images.build.files.digests import Digests
+from agent.images.build.progress import Progress, StepReport, printable
+from agent.images.build.retention import STEP
+from agent.images.build.running import Runner
+from agent.images.build.snapshots import MAX_LAYERS, Snapshot, Workspace
+from agent.images.build.sources import Fetched, Sources, context_patterns
+
+MAX_PARALLEL = max(4, 2 * (os.cpu_count() or 1))  # steps of one build
+MAX_REMEMBERED = 2000  # digests of files in snapshots
+_LONGEST_DESCRIPTION = 200
+
+
+class SourceDigests:
+    """The digests of what steps read, for all builds. Snapshots never change, so each is read only once."""
+
+    def __init__(self) -> None:
+        self._files = Digests()
+        self._known: dict[str, str] = {}
+
+    async def of_copy(self, sources: Sources, copy: graph.Copy) -> str:
+        trees = [source.tree for source in copy.sources]
+        return await self._digest(sources, trees, copy, lambda roots: self._files.of_copy(copy, roots))
+
+    async def of_mount(self, sources: Sources, tree: graph.Tree, path: str) -> str:
+        if tree in sources.snapshots and not path.strip("/."):
+            return sources.snapshots[tree].identity  # reading a whole image would take longer than most steps
+        return await self._digest(sources, [tree], path, lambda roots: self._files.of(roots[0], path))
+
+    async def _digest(
+        self,
+        sources: Sources,
+        trees: Sequence[graph.Tree],
+        selection: object,
+        read: Callable[[list[Path]], Awaitable[str]],
+    ) -> str:
+        key = ""
+        if all(tree in sources.snapshots for tree in trees):
+            key = keys.digest_of([sources.snapshots[tree].identity for tree in trees], selection)
+        if key in self._known:
+            return self._known[key]
+        async with AsyncExitStack() as stack:
+            digest = await read(await _roots(sources, trees, stack))
+        if key:
+            if len(self._known) >= MAX_REMEMBERED:
+                del self._known[next(iter(self._known))]
+            self._known[key] = digest
+        return digest
+
+
+class Execution:
+    """The steps in `fresh` run although they are cached. The entries in `taken` must be released."""
+
+    def __init__(
+        self,
+        cache: BuildCache,
+        digests: SourceDigests,
+        workspace: Workspace,
+        sources: Sources,
+        runner: Runner,
+        *,
+        progress: Progress,
+        fresh: Collection[graph.Step],
+    ) -> None:
+        self._cache = cache
+        self._digests = digests
+        self._workspace = workspace
+        self._sources = sources
+        self._runner = runner
+        self._progress = progress
+        self._fresh = fresh
+        self._slots = asyncio.Semaphore(MAX_PARALLEL)
+        self._group: asyncio.TaskGroup
+        self._tasks: dict[graph.Tree, asyncio.Task[None]] = {}
+        self._patterns: Mapping[str, Sequence[str]] = {}
+        self._emptied: set[str] = set()  # keys of cache mounts
+        self.taken: list[Entry] = []
+
+    async def snapshot_of(self, result: graph.Tree) -> Snapshot:
+        """Builds `result`. The first failure cancels all other steps. Call it once."""
+        self._patterns = context_patterns(result)
+        result = _as_root(result)
+        async with first_failure() as self._group:
+            await self._ready([result])
+        return self._sources.snapshots[result]
+
+    async def _ready(self, trees: Collection[graph.Tree]) -> None:
+        missing = [tree for tree in trees if tree not in self._sources.snapshots]
+        for tree in missing:
+            if tree not in self._tasks:
+                self._tasks[tree] = self._group.create_task(self._provide(tree))
+        for tree in missing:
+            await asyncio.shield(self._tasks[tree])  # other steps may wait for it too
+
+    async def _provide(self, tree: graph.Tree) -> None:
+        if isinstance(tree, graph.Step):
+            parent = _as_root(tree.parent)
+            await self._ready([parent, *keys.inputs(tree)])
+            with self._progress.step(tree.title) as report, _located(tree.location, self._workspace.directory):
+                self._sources.snapshots[tree] = await self._step(tree, self._sources.snapshots[parent], report)
+        else:
+            assert isinstance(tree, Fetched), "base images are resolved before the build"
+            async with self._slots:
+                await self._sources.fetch(tree, self._patterns[tree.name] if isinstance(tree, graph.Context) else ())
+
+    async def _step(self, step: graph.Step, parent: Snapshot, report: StepReport) -> Snapshot:
+        if parent.layers >= MAX_LAYERS:
+            raise InvalidArgument(
+                f"a stage can have at most {MAX_LAYERS} layers, with those of its base; join some steps"
+            )
+        async with self._slots:
+            key, mounts = await self._key(step.operation, parent)
+        # Another build may be running the same step. Its result then serves both.
+        async with self._cache.lock(key):
+            entry = None if step in self._fresh else self._cache.take(key)
+            report.cached = entry is not None
+            if entry is None:
+                description = printable(step.title)[:_LONGEST_DESCRIPTION]
+                async with self._slots, self._cache.new(STEP, key, description) as entry:
+                    await within_room(entry.files, self._execute(step, parent, entry, mounts, report))
+            self.taken.append(entry)
+        return self._workspace.after(parent, entry)
+
+    async def _key(self, operation: graph.Operation, parent: Snapshot) -> tuple[str, dict[graph.Mount, str]]:
+        """Also returns the digest of each mount that has files."""
+        if isinstance(operation, graph.Run):
+            mounts: dict[graph.Mount, str] = {
+                mount: await self._digests.of_mount(self._sources, mount.tree, mount.path)
+                for mount in operation.mounts
+                if isinstance(mount, graph.BindMount | graph.CacheMount) and mount.tree
+            }
+            digests = [mounts.get(mount, "") for mount in operation.mounts]
+            return keys.step_key(parent.identity, operation, digests, self._runner.settings.in_key), mounts
+        digests = [await self._digests.of_copy(self._sources, operation)] if isinstance(operation, graph.Copy) else []
+        return keys.step_key("" if self._is_linked(operation) else parent.identity, operation, digests), {}
+
+    def _is_linked(self, operation: graph.Operation) -> bool:
+        """Whether the result is independent of the parent. As in Docker, --chown prevents that: it may need /etc/passwd."""
+        return (
+            isinstance(operation, graph.Copy) and operation.link and not operation.owner and self._workspace.is_layered
+        )
+
+    async def _execute(
+        self, step: graph.Step, parent: Snapshot, entry: Entry, mounts: Mapping[graph.Mount, str], report: StepReport
+    ) -> None:
+        operation = step.operation
+        async with AsyncExitStack() as stack:
+            root = entry.files
+            if not self._is_linked(operation):
+                root = await stack.enter_async_context(self._workspace.writing(parent.directories, entry.files))
+            if isinstance(operation, graph.Copy):
+                await copying.copy(operation, await _roots(self._sources, keys.inputs(step), stack), root)
+            elif isinstance(operation, graph.MakeDirectory):
+                await copying.make_directory(operation, root)
+            else:
+                if step in self._fresh:
+                    await self._empty_cache_mounts(operation, mounts)
+                await self._runner.run(operation, root, mounts, report)
+
+    async def _empty_cache_mounts(self, run: graph.Run, digests: Mapping[graph.Mount, str]) -> None:
+        """As in Docker, a build without the cache also starts with empty cache mounts."""
+        for mount in run.mounts:
+            key = keys.mount_key(mount, digests.get(mount, "")) if isinstance(mount, graph.CacheMount) else ""
+            if key and key not in self._emptied:
+                self._emptied.add(key)
+                await self._cache.discard(key)
+
+
+def _as_root(tree: graph.Tree) -> graph.Tree:
+    """A stage may start from a context. Its first layer is then a copy of that context."""
+    if not isinstance(tree, Fetched):
+        return tree
+    copy = graph.Copy((graph.Selection(tree, "/"),), "/")
+    return graph.Step(graph.Scratch(), copy, graph.Location("--build-context", 1), "[internal] copy the build context")
+
+
+async def _roots(sources: Sources, trees: Sequence[graph.Tree], stack: AsyncExitStack) -> list[Path]:
+    roots = {tree: await stack.enter_async_context(sources.mounted(tree)) for tree in dict.fromkeys(trees)}
+    return [roots[tree] for tree in trees]
+
+
+@contextmanager
+def _located(location: graph.Location, place: Path) -> Iterator[None]:
+    """Adds the file and line of a step to its errors."""
+    try:
+        try:
+            yield
+        except OSError as error:
+            raise disk_error(error, place, InternalError(f"the step cannot be executed: {error}")) from error
+    except SwarmError as error:
+        raise kind_named(error.kind)(printable(f"{location}: {error}")) from error

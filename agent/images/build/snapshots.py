@@ -1,0 +1,112 @@
+"""The file trees of a build, and the directory in which it mounts them.
+
+With the overlay driver, a snapshot is a stack of directories: the layers of the base image, and one cache entry for each step.
+With vfs it is one directory, and each step starts from a copy of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from swarm.rpc.cancellation import carried_through
+
+from agent.host import mounting
+from agent.host.disk import remove_tree
+from agent.host.mounting import OverlayMounter
+from agent.images.build.cache import Entry
+from agent.images.build.keys import digest_of
+from agent.images.storage.rootfs import PLAIN, VOLATILE, copy_tree
+
+MAX_LAYERS = 127  # about as many as fit into the options of a container's mount; Docker has a similar limit
+
+
+@dataclass(frozen=True, eq=False)
+class Snapshot:
+    """A base image, or the result of a step: `entry` over `parent`."""
+
+    identity: str = "scratch"  # equal only for equal files
+    directories: tuple[Path, ...] = ()  # the top one first
+    base: Mapping[str, Any] = field(default_factory=dict)  # the configuration of the base image
+    layers: int = 0
+    parent: Snapshot | None = None
+    entry: Entry | None = None
+
+    def steps(self) -> list[tuple[Snapshot, Entry]]:
+        """The parent and the result of each step since the base image, in their order."""
+        return [*self.parent.steps(), (self.parent, self.entry)] if self.parent and self.entry else []
+
+
+class Workspace:
+    """The temporary files and mounts of one build, in `directory`. The base of `mounter` is the parent of that directory;
+    without a mounter, trees are copied. Methods raise SwarmError and OSError."""
+
+    def __init__(self, directory: Path, mounter: OverlayMounter | None) -> None:
+        self.directory = directory
+        self._mounter = mounter
+        self._numbers = itertools.count()
+
+    @property
+    def is_layered(self) -> bool:
+        return self._mounter is not None
+
+    def new_directory(self) -> Path:
+        """An empty directory that lasts until the end of the build."""
+        path = self.directory / str(next(self._numbers))
+        self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path.mkdir(parents=True)
+        path.chmod(0o755)
+        return path
+
+    @contextlib.asynccontextmanager
+    async def scratch(self) -> AsyncIterator[Path]:
+        path = self.new_directory()
+        try:
+            yield path
+        finally:
+            await carried_through(remove_tree(path))
+
+    def after(self, parent: Snapshot, entry: Entry) -> Snapshot:
+        """The snapshot that results from a step on `parent`."""
+        # COPY --link can put one entry on different parents, and twice on the same stack, which the kernel refuses.
+        directories = tuple(dict.fromkeys((entry.files, *parent.directories))) if self.is_layered else (entry.files,)
+        return Snapshot(
+            digest_of(parent.identity, entry.id), directories, parent.base, parent.layers + 1, parent, entry
+        )
+
+    @contextlib.asynccontextmanager
+    async def writing(self, directories: Sequence[Path], result: Path | None = None) -> AsyncIterator[Path]:
+        """Yields a writable root over `directories`. The changes go into the empty directory `result`, or are discarded."""
+        async with self.scratch() as place:
+            if result is None:
+                result = place / "changes"
+                result.mkdir()
+                result.chmod(0o755)
+            if self._mounter is None:
+                for directory in directories:
+                    await copy_tree(directory, result)
+                yield result
+                return
+            root = place / "root"
+            try:
+                await carried_through(self._mount(self._mounter, directories, result, root))
+                yield root
+            finally:
+                await carried_through(asyncio.to_thread(mounting.unmount, root))
+
+    async def _mount(self, mounter: OverlayMounter, directories: Sequence[Path], upper: Path, root: Path) -> None:
+        """The options of a mount have a limited length, so they name short links."""
+        place = root.parent
+        for name in (root.name, "work", "empty"):
+            (place / name).mkdir()
+        links = {**{str(number): path for number, path in enumerate(directories)}, "upper": upper}
+        for name, path in links.items():
+            (place / name).symlink_to(path.absolute())
+        short = place.relative_to(self.directory.parent)
+        lower = [f"{short}/{name}" for name in (*range(len(directories)), "empty")]
+        await mounter.mount(lower, short / "upper", short / "work", root.absolute(), f"{VOLATILE},{PLAIN}")

@@ -1,0 +1,163 @@
+"""One build from start to end: reads the Dockerfile, resolves base images, plans, executes and exports."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from swarm.errors import InvalidArgument, SwarmError, kind_named
+from swarm.rpc.cancellation import first_failure
+from swarm.v1.builds_pb2 import BuildOptions, BuildResult
+
+from agent.images.build import graph, platforms
+from agent.images.build.bases import BaseImages, BaseStore
+from agent.images.build.cache import BuildCache
+from agent.images.build.client import BuildClient
+from agent.images.build.containers import StepContainers
+from agent.images.build.dockerfile import parsing, planning
+from agent.images.build.dockerfile.limits import MAX_DOCKERFILE_BYTES
+from agent.images.build.execution import Execution, SourceDigests
+from agent.images.build.exporting import export_files, export_image
+from agent.images.build.files import ignoring, roots
+from agent.images.build.keys import steps_of
+from agent.images.build.network import BuildNetworks
+from agent.images.build.progress import Progress
+from agent.images.build.run_mounts import RunMounts
+from agent.images.build.running import Runner
+from agent.images.build.snapshots import Snapshot, Workspace
+from agent.images.build.sources import OF_CLIENT, Sources, named_trees
+from agent.images.build.step_settings import step_settings
+from agent.images.reference import Reference
+
+_DEFAULT_FILES = ("Containerfile", "Dockerfile")
+_MAX_PULLS = 4  # of one build at the same time
+
+
+@dataclass
+class Solver:
+    """What all builds of a node share."""
+
+    store: BaseStore
+    cache: BuildCache
+    containers: StepContainers
+    networks: BuildNetworks
+    digests: SourceDigests = field(default_factory=SourceDigests)
+    variants: dict[tuple[str, str], str] = field(default_factory=dict)
+
+    async def solve(
+        self,
+        options: BuildOptions,
+        client: BuildClient,
+        network: Path | None,
+        *,
+        workspace: Workspace,
+        progress: Progress,
+        resources: AsyncExitStack,
+    ) -> BuildResult:
+        """The caller closes `resources` afterwards. Raises SwarmError and OSError."""
+        names = self._names(options)
+        settings = step_settings(options, network)
+        trees = named_trees(options.contexts)
+        sources = Sources(options, client, workspace, progress, resources)
+        user = f"build-{workspace.directory.name}"
+        resources.push_async_callback(self.store.discard, user)
+        named = {tree.reference for tree in trees.values() if isinstance(tree, graph.BaseImage)}
+        bases = BaseImages(self.store, client, progress, self.variants, user=user, pull=options.pull, named=named)
+
+        dockerfile = await _dockerfile(options, sources)
+        plan = await _planned(dockerfile, options, trees, bases, sources)
+        for warning in plan.warnings:
+            progress.warn(warning)
+
+        fresh_stages = {name.lower() for name in options.no_cache_stages}
+        fresh = {step for step in steps_of(plan.result) if options.no_cache or step.stage.lower() in fresh_stages}
+        mounts = RunMounts(self.cache, sources, client)
+        runner = Runner(
+            settings, workspace, mounts, containers=self.containers, networks=self.networks, resources=resources
+        )
+        execution = Execution(self.cache, self.digests, workspace, sources, runner, progress=progress, fresh=fresh)
+        # A step is useless without its parent, so the parent counts as used later.
+        resources.callback(lambda: self.cache.release(reversed(execution.taken)))
+        result = await execution.snapshot_of(plan.result)
+
+        if options.output == BuildOptions.OUTPUT_IMAGE:
+            return await export_image(
+                plan,
+                result,
+                names,
+                storage=self.store.storage,
+                cache=self.cache,
+                workspace=workspace,
+                progress=progress,
+            )
+        if options.output == BuildOptions.OUTPUT_FILES:
+            await export_files(result, workspace, progress)
+        return BuildResult()
+
+    def _names(self, options: BuildOptions) -> list[Reference]:
+        if options.output not in BuildOptions.Output.values():
+            raise InvalidArgument("this node does not know the requested output of the build; upgrade it")
+        names = [self.store.storage.reference(tag) for tag in options.tags]
+        if pinned := [name for name in names if name.digest]:
+            raise InvalidArgument(f"{pinned[0]} names an image by its digest; a tag is NAME or NAME:TAG")
+        return names
+
+
+async def _dockerfile(options: BuildOptions, sources: Sources) -> parsing.Dockerfile:
+    """Clients send the Dockerfile, unless the context is a URL."""
+    data, file = options.dockerfile, options.file or "Dockerfile"
+    place = options.contexts.get(graph.MAIN_CONTEXT, "")
+    if place and not place.startswith(OF_CLIENT):
+        root = await sources.fetch(graph.Context())
+        if not data:
+            data, file = await asyncio.to_thread(_read_dockerfile, root, options.file)
+        await ignoring.apply_ignore_file(root, file)
+    return await asyncio.to_thread(parsing.parse, data, file)
+
+
+def _read_dockerfile(root: Path, file: str) -> tuple[bytes, str]:
+    candidates = (file,) if file else _DEFAULT_FILES
+    for name in candidates:
+        path = roots.resolve(root, name)
+        if path.is_file():
+            with path.open("rb") as stream:
+                return stream.read(MAX_DOCKERFILE_BYTES + 1), name
+    raise InvalidArgument(f"the build context has no {' or '.join(candidates)}; name the file with --file")
+
+
+async def _planned(
+    dockerfile: parsing.Dockerfile,
+    options: BuildOptions,
+    trees: dict[str, graph.Tree],
+    bases: BaseImages,
+    sources: Sources,
+) -> graph.Plan:
+    """Plans, and adds the base images to `sources`."""
+    wanted = planning.PlanOptions(
+        build_platform=platforms.native(),
+        platform=options.platform,
+        build_args=dict(options.build_args),
+        labels=dict(options.labels),
+        target=options.target,
+        contexts=trees,
+    )
+    images: dict[graph.BaseImage, Snapshot] = {}
+    slots = asyncio.Semaphore(_MAX_PULLS)
+
+    async def resolve(image: graph.BaseImage, location: graph.Location) -> None:
+        try:
+            async with slots:
+                sources.snapshots[image] = images[image] = await bases.resolve(image)
+        except SwarmError as error:
+            raise kind_named(error.kind)(f"{location}: {error}") from error
+
+    while True:  # each round resolves at least one more image, and the planner limits the number of steps
+        documents = {image: snapshot.base for image, snapshot in images.items()}
+        plan = await asyncio.to_thread(planning.plan, dockerfile, wanted, documents)
+        if isinstance(plan, graph.Plan):
+            return plan
+        async with first_failure() as group:
+            for image, location in plan.locations.items():
+                group.create_task(resolve(image, location))
