@@ -37,6 +37,7 @@ from agent.exec.sessions import Sessions
 from agent.host import mounting
 from agent.host.layout import Directories, Owner
 from agent.images.interface import ImageStore, StoredImage
+from agent.images.peers.peers import Peers
 from agent.metrics import AgentMetrics
 from agent.network.bridge.networks import StandaloneNetworks
 from agent.network.plane import LinuxDataPlane
@@ -48,6 +49,7 @@ from agent.node.options import Options
 from agent.node.parts import NodeParts
 from agent.runtime.interface import Runtime
 from agent.services.containers import NodeContainersService
+from agent.services.image_peers import ImagePeersService
 from agent.services.images import ImagesService
 from agent.services.inside import InsideService
 from agent.services.local_node import LocalNodeService
@@ -81,11 +83,13 @@ class Daemon:
         clock: Clock,
         rng: random.Random,
         use_registry: Callable[[str], None],
+        peers: Peers | None = None,
     ) -> None:
         self._options = options
         self._runtime = runtime
         self._data_plane = data_plane
-        self._metrics = AgentMetrics()
+        self._metrics = AgentMetrics(peers.sources if peers else {})
+        self._image_peers = ImagePeersService(peers) if peers else None
         directories = Directories(options.state, options.run)
         volumes = VolumeStore(directories)
         freezer = Freezer(runtime, options.run / "frozen")
@@ -103,6 +107,7 @@ class Daemon:
             clock=clock,
             rng=rng,
             use_registry=use_registry,
+            peers=peers,
             counters=self._metrics.tasks,
             freezer=freezer,
             until_serving=self._may_serve.wait,
@@ -175,6 +180,8 @@ class Daemon:
         add_NodeContainersServicer_to_server(self._containers, server.server)
         add_NodeInsideServicer_to_server(self._inside, server.server)
         add_NodeSystemServicer_to_server(self._system, server.server)
+        if self._image_peers is not None:
+            self._image_peers.register(server)
 
     def _containers_of(self, image: StoredImage) -> int:
         """The number of tasks and standalone containers that use the image."""

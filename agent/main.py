@@ -67,6 +67,7 @@ async def _run(options: Options) -> None:
         clock=SystemClock(),
         rng=random.Random(),
         use_registry=images.use_registry,
+        peers=images.peers,
     )
     room = asyncio.create_task(evict_when_full(images, options.image_high_threshold, options.image_low_threshold))
     try:

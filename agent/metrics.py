@@ -27,7 +27,8 @@ log = logging.getLogger(__name__)
 
 
 class AgentMetrics:
-    def __init__(self) -> None:
+    def __init__(self, image_sources: Mapping[str, int] | None = None) -> None:
+        self._image_sources = {} if image_sources is None else image_sources
         self.tasks = TaskCounters()
         self._called: set[str] = set()  # services that tasks of this node have called
 
@@ -57,6 +58,8 @@ class AgentMetrics:
         page = Page()
         for result, count in self.tasks.images.items():
             page.add(table.IMAGES, count, result)
+        for source in ("peer", "registry"):
+            page.add(table.IMAGE_SOURCES, self._image_sources.get(source, 0), source)
         page.put(table.TASK_START, self.tasks.starts)
         for service, count in self.tasks.failed_probes.items():
             page.add(table.FAILED_PROBES, count, *service)

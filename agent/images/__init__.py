@@ -1,7 +1,8 @@
 """The images of a node, and the root filesystems of its containers.
 
 `interface.ImageStore` is what the rest of the agent uses, and `store` implements it. `storage/` has the files on disk and
-runs buildah, `build/` builds images, and `registry/` queries registries. `keeping` keeps the swarm's own images.
+runs buildah, `build/` builds images, `registry/` queries registries, and `peers/` gets images from other nodes.
+`keeping` keeps the swarm's own images.
 
 May import `agent.host`, and for the steps of builds `agent.runtime` and `agent.network`.
 """

@@ -127,7 +127,7 @@ class ImageKeeper:
         if image_id not in self._missing:
             return
         try:
-            await self._images.ensure(self._missing[image_id], image_id)
+            await self._images.ensure(self._missing[image_id], image_id, own=True)
         except (SwarmError, OSError) as error:
             raise_if_cancelled()
             log.warning("cannot fetch the image %s, which this node should keep: %s", image_id[7:19], error)

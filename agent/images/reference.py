@@ -44,6 +44,11 @@ class Reference:
         return f"{self.name}:{self.tag}" if self.tag else self.name
 
     @property
+    def familiar(self) -> str:
+        """The name and tag as users write them for Docker Hub and for the swarm's own images."""
+        return self.tagged.removeprefix(f"{PUBLIC_REGISTRY}/library/").removeprefix(f"{PUBLIC_REGISTRY}/")
+
+    @property
     def pullable(self) -> str:
         """The name with either the digest or the tag. Registries and buildah accept only one of them."""
         return f"{self.name}@{self.digest}" if self.digest else f"{self.name}:{self.tag}"

@@ -40,14 +40,16 @@ from agent.images.build.steps import Steps
 from agent.images.container_files import ContainerFiles
 from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, Result, StoredImage
 from agent.images.messages import NoVariant, explain_login
+from agent.images.peers.peers import Origin, Peers
 from agent.images.pulls import OnStall, Pulls, Step, unreachable, uses_proxy_or_mirror, watched
 from agent.images.reference import Reference
 from agent.images.registry.credentials import OwnLogins, auth_of, check_auth, no_logins
-from agent.images.registry.sources import Source, sources_of
+from agent.images.registry.sources import Source, restricts_images, sources_of
 from agent.images.storage import lookup, pruning
 from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.importing import add_image
+from agent.images.storage.layer_archives import configuration
 from agent.images.storage.layers import KEPT, Layers, Record
 from agent.images.storage.pruning import replaceable, unneeded
 from agent.images.storage.rootfs import RootFilesystems
@@ -104,14 +106,22 @@ class BuildahImages:
         files = ContainerFiles(self.storage, builds, self.mount)
         self.root_size, self.changes, self.image_of = files.root_size, files.changes, files.image_of
         self.export, self.commit = files.export, files.commit
-        self._pulls = Pulls(self._pull)
+        self.peers = Peers(self.storage, self._tls)
+        self._pulls = Pulls(self._get_outside)
+        self._fetches = Pulls(lambda wanted, _auth, on_stall: self.peers.obtain(wanted, None, on_stall))
         # Held while an image is chosen and mounted for a container, so that it is not removed in between.
         self._in_use_lock = asyncio.Lock()
 
     # ------------------------------------------------------------------------------------------------- for containers
 
     async def ensure(
-        self, reference: str, digest: str = "", logins: OwnLogins = no_logins, on_stall: OnStall = lambda _: None
+        self,
+        reference: str,
+        digest: str = "",
+        logins: OwnLogins = no_logins,
+        on_stall: OnStall = lambda _: None,
+        *,
+        own: bool = False,
     ) -> Image:
         """See `ImageStore`. Does not ask the registry if the image is stored here."""
         wanted = self.storage.reference(reference)
@@ -119,16 +129,49 @@ class BuildahImages:
         layers, _ = await self.storage.open()
         record = lookup.by_reference(layers, wanted)
         if record is None:
-            await self._pulls.join(wanted, auth_of(await logins(), wanted.registry), on_stall)
+            if own:
+                await self._fetches.join(wanted, "", on_stall)
+            elif digest or not await self._fetch_by_name(reference):
+                await self._pulls.join(wanted, auth_of(await logins(), wanted.registry), on_stall)
             record = lookup.by_reference(layers, wanted)
         if record is None:
             raise NotFound(f"image {wanted} was pulled, but is not in the store; another command may have removed it")
         return layers.image(record, str(wanted), wanted.digest)
 
+    async def _fetch_by_name(self, reference: str) -> bool:
+        """If the reference means one of the swarm's own images, gets that and gives it the tag. Returns whether it does."""
+        wanted = self.storage.reference(reference)
+        digest = "" if self._buildah.default_registry else await self.peers.own_digest(reference)
+        if not digest:
+            return False
+        async with self.holding():
+            image = await self.ensure(reference, digest, own=True)
+            if not wanted.digest:
+                await add_image(self.storage, configuration((await self.storage.open())[0], image.id), {}, [wanted])
+        return True
+
+    async def _get_outside(self, wanted: Reference, auth: str, on_stall: OnStall) -> None:
+        """Peers help only with a digest, because only managers decide what a tag means."""
+        pull = partial(self._pull, wanted, auth)
+        if not wanted.digest or wanted.registry == self._buildah.default_registry or restricts_images():
+            await pull(on_stall)
+            self.peers.sources["registry"] += 1
+        else:
+            await self.peers.obtain(wanted, Origin(pull, partial(self._allows_peers, wanted, auth)), on_stall)
+
     async def _pull(self, wanted: Reference, auth: str, on_stall: OnStall) -> None:
         async for step in self._pull_steps(wanted, auth):
             if step.problem is not None:
                 on_stall(step.problem)
+
+    async def _allows_peers(self, wanted: Reference, auth: str) -> bool:
+        """False if this host blocks the registry, or if that refuses the credentials with which this node would pull."""
+        try:
+            (*_, source), find_login, _ = self._registry_access(wanted, auth)
+            login = await find_login(source.reference.registry)
+        except SwarmError:
+            return False
+        return not await self._registries.refuses(source, login)
 
     def holding(self) -> AbstractAsyncContextManager[None]:
         """See `ImageStore`."""
@@ -235,9 +278,12 @@ class BuildahImages:
         """Pulls an image even if it is stored here. The last line is the image's id, `sha256:…`."""
         wanted = self.storage.reference(reference)
         layers, _ = await self.storage.open()
-        async for step in self._pull_steps(wanted, auth):
-            if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
-                yield step.line or str(step.problem)
+        if await self._fetch_by_name(reference):
+            yield f"Got {wanted.familiar} from the swarm"
+        else:
+            async for step in self._pull_steps(wanted, auth):
+                if (step.line or step.problem) and not _BARE_ID.fullmatch(step.line):
+                    yield step.line or str(step.problem)
         record = lookup.by_reference(layers, wanted)
         if record is not None:
             yield f"sha256:{record.id}"
@@ -271,7 +317,7 @@ class BuildahImages:
 
     @cached_property
     def _registries(self) -> Registries:
-        from agent.images.registry.client import Registries  # only the hosts of managers look up images
+        from agent.images.registry.client import Registries  # not all nodes need it
 
         return Registries()
 

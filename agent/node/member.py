@@ -157,8 +157,10 @@ class Member:
             changed=self.primaries.changed,
             admit=self._leases.admit,
         )
+        peers = self._parts.peers
+        exchanging = peers.in_swarm(lambda: self.session.connected_to) if peers else contextlib.nullcontext()
         try:
-            async with self.volumes.in_swarm(hooks), asyncio.TaskGroup() as group:
+            async with self.volumes.in_swarm(hooks), exchanging, asyncio.TaskGroup() as group:
                 if server is not None:
                     group.create_task(self._serve(server))
                 group.create_task(self.role.run())

@@ -12,6 +12,7 @@ from swarm.host.python import python
 
 from agent.containers.engine import Engine
 from agent.images.interface import ImageStore
+from agent.images.peers.peers import Peers
 from agent.network.interface import DataPlane
 from agent.node.options import Options
 from agent.session.client import SessionClient
@@ -41,6 +42,7 @@ class NodeParts:
     clock: Clock
     rng: random.Random
     use_registry: Callable[[str], None]  # passes the cluster's default registry to the image store
+    peers: Peers | None = None  # without it, the node exchanges no images with others
     counters: TaskCounters = field(default_factory=TaskCounters)
     until_serving: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)  # waits until the services may answer
     manager_program: Sequence[str] = python("-m", "orchestrator.manager", "run")

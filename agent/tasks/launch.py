@@ -67,7 +67,11 @@ class TaskLaunch(Launch):
         async with images.holding():
             try:
                 image = await images.ensure(
-                    container.image, container.image_digest, credentials, lambda delay: self._progress(message, delay)
+                    container.image,
+                    container.image_digest,
+                    credentials,
+                    lambda delay: self._progress(message, delay),
+                    own=container.image_in_swarm,
                 )
             except SwarmError:
                 self._host.counters.images["failed"] += 1

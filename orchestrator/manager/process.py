@@ -17,6 +17,7 @@ import contextlib
 import logging
 import random
 import signal
+from functools import partial
 
 from swarm.clock import SystemClock
 from swarm.errors import FailedPrecondition, HistoryCut, SwarmError
@@ -28,6 +29,7 @@ from swarm.rpc.probe import Probe
 from swarm.rpc.servers import RpcServer
 from swarm.v1.control_pb2_grpc import add_ManagerLockServicer_to_server
 from swarm.v1.enrolment_pb2_grpc import add_CertificatesServicer_to_server, add_EnrolmentServicer_to_server
+from swarm.v1.image_peers_pb2_grpc import add_ImageTrackerServicer_to_server
 from swarm.v1.inside_pb2_grpc import add_InsideServicer_to_server
 from swarm.v1.system_pb2_grpc import add_SystemServicer_to_server
 from swarm.v1.types_pb2 import RaftSettings
@@ -37,6 +39,7 @@ from orchestrator.api.control import ControlService
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address
 from orchestrator.api.forwarding.forwarder import Forwarder
 from orchestrator.api.health_history import HealthHistory
+from orchestrator.api.images.tracker import TrackerService, agent_has_image, permitted
 from orchestrator.api.nodes.inside import InsideService
 from orchestrator.api.nodes.proxy import NodeCalls
 from orchestrator.api.nodes.system import SystemService
@@ -117,6 +120,8 @@ class Manager:
         )
         self._unlisted = UnlistedCertificates(self.store, self._transactions, clock=self._clock)
         self._backups = Backups(self.consensus, paths.manager)
+        has_image = partial(agent_has_image, self._channels.to_agent)
+        self._tracker = TrackerService(self.store.snapshot, has_image, clock=self._clock)
         self._leader_work = LeaderWork(
             self.consensus.leadership,
             self._prepare_to_lead,
@@ -128,6 +133,7 @@ class Manager:
                 RotationKeeper(self.store, self._transactions, clock=self._clock, new_secret=new_secret).run,
                 self._notifier.run,
                 self._unlisted.run,
+                self._tracker.run,
                 ScheduledBackups(
                     self.store, self._transactions, self._channels.to_agent, self._backups.saved, self._clock
                 ).run,
@@ -224,7 +230,8 @@ class Manager:
             notifier=self._notifier,
         )
         inside = InsideService(self.store, self.consensus, channels.to_agent, self._events.record)
-        node_calls = NodeCalls(self.store.snapshot, channels.to_agent)
+        to_self = partial(channels.to, self._member.address, self._node_id)  # its forwarder finds the leader
+        node_calls = NodeCalls(self.store.snapshot, channels.to_agent, partial(permitted, to_self))
         system = SystemService(self.store, channels.to_agent, clock=self._clock, ids=id_source())
         joining = EnrolmentService(
             self.store,
@@ -243,6 +250,7 @@ class Manager:
         for server in (cluster, enrolment):
             forwarder.register(server, add_EnrolmentServicer_to_server, joining, admit=joining.admit)
         forwarder.register(cluster, add_CertificatesServicer_to_server, renewing, admit=renewing.admit)
+        forwarder.register(cluster, add_ImageTrackerServicer_to_server, self._tracker)
         self._dispatcher.register(cluster)
         self.consensus.register(cluster)
         add_ManagerLockServicer_to_server(NotLocked(), local.server)

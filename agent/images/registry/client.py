@@ -53,6 +53,7 @@ class Timeouts:
     idle: float = 10.0  # for each read from the connection
     digest: float = 60.0
     mirror: float = 2.0  # then the next server is asked
+    access: float = 3.0  # then the registry counts as down, and peers may send the image
     platforms: float = 2.5  # then the image is used without them
 
 
@@ -108,6 +109,15 @@ class Registries:
             with contextlib.suppress(SwarmError):
                 return await self._ask(mirror, find_login, tls, self._timeouts.mirror)
         return await self._ask(registry, find_login, tls, self._timeouts.digest)
+
+    async def refuses(self, source: Source, login: LoginSpec | None) -> bool:
+        """Whether the registry denies these credentials the image. False if it does not answer quickly."""
+        try:
+            async with asyncio.timeout(self._timeouts.access), self._slots:
+                await _Client(source, login, None, self._timeouts.idle).digest()
+        except (SwarmError, TimeoutError) as error:
+            return isinstance(error, PermissionDenied)
+        return False
 
     async def _ask(
         self, source: Source, find_login: FindLogin, tls: TlsFiles | None, deadline: float

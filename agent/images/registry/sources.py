@@ -6,6 +6,7 @@ lookup of a digest and a pull ask the same servers in the same way.
 
 from __future__ import annotations
 
+import json
 import tomllib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -97,6 +98,17 @@ def _source(wanted: Reference, endpoint: dict[str, Any], rest: str) -> Source:
     if not parse_image_reference(f"{location}{rest}").domain:
         raise InvalidArgument(f"{location!r} does not begin with the address of a registry")
     return Source(parse(f"{location}{rest}"), bool(endpoint.get("insecure")))
+
+
+def restricts_images(host: Path = HOST_CONFIGURATION) -> bool:
+    """Whether the host's policy requires signatures or rejects some images. Only a pull from a registry can apply it."""
+    places = (user_home() / USER_CONFIGURATION / "policy.json", host / "policy.json")
+    try:
+        policy = next((json.loads(path.read_bytes()) for path in places if path.exists()), {})
+        rules = [policy.get("default", []), *policy.get("transports", {}).get("docker", {}).values()]
+        return any(rule["type"] != "insecureAcceptAnything" for each in rules for rule in each)
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+        return True  # buildah says what is wrong with the file
 
 
 def certificates_of(registry: str, host: Path = HOST_CONFIGURATION) -> Path | None:

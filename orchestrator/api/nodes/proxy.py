@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
 
 import grpc
@@ -23,12 +24,14 @@ from swarm.v1 import types_pb2 as types
 from orchestrator.api.lookup import find_node
 from orchestrator.api.nodes.agents import AgentChannel
 from orchestrator.api.nodes.image_hosts import build_host
+from orchestrator.images import catalog
 from orchestrator.store import Snapshot
 from orchestrator.store.tables import node_name
 
 log = logging.getLogger(__name__)
 
 _IMAGES = "/swarm.v1.BuildHost/"
+_FETCHING = frozenset(_IMAGES + method for method in ("Pull", "Build", "Solve"))
 
 
 def chosen_node(snapshot: Snapshot, reference: str, service: str) -> types.Node:
@@ -42,9 +45,15 @@ def chosen_node(snapshot: Snapshot, reference: str, service: str) -> types.Node:
 
 
 class NodeCalls(grpc.GenericRpcHandler):
-    """Serves the gRPC services `BuildHost` and `Containers`."""
+    """Serves the gRPC services `BuildHost` and `Containers`. Within `permit`, a node may fetch the swarm's own images."""
 
-    def __init__(self, snapshot: Callable[[], Snapshot], agent_channel: AgentChannel) -> None:
+    def __init__(
+        self,
+        snapshot: Callable[[], Snapshot],
+        agent_channel: AgentChannel,
+        permit: Callable[[types.Node], AbstractAsyncContextManager[None]] = lambda _: nullcontext(),
+    ) -> None:
+        self._permit = permit
         self._snapshot = snapshot
         self._agent_channel = agent_channel
 
@@ -61,7 +70,9 @@ class NodeCalls(grpc.GenericRpcHandler):
             node = chosen_node(self._snapshot(), reference, service)
             log.info("%s: %s on node %s", current_peer().name, target, node_name(node))
             method: Any = self._agent_channel(node).stream_stream(target)
-            async for response in relayed(method, first, requests, f'the agent of node "{node_name(node)}"'):
-                yield response
+            needs_permit = called in _FETCHING and node.role != types.NODE_ROLE_MANAGER
+            async with self._permit(node) if needs_permit and len(catalog.table(self._snapshot())) else nullcontext():
+                async for response in relayed(method, first, requests, f'the agent of node "{node_name(node)}"'):
+                    yield response
 
         return grpc.stream_stream_rpc_method_handler(proxy)

@@ -134,6 +134,9 @@ TASK_START = _agent.histogram("swarm_agent_task_start_seconds", "Time from a tas
 IMAGES = _agent.counter(
     "swarm_agent_images_ensured", "Images that tasks needed, by result: ok (present or pulled) or failed.", "result"
 )
+IMAGE_SOURCES = _agent.counter(
+    "swarm_agent_images_fetched", "Missing images that the node got, by source: peer or registry.", "source"
+)
 FAILED_PROBES = _agent.counter("swarm_service_failed_probes", "Failed health checks on this node.", *SERVICE)
 OOM_KILLS = _agent.counter(
     "swarm_service_oom_kills", "Tasks on this node that were killed because they ran out of memory.", *SERVICE

@@ -190,6 +190,8 @@ class FakeImages:
         digest: str = "",
         logins: OwnLogins = no_logins,
         on_stall: Callable[[str], None] = lambda _: None,
+        *,
+        own: bool = False,
     ) -> Image:
         self.calls.append(f"ensure {reference} {digest}".strip())
         for trouble in self.troubles:

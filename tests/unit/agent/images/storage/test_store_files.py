@@ -82,7 +82,7 @@ def test_an_image_is_found_by_name_id_and_every_digest(tmp_path: Path) -> None:
     record = layers.by_name("reg:5000/web:1")
     assert record is not None and record.id == IMAGE
     assert layers.by_digest(LIST) == layers.by_digest(MANIFEST) == layers.by_id("abab") == record
-    assert layers.by_digest(f"sha256:{IMAGE}") is None, "the configuration's digest is not a manifest's"
+    assert layers.by_digest(f"sha256:{IMAGE}") is not None, "services pin the swarm's own images by their id"
     image = layers.image(record, "web", LIST)
     assert (image.id, image.digest) == (f"sha256:{IMAGE}", LIST)
     assert image.config.command == ("x",) and image.config.volumes == ("/a", "/b") and image.config.directory == "/"

@@ -1,0 +1,162 @@
+"""Connects the image store to the swarm: asks the leader about names, and gets pinned images from peers or registries."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from swarm.errors import ManagerDemoted, PermissionDenied, SwarmError, Unavailable
+from swarm.identity.peers import TlsFiles
+from swarm.rpc.cancellation import cancelled, carried_through
+from swarm.rpc.channels import open_channel
+from swarm.specs.references import swarm_name
+from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, LocateImageRequest, OwnImage
+
+from agent.host.disk import scratch
+from agent.images.messages import NoVariant
+from agent.images.peers.acquisition import Acquisition, RegistryOnly
+from agent.images.peers.documents import follow
+from agent.images.peers.tracker import TrackerClient
+from agent.images.pulls import OnStall
+from agent.images.reference import Reference
+from agent.images.storage.directory import Storage
+from agent.images.storage.importing import add_image
+from agent.images.storage.layer_archives import configuration
+
+if TYPE_CHECKING:
+    from agent.images.peers.receiving import Download
+
+log = logging.getLogger(__name__)
+
+# Pings wait behind the data on a slow link, and the transfer has its own timeouts.
+_PEER_OPTIONS = {"grpc.keepalive_time_ms": 60_000, "grpc.keepalive_timeout_ms": 60_000}
+
+
+@dataclass(frozen=True)
+class Origin:
+    """The registry of an outside image, with the credentials of the caller."""
+
+    pull: Callable[[OnStall], Awaitable[None]]
+    allows_peers: Callable[[], Awaitable[bool]]
+
+
+class Peers:
+    """`sources` counts the images that `obtain` got, by where they came from."""
+
+    def __init__(self, storage: Storage, tls: TlsFiles) -> None:
+        self.storage, self.tls = storage, tls
+        self.sources = Counter[str]()
+        self._tracker: TrackerClient | None = None
+        self._reports: set[asyncio.Task[None]] = set()
+
+    @contextlib.asynccontextmanager
+    async def in_swarm(self, manager: Callable[[], str]) -> AsyncIterator[None]:
+        """Lasts while this node is a member. `manager` returns the address of its session's manager, or ""."""
+        tracker = self._tracker = TrackerClient(manager, self.tls.read)
+        try:
+            yield
+        finally:
+            self._tracker = None
+            await cancelled(*self._reports)
+            await tracker.close()
+
+    @property
+    def tracker(self) -> TrackerClient:
+        """Raises Unavailable."""
+        if self._tracker is None:
+            raise Unavailable("this host is in no swarm")
+        return self._tracker
+
+    async def own_digest(self, reference: str) -> str:
+        """The digest if the reference means one of the swarm's own images. Empty if not, or if no manager answers.
+
+        Raises PermissionDenied if this node may not have the image."""
+        try:
+            return await self.tracker.resolve(reference) if swarm_name(reference) else ""
+        except SwarmError as error:
+            if isinstance(error, PermissionDenied) and not isinstance(error, ManagerDemoted):
+                raise
+            return ""
+
+    async def obtain(self, wanted: Reference, origin: Origin | None, on_stall: OnStall) -> None:
+        """Stores an image under its name with the digest. Without an `origin`, it is one of the swarm's own."""
+        await self.storage.open()
+        async with self.storage.prune_lock.shared(), contextlib.AsyncExitStack() as stack:
+            sources = _Sources(self, wanted, origin, stack)
+            subject = f"image {wanted if origin else wanted.familiar}"
+            now = asyncio.get_running_loop().time
+            source = await Acquisition(sources, wanted.digest, subject, on_stall, now, own=origin is None).run()
+        self.sources[source] += 1
+
+    def report(self, request: LocateImageRequest) -> None:
+        """Tells the leader in the background, so that no task waits for it."""
+
+        async def send() -> None:
+            with contextlib.suppress(SwarmError):
+                await self.tracker.locate(request)
+
+        task = asyncio.create_task(send())
+        self._reports.add(task)
+        task.add_done_callback(self._reports.discard)
+
+
+class _Sources:
+    """See `acquisition.Sources`. The temporary directory lasts as long as `stack`."""
+
+    def __init__(
+        self, peers: Peers, wanted: Reference, origin: Origin | None, stack: contextlib.AsyncExitStack
+    ) -> None:
+        self._peers, self._storage, self._wanted, self._origin, self._stack = (
+            peers,
+            peers.storage,
+            wanted,
+            origin,
+            stack,
+        )
+        self._own: OwnImage | None = None
+        self._download: Download | None = None
+        self.report = peers.report
+
+    async def locate(self, request: LocateImageRequest, wait: float) -> ImageAdvice:
+        return await self._peers.tracker.locate(request, wait)
+
+    async def adopt(self, own: OwnImage) -> bool:
+        self._own = own
+        layers, _ = await self._storage.open()
+        try:
+            image_id = follow(self._wanted.digest, [own.index], os.uname().machine).missing
+        except NoVariant as error:
+            raise NoVariant(f"image {self._wanted.familiar}: {error}") from error
+        if layers.by_id(image_id.removeprefix("sha256:")) is None:
+            return False
+        await add_image(self._storage, configuration(layers, image_id), {}, [self._wanted], [own.index])
+        return True
+
+    async def pull(self, on_stall: OnStall) -> None:
+        assert self._origin is not None
+        await self._origin.pull(on_stall)
+
+    async def fetch(self, peer: ImagePeer, *, patient: bool) -> None:
+        download = self._download = self._download or await self._begin_download()
+        async with open_channel(peer.address, self._peers.tls.read(), peer.node_id, _PEER_OPTIONS) as channel:
+            *documents, config = (await download.run(channel, patient=patient)).documents
+        # A killed buildah would leave layers behind that belong to no image.
+        await carried_through(add_image(self._storage, config, download.archives, [self._wanted], documents))
+        log.info("image %s came from node %s", self._wanted, peer.name)
+
+    async def _begin_download(self) -> Download:
+        from agent.images.peers.receiving import Download  # loads zstd
+
+        if self._own is None and self._origin is not None and not await self._origin.allows_peers():
+            raise RegistryOnly(f"image {self._wanted} must come from its registry")
+        layers, _ = await self._storage.open()
+        directory = await self._stack.enter_async_context(scratch(self._storage.buildah.temporary))
+        own = self._own or OwnImage()
+        known = (own.index,) if own.index else ()
+        return Download(self._wanted.digest, directory, layers.sizes_by_digest, known=known, size_bytes=own.size_bytes)

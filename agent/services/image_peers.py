@@ -1,0 +1,90 @@
+"""The gRPC service `ImagePeers`: sends images of this node to other nodes, if the leader allows it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
+from typing import Any
+
+import grpc
+from swarm.errors import DeadlineExceeded, InvalidArgument, NotFound, SwarmError
+from swarm.rpc.limits import Slots
+from swarm.rpc.servers import RpcServer, current_peer, first_request
+from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse, FindImageRequest, FindImageResponse
+
+from agent.images.peers.documents import Chain, follow
+from agent.images.peers.peers import Peers
+from agent.images.storage import layer_archives
+from agent.images.storage.layers import Layers
+
+# The leader assigns fewer. These limits hold against nodes that ignore it.
+MAX_UPLOADS = 6
+MAX_UPLOADS_TO_ONE = 3
+WRITE_TIMEOUT = 60.0  # seconds for the receiver to take one piece
+UPLOAD_TIMEOUT = 3600.0
+
+
+class ImagePeersService:
+    def __init__(self, peers: Peers) -> None:
+        self._peers = peers
+        self._slots = Slots(MAX_UPLOADS_TO_ONE, MAX_UPLOADS)
+
+    def register(self, server: RpcServer) -> None:
+        """`fetch` writes its responses itself, so that it can give up on a receiver that does not read."""
+        handlers: dict[str, Any] = {
+            "Fetch": grpc.stream_stream_rpc_method_handler(
+                self.fetch, FetchImageRequest.FromString, FetchImageResponse.SerializeToString
+            ),
+            "Find": grpc.unary_unary_rpc_method_handler(
+                self.find, FindImageRequest.FromString, FindImageResponse.SerializeToString
+            ),
+        }
+        server.server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("swarm.v1.ImagePeers", handlers),))
+
+    async def find(self, request: FindImageRequest, context: Any) -> FindImageResponse:
+        layers, _ = await self._peers.storage.open()
+        try:
+            _chain(layers, request.digest, os.uname().machine)
+        except SwarmError:
+            return FindImageResponse(found=False)
+        return FindImageResponse(found=True)
+
+    async def fetch(
+        self, requests: AsyncIterator[FetchImageRequest], context: Any, check_caller: Callable[[], None]
+    ) -> None:
+        from agent.images.peers.receiving import compressed  # loads zstd
+
+        async def send(response: FetchImageResponse) -> None:
+            check_caller()
+            async with asyncio.timeout(WRITE_TIMEOUT):
+                await context.write(response)
+
+        receiver, storage, wanted = current_peer().name, self._peers.storage, await first_request(requests)
+        await self._peers.tracker.authorize(receiver, wanted.digest)
+        layers, _ = await storage.open()
+        try:
+            with self._slots.hold(f"node {receiver}"):
+                async with asyncio.timeout(UPLOAD_TIMEOUT), storage.prune_lock.shared():
+                    chain, stored = _chain(layers, wanted.digest, wanted.machine), layers.sizes_by_digest()
+                    sizes = {layer: stored[layer] for layer in chain.layers if layer in stored}
+                    await send(FetchImageResponse(documents=chain.documents, layer_sizes=sizes))
+                    for layer in (await first_request(requests)).layers:
+                        if sizes.pop(layer, None) is None:
+                            raise InvalidArgument("a requested layer is not one of this image, or was sent already")
+                        async with aclosing(layer_archives.stream_layer(layers, layer, compressed)) as pieces:
+                            async for piece in pieces:
+                                await send(FetchImageResponse(piece=piece))
+        except TimeoutError:
+            raise DeadlineExceeded("the receiver reads too slowly") from None
+
+
+def _chain(layers: Layers, digest: str, machine: str) -> Chain:
+    """The stored documents from the digest down to the configuration. Raises NotFound and other SwarmErrors."""
+    for record in layers.records():
+        if record.has_digest(digest):
+            chain = follow(digest, layer_archives.documents(layers, record).values(), machine)
+            if not chain.missing:
+                return chain
+    raise NotFound("it does not have the image")

@@ -1,0 +1,173 @@
+"""Decides where each node gets an image: from which peer, from the registry, or not yet. Pure; the time is passed in.
+
+A node that has fetched an image becomes a holder, so the number of holders multiplies in each round. While no holder is
+known, a few nodes download the image from its registry and the others wait.
+
+Nothing here is stored. Nodes repeat their whole state in each request, so a new leader learns it within one period. A pull or
+a transfer is forgotten if its node stays silent.
+
+Workers may lie. So one node takes only one of the pulls and only some of a holder's uploads, and its complaint about a
+holder excludes that holder only for itself.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from swarm.v1.image_peers_pb2 import LocateImageRequest as Request
+
+MAX_PULLS = 3  # nodes that download one image from its registry at the same time
+MAX_UPLOADS = 3  # of one holder, for all images together
+MAX_UPLOADS_TO_ONE = 2
+MAX_COMPLAINTS = 3  # a holder that failed this many nodes is only a last resort
+MAX_FAILED_PEERS = 5  # then a node prefers the registry
+STALL_TIMEOUT = 10.0  # seconds after which another node replaces one whose registry does not answer
+OVERDUE = 60.0  # seconds after which one more node may pull, and another one whenever this time has doubled
+SILENT_PERIODS = 3  # after which a node's pull or transfer is forgotten
+SETTLING_PERIODS = 1.5  # in which all nodes report to a new leader
+RETENTION = 600.0  # seconds for which the holders of an image are remembered after the last request
+PERIOD = 2.0  # seconds between two requests of a node, at least
+REQUESTS_PER_SECOND = 200  # of all nodes together; larger swarms get a longer period
+
+
+class Key(NamedTuple):
+    digest: str
+    architecture: str
+
+
+class Advice(NamedTuple):
+    """If all fields are empty, the node continues or waits."""
+
+    peer_id: str = ""
+    pull: bool = False
+    needs_holders: bool = False  # the registry does not help, and the node has tried all known holders
+    exhausted: bool = False  # besides, it has nothing to wait for
+
+
+@dataclass
+class _Pull:
+    since: float
+    until: float
+    stalled_since: float = math.inf
+
+
+@dataclass
+class _Image:
+    asked_at: float
+    holders: dict[str, set[str]] = field(default_factory=dict)  # with the nodes that each has failed; newest last
+    pulls: dict[str, _Pull] = field(default_factory=dict)
+    peers: dict[str, str] = field(default_factory=dict)  # of each receiver
+
+
+def period_for(nodes: int) -> float:
+    return max(PERIOD, nodes / REQUESTS_PER_SECOND)
+
+
+class Tracker:
+    """`can_send` says whether the node with this id is ready and can send images. The leadership `began` then."""
+
+    def __init__(self, can_send: Callable[[str], bool], began: float = -math.inf) -> None:
+        self._began = began
+        self._can_send = can_send
+        self._images: dict[Key, _Image] = {}
+        self._uploads: dict[str, dict[tuple[str, Key], float]] = {}  # holder → (receiver, image) → until when
+
+    def knows(self, key: Key) -> bool:
+        return key in self._images
+
+    def add_holders(self, key: Key, node_ids: Iterable[str], now: float) -> None:
+        holders = self._image(key, now).holders
+        for node_id in node_ids:
+            holders.setdefault(node_id, set())
+
+    def forget_unused(self, now: float) -> None:
+        for key in [key for key, image in self._images.items() if image.asked_at + RETENTION < now]:
+            for receiver in list(self._images[key].peers):
+                self._end_transfer(key, receiver)
+            del self._images[key]
+
+    def advise(self, key: Key, node_id: str, request: Request, now: float, *, period: float, own: bool) -> Advice:
+        """Records the node's state and returns its next step. `own` images are in no registry."""
+        image, until = self._image(key, now), now + SILENT_PERIODS * period
+        self._record(key, node_id, request, now, until)
+        if request.outcome or request.peer_id:
+            return Advice()
+        pull = image.pulls.get(node_id)
+        if pull is not None and request.pull == Request.PULL_RUNNING and now < pull.since + OVERDUE:
+            return Advice()
+        last_resort = own or request.pull != Request.PULL_UNSPECIFIED
+        excluded = {node_id, *request.failed_peers}
+        holders = [
+            holder
+            for holder, failed in reversed(image.holders.items())
+            if holder not in excluded and (last_resort or len(failed) < MAX_COMPLAINTS) and self._can_send(holder)
+        ]
+        active = [each for each in image.pulls.values() if now < min(each.until, each.stalled_since + STALL_TIMEOUT)]
+        # A node that waited under the previous leader waits on, until the others have reported to this one.
+        settled = not request.repeated or now >= self._began + SETTLING_PERIODS * period
+        may_pull = not last_resort and settled and len(active) < _allowed_pulls(active, now)
+        if may_pull and (not holders or len(request.failed_peers) >= MAX_FAILED_PEERS):
+            image.pulls[node_id] = _Pull(now, until)
+            return Advice(pull=True)
+        if holders:
+            peer_id = self._least_busy(image, holders, node_id, now)
+            if peer_id:
+                self._begin_transfer(key, node_id, peer_id, until)
+            return Advice(peer_id=peer_id)
+        return Advice(needs_holders=last_resort, exhausted=last_resort and settled and pull is None and not active)
+
+    def _image(self, key: Key, now: float) -> _Image:
+        image = self._images.setdefault(key, _Image(now))
+        image.asked_at = now
+        return image
+
+    def _record(self, key: Key, node_id: str, request: Request, now: float, until: float) -> None:
+        image = self._images[key]
+        self._end_transfer(key, node_id)
+        if request.outcome == Request.OUTCOME_STORED:
+            image.holders.setdefault(node_id, set())
+        else:
+            image.holders.pop(node_id, None)
+        for holder in request.failed_peers:
+            if len(failed := image.holders.get(holder, set())) < MAX_COMPLAINTS:
+                failed.add(node_id)
+        if request.peer_id and not request.outcome and self._can_send(request.peer_id):
+            image.holders.setdefault(request.peer_id, set())
+            self._begin_transfer(key, node_id, request.peer_id, until)
+        if request.outcome or request.pull not in (Request.PULL_RUNNING, Request.PULL_STALLED):
+            image.pulls.pop(node_id, None)
+            return
+        pull = image.pulls.setdefault(node_id, _Pull(now, until))
+        pull.until = until
+        pull.stalled_since = min(pull.stalled_since, now) if request.pull == Request.PULL_STALLED else math.inf
+
+    def _least_busy(self, image: _Image, holders: Iterable[str], receiver: str, now: float) -> str:
+        """Empty if all are busy."""
+        best, best_rank = "", (math.inf, math.inf)
+        for holder in holders:
+            receivers = [each for (each, _), until in self._uploads.get(holder, {}).items() if now < until]
+            rank = (len(image.holders[holder]), len(receivers))
+            if len(receivers) < MAX_UPLOADS and receivers.count(receiver) < MAX_UPLOADS_TO_ONE and rank < best_rank:
+                best, best_rank = holder, rank
+                if rank == (0, 0):
+                    break
+        return best
+
+    def _begin_transfer(self, key: Key, receiver: str, holder: str, until: float) -> None:
+        self._images[key].peers[receiver] = holder
+        self._uploads.setdefault(holder, {})[receiver, key] = until
+
+    def _end_transfer(self, key: Key, receiver: str) -> None:
+        if holder := self._images[key].peers.pop(receiver, ""):
+            del self._uploads[holder][receiver, key]
+            if not self._uploads[holder]:
+                del self._uploads[holder]
+
+
+def _allowed_pulls(active: Iterable[_Pull], now: float) -> int:
+    """A pull can hang without its node noticing, so long ones get company."""
+    age = now - min((pull.since for pull in active), default=now)
+    return MAX_PULLS + int(age / OVERDUE).bit_length()

@@ -1,0 +1,408 @@
+"""Real image stores send images to each other over mutual TLS on loopback, as the real tracker advises."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import http.client
+import io
+import json
+import os
+import platform
+import random
+import shutil
+import subprocess
+import tarfile
+import threading
+import uuid
+from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+from swarm.clock import SystemClock
+from swarm.errors import InternalError, InUse, PermissionDenied, ResourceExhausted, Unavailable
+from swarm.identity.peers import TlsFiles
+from swarm.rpc.channels import open_channel
+from swarm.rpc.servers import RpcServer
+from swarm.specs.platforms import architecture_of
+from swarm.v1.image_peers_pb2_grpc import add_ImageTrackerServicer_to_server
+from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, TASK_STATE_RUNNING, LoginSpec
+
+from agent.host import mounting
+from agent.images.peers.acquisition import TooSlow
+from agent.images.peers.receiving import Download, Limits
+from agent.images.storage import layer_archives
+from agent.images.storage.layer_archives import digest_of
+from agent.images.store import BuildahImages
+from agent.services.image_peers import ImagePeersService
+from orchestrator.api.forwarding.channels import PeerChannels, agent_address
+from orchestrator.api.images.tracker import TrackerService, agent_has_image, permitted
+from orchestrator.store import Remove, kinds
+from tests.cluster import registry as registries
+from tests.support.image_world import World
+from tests.unit.orchestrator.identity.certificates import TestAuthority
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0 or shutil.which("buildah") is None, reason="needs root and buildah")
+
+NATIVE = architecture_of(platform.machine())
+
+
+def layer(files: dict[str, bytes | str]) -> bytes:
+    """A text stands for a symbolic link."""
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w", format=tarfile.GNU_FORMAT) as tar:
+        for name, content in files.items():
+            member = tarfile.TarInfo(name)
+            if isinstance(content, str):
+                member.type, member.linkname = tarfile.SYMTYPE, content
+            else:
+                member.size = len(content)
+            tar.addfile(member, io.BytesIO(content) if isinstance(content, bytes) else None)
+    return archive.getvalue()
+
+
+BASE = layer({"big": random.Random(0).randbytes(3 << 20), "gone": b"1", "caf\udce9": b"2", "long" * 50: b"3"})
+TOP = layer({".wh.gone": b"", "link": "big", "version": b"one"})
+OTHER = layer({"version": b"two"})
+
+
+class Swarm:
+    def __init__(self, base: Path, stack: contextlib.AsyncExitStack) -> None:
+        self.base, self.stack = base, stack
+        self.world, self.authority = World(), TestAuthority()
+        self.servers: dict[str, RpcServer] = {}
+
+    async def start(self) -> None:
+        tls = self.authority.node("leader")
+        self.channels = PeerChannels(lambda: tls)
+        self.stack.push_async_callback(self.channels.close)
+        has_image = partial(agent_has_image, self.channels.to_agent)
+        tracker = TrackerService(lambda: self.world.snapshot, has_image, clock=SystemClock())
+        server = RpcServer()
+        add_ImageTrackerServicer_to_server(tracker, server.server)
+        self.manager = f"127.0.0.1:{server.listen_tls('127.0.0.1:0', lambda: tls)}"
+        await server.start()
+        self.stack.push_async_callback(server.stop, 0)
+
+    def store(self, name: str) -> BuildahImages:
+        return BuildahImages(self.base / name / "state", self.base / name / "run", self.base / name / "tls")
+
+    async def node(self, name: str, role=NODE_ROLE_WORKER) -> BuildahImages:
+        material, tls = self.authority.node(name, role), TlsFiles(self.base / name / "tls")
+        tls.write(material.key, material.certificate, material.ca)
+        images = self.store(name)
+        server = self.servers[name] = RpcServer()
+        ImagePeersService(images.peers).register(server)
+        self.world.add_node(name, port=server.listen_tls("127.0.0.1:0", tls.read), architecture=NATIVE, role=role)
+        await self.stack.enter_async_context(images.peers.in_swarm(lambda: self.manager))
+        await server.start()
+        self.stack.push_async_callback(server.stop, 0)
+        return images
+
+    async def add(self, images: BuildahImages, name: str, *layers: bytes) -> str:
+        archives = {digest_of(data): self.base / uuid.uuid4().hex for data in layers}
+        for data in layers:
+            archives[digest_of(data)].write_bytes(data)
+        rootfs = {"type": "layers", "diff_ids": [digest_of(data) for data in layers]}
+        config = {"architecture": NATIVE, "os": "linux", "config": {}, "rootfs": rootfs}
+        return await images.add(json.dumps(config).encode(), archives, [name])
+
+    async def published(self, *holders: str) -> tuple[str, list[BuildahImages]]:
+        stores = [await self.node(name) for name in holders]
+        for images in stores:
+            image_id = await self.add(images, "web:1", BASE, TOP)
+        return self.world.publish("web:1", list(holders), len(BASE + TOP), **{NATIVE: image_id}), stores
+
+    async def needing(self, name: str, digest: str) -> BuildahImages:
+        images = await self.node(name)
+        self.world.add_task(name, digest)
+        return images
+
+    async def download(self, images: BuildahImages, holder: str, digest: str, **options) -> Download:
+        """Calls a holder without asking the tracker."""
+        directory = self.base / uuid.uuid4().hex
+        directory.mkdir()
+        download = Download(digest, directory, dict, **options)
+        address = agent_address(self.world.snapshot.nodes.get(holder))
+        async with open_channel(address, images.peers.tls.read(), holder) as channel:
+            await download.run(channel, patient=False)
+        return download
+
+    def leftovers(self, name: str) -> list[Path]:
+        state = self.base / name / "state"
+        return [*state.glob("images-temporary/*"), *state.glob("images/*-layers/*.tar-split.gz")]
+
+
+@pytest.fixture
+def base() -> Iterator[Path]:
+    path = Path(f"/tmp/swpeers-{os.getpid()}-{uuid.uuid4().hex[:6]}")
+    path.mkdir()
+    yield path
+    points = mounting.mount_points(Path("/proc/self/mountinfo").read_text(), path)
+    for point in sorted(points, key=lambda point: len(point.parts), reverse=True):
+        mounting.unmount(point)
+    shutil.rmtree(path)
+
+
+@pytest.fixture
+async def swarm(base: Path) -> AsyncIterator[Swarm]:
+    async with contextlib.AsyncExitStack() as stack:
+        made = Swarm(base, stack)
+        await made.start()
+        yield made
+
+
+@pytest.fixture
+def sending(monkeypatch: pytest.MonkeyPatch) -> dict[str, Callable]:
+    """By the name of a node, a function that changes what it sends. It gets a diff id and the pieces of that layer."""
+    filters: dict[str, Callable] = {}
+    real = layer_archives.read_layer
+
+    def read_layer(layers, diff_id):
+        yield from filters.get(layers.root.parts[-3], lambda _, pieces: pieces)(diff_id, real(layers, diff_id))
+
+    monkeypatch.setattr(layer_archives, "read_layer", read_layer)
+    return filters
+
+
+class Pause:
+    """A filter for `sending` that stops after the first piece, until the context ends."""
+
+    def __init__(self) -> None:
+        self._reached, self._resumed = threading.Event(), threading.Event()
+
+    def __call__(self, _, pieces):
+        yield next(pieces)
+        self._reached.set()
+        self._resumed.wait(60)
+        yield from pieces
+
+    async def __aenter__(self) -> None:
+        assert await asyncio.to_thread(self._reached.wait, 60)
+
+    async def __aexit__(self, *_) -> None:
+        self._resumed.set()
+
+
+async def lines(output: AsyncIterator[str]) -> list[str]:
+    return [line async for line in output]
+
+
+async def test_a_node_fetches_only_missing_layers_and_serves_the_image_on(swarm: Swarm, sending) -> None:
+    digest, (a,) = await swarm.published("a")
+    b, c = await swarm.needing("b", digest), await swarm.needing("c", digest)
+    await swarm.add(b, "other", BASE, OTHER)
+    sent = []
+    sending["a"] = lambda diff_id, pieces: sent.append(diff_id) or pieces
+    image = await b.ensure("web:1", digest, own=True)
+    assert (image.id, sent, b.peers.sources) == (digest, [digest_of(TOP)], {"peer": 1})
+
+    await a.remove("web:1", force=False)
+    root = await c.mount("task", await c.ensure("web:1", digest, own=True))
+    assert (root / "version").read_text() == "one" and (root / "link").stat().st_size == 3 << 20
+    assert not (root / "gone").exists() and (root / "caf\udce9").read_text() == "2"
+    assert [(each.names, each.digest) for each in await swarm.store("c").images()] == [
+        ((f"docker.io/library/web@{digest}",), digest)
+    ]
+    assert not list((swarm.base / "c/state/images-temporary").iterdir())
+
+
+async def test_a_fetched_image_outlives_a_tag_and_goes_with_its_last_name(swarm: Swarm) -> None:
+    image_id, (a,) = await swarm.published("a")
+    index = swarm.world.publish("multi:1", ["a"], **{NATIVE: image_id, "riscv64": f"sha256:{'2' * 64}"})
+    swarm.world.add_task("a", index)
+    b = await swarm.needing("b", index)
+    for images in (b, a):
+        assert (await images.ensure("multi:1", index, own=True)).id == image_id
+    assert (a.peers.sources, b.peers.sources) == ({"store": 1}, {"peer": 1})
+    await a.remove("web:1", force=False)
+    assert (await swarm.store("a").inspect(f"multi@{index}")).image.digest == index
+    await b.tag(image_id, "mine")
+    for images in (a, b):
+        await images.remove(f"multi@{index}", force=False)
+    assert await a.images(nameless=True) == [] and swarm.leftovers("a") == []
+    assert [each.names for each in await b.images()] == [("docker.io/library/mine:latest",)]
+
+
+@pytest.mark.parametrize(
+    "lie",
+    [
+        lambda _, pieces: (piece.swapcase() for piece in pieces),
+        lambda _, pieces: (piece + b"more" for piece in pieces),
+        lambda _, pieces: (piece[:-1] for piece in pieces),
+    ],
+    ids=["other bytes", "too many", "too few"],
+)
+async def test_a_lying_peer_is_skipped(swarm: Swarm, sending, lie) -> None:
+    digest, _ = await swarm.published("honest", "liar")
+    asked = []
+    sending["liar"] = lambda *arguments: asked.append(True) or lie(*arguments)
+    b = await swarm.needing("b", digest)
+    root = await b.mount("task", await b.ensure("web:1", digest, own=True))
+    assert asked and (root / "big").read_bytes() in BASE
+
+
+async def test_a_holder_that_stops_in_mid_transfer_is_replaced(swarm: Swarm, sending) -> None:
+    digest, _ = await swarm.published("other", "dying")
+    b, pause = await swarm.needing("b", digest), Pause()
+    sending["dying"] = pause
+    getting = asyncio.create_task(b.ensure("web:1", digest, own=True))
+    async with pause:
+        stopping = asyncio.create_task(swarm.servers["dying"].stop(0))
+        assert (await getting).id == digest
+    await stopping
+
+
+async def test_a_cancelled_transfer_leaves_nothing_and_its_image_is_not_pruned_meanwhile(swarm: Swarm, sending) -> None:
+    digest, (a,) = await swarm.published("a")
+    b, pause = await swarm.needing("b", digest), Pause()
+    sending["a"] = pause
+    getting = asyncio.create_task(b.ensure("web:1", digest, own=True))
+    async with pause:
+        with pytest.raises(InUse):
+            async with a.storage.prune_lock.exclusive(0.1):
+                pass
+        with pytest.raises(TooSlow):
+            await swarm.download(b, "a", digest, usual=Limits(silence=0.5, rate=1 << 30))
+        getting.cancel()
+        await asyncio.wait([getting])
+    assert swarm.leftovers("b") == []
+    async with a.storage.prune_lock.exclusive():
+        pass
+
+
+async def test_a_full_disk_is_noticed_before_the_transfer(swarm: Swarm) -> None:
+    digest, _ = await swarm.published("a")
+    state = swarm.base / "b/state"
+    state.mkdir(parents=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=5m", "tmpfs", str(state)], check=True)  # noqa: ASYNC221
+    b = await swarm.needing("b", digest)
+    with pytest.raises(ResourceExhausted, match="not enough space"):
+        await b.ensure("web:1", digest, own=True)
+    assert swarm.leftovers("b") == []
+
+
+async def test_a_damaged_layer_is_not_passed_on(swarm: Swarm) -> None:
+    digest, _ = await swarm.published("a")
+    for path in (swarm.base / "a/state/images").rglob("version"):
+        path.write_text("bad")
+    b = await swarm.needing("b", digest)
+    with pytest.raises(Unavailable, match=r"image web:1 is only on nodes .* a did not deliver it .* is damaged"):
+        await b.ensure("web:1", digest, own=True)
+    assert swarm.leftovers("b") == []
+
+
+async def test_links_in_a_layer_do_not_lead_to_files_of_the_host(swarm: Swarm) -> None:
+    a, outside, data = await swarm.node("a"), swarm.base / "outside", layer({"inner/file": b"same"})
+    await swarm.add(a, "web", data)
+    layers, _ = await a.storage.open()
+    assert b"".join(layer_archives.read_layer(layers, digest_of(data))) == data
+    inner = layers.own_files(layers.with_diff_id(digest_of(data))) / "inner"
+    shutil.move(inner, outside)
+    inner.symlink_to(outside)
+    with pytest.raises(InternalError, match="No such file"):
+        list(layer_archives.read_layer(layers, digest_of(data)))
+
+
+async def test_a_worker_gets_an_image_only_for_a_task_or_an_administrator(swarm: Swarm) -> None:
+    digest, _ = await swarm.published("a")
+    worker, manager = await swarm.node("w"), await swarm.node("m", NODE_ROLE_MANAGER)
+    with pytest.raises(PermissionDenied, match="image pull web:1 --node w"):
+        await lines(worker.pull("web:1"))
+    with pytest.raises(PermissionDenied, match="only those of its tasks"):
+        await worker.ensure("web:1", digest, own=True)
+    with pytest.raises(Unavailable, match="node w has no task with this image"):
+        await swarm.download(worker, "a", digest)
+
+    assert (await manager.ensure("web:1")).id == digest
+    async with permitted(lambda: swarm.channels.to(swarm.manager, "leader"), swarm.world.snapshot.nodes.get("w")):
+        assert await lines(worker.pull("web:1")) == ["Got web:1 from the swarm", digest]
+    assert "docker.io/library/web:1" in (await worker.inspect(digest)).image.names
+
+    removed = await swarm.needing("removed", digest)
+    assert len((await swarm.download(removed, "a", digest)).archives) == 2
+    swarm.world.apply(Remove(kinds.NODE, "removed"))
+    with pytest.raises(Unavailable, match="only nodes of this swarm"):
+        await swarm.download(removed, "a", digest)
+
+
+def put_index(address: str, image: str) -> str:
+    """Returns the digest of a new index that lists the manifest with this digest."""
+
+    def ask(method: str, name: str, body: bytes | None, kind: str) -> bytes:
+        with contextlib.closing(http.client.HTTPConnection(address, timeout=30)) as connection:
+            connection.request(method, f"/v2/web/manifests/{name}", body, {"Accept": kind, "Content-Type": kind})
+            response = connection.getresponse()
+            assert response.status < 300
+            return response.read()
+
+    kind, index = "application/vnd.oci.image.manifest.v1+json", "application/vnd.oci.image.index.v1+json"
+    entry = {"mediaType": kind, "digest": image, "size": len(ask("GET", image, None, kind))}
+    entries = [{**entry, "platform": {"os": "linux", "architecture": each}} for each in ("riscv64", NATIVE)]
+    body = json.dumps({"schemaVersion": 2, "mediaType": index, "manifests": entries}).encode()
+    ask("PUT", "multi", body, index)
+    return digest_of(body)
+
+
+@pytest.mark.parametrize("with_index", [False, True])
+async def test_an_outside_image_comes_from_an_idle_node_while_its_registry_is_down(swarm: Swarm, with_index) -> None:
+    registry = registries.start(swarm.base / "registry", None)
+    name, author, idle = f"{registry.address}/web:1", await swarm.node("author"), await swarm.node("idle")
+    try:
+        image_id = await swarm.add(author, name, BASE, TOP)
+        digest = (await lines(author.push(name)))[-1]
+        digest = put_index(registry.address, digest) if with_index else digest
+        await author.remove(name, force=False)
+        await lines(idle.pull(f"{registry.address}/web:{'multi' if with_index else '1'}"))
+    finally:
+        registry.stop()
+    b, c = await swarm.needing("b", digest), await swarm.needing("c", digest)
+    assert (await b.ensure(name, digest)).id == image_id
+    await swarm.servers["idle"].stop(0)
+    assert (await c.ensure(name, digest)).id == image_id
+    details = await swarm.store("c").inspect(f"{name}@{digest}")
+    assert details.image.names == (f"{registry.address}/web@{digest}",)
+    assert details.image.digest == digest and not details.built_here
+    assert len((await c.evict(lambda: False)).images) == 1 and swarm.leftovers("c") == []
+
+
+async def test_peers_send_a_private_image_only_if_its_registry_accepts_the_credentials(swarm: Swarm) -> None:
+    import bcrypt
+
+    (swarm.base / "passwords").write_bytes(b"u:" + bcrypt.hashpw(b"p", bcrypt.gensalt(4)))
+    registry = registries.start(swarm.base / "registry", None, password_file=swarm.base / "passwords")
+
+    async def logins(password: str) -> list[LoginSpec]:
+        return [LoginSpec(name=registry.address, username="u", password=password)]
+
+    try:
+        name, author = f"{registry.address}/web:1", await swarm.node("author")
+        await swarm.add(author, name, BASE, TOP)
+        digest = (await lines(author.push(name, "dTpw")))[-1]
+        first, second = await swarm.node("first"), await swarm.needing("second", digest)
+        swarm.world.add_task("first", digest, TASK_STATE_RUNNING)
+        await first.ensure(name, digest, partial(logins, "p"))
+        downloads = registry.count("GET /v2/web/blobs")
+        with pytest.raises(PermissionDenied, match="the registry refused access"):
+            await second.ensure(name, digest, partial(logins, "wrong"))
+        await second.ensure(name, digest, partial(logins, "p"))
+        assert (first.peers.sources, second.peers.sources) == ({"registry": 1}, {"peer": 1})
+        assert registry.count("GET /v2/web/blobs") == downloads
+    finally:
+        registry.stop()
+
+
+async def test_a_node_pulls_as_before_if_the_managers_are_of_an_earlier_release(swarm: Swarm) -> None:
+    registry, earlier = registries.start(swarm.base / "registry", None), RpcServer()
+    tls = swarm.authority.node("earlier")
+    swarm.manager = f"127.0.0.1:{earlier.listen_tls('127.0.0.1:0', lambda: tls)}"
+    await earlier.start()
+    try:
+        name, author = f"{registry.address}/web:1", await swarm.node("author")
+        image_id = await swarm.add(author, name, TOP)
+        digest = (await lines(author.push(name)))[-1]
+        assert (await (await swarm.needing("b", digest)).ensure(name, digest)).id == image_id
+    finally:
+        registry.stop()
+        await earlier.stop(0)
