@@ -1,20 +1,13 @@
-"""Reads and joins archives of images in the format of `docker save`: one tar file with several images.
-
-buildah writes each image to its own archive. `join` copies their files into one archive and merges their lists of
-images (manifest.json). Files are named by their digest, so files with equal names have equal content.
-"""
+"""Reads archives of images in the format of `docker save`: one tar file with several images."""
 
 from __future__ import annotations
 
-import io
 import json
 import lzma
 import posixpath
 import sys
 import zlib
-from collections.abc import Sequence
-from pathlib import Path
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError
 
@@ -28,36 +21,10 @@ else:
     from backports.zstd import ZstdError, tarfile
 
 _LIST = "manifest.json"
-_OLD_LIST = "repositories"
 _INDEX = "index.json"  # of OCI's format
 MAX_LIST_BYTES = 4 << 20
 MAX_MEMBERS = 50_000  # files in an archive of images; each layer needs only a few
 _DAMAGED = (tarfile.TarError, zlib.error, lzma.LZMAError, ZstdError)
-
-
-def join(parts: Sequence[Path], target: Path) -> None:
-    """Writes an archive with the images of all `parts`. Raises OSError, tarfile.TarError."""
-    images: list[dict[str, Any]] = []
-    repositories: dict[str, dict[str, str]] = {}
-    written: set[str] = set()
-    with tarfile.open(target, "w") as joined:
-        for part in parts:
-            with tarfile.open(part, "r:") as archive:
-                for member in archive:
-                    content = archive.extractfile(member) if member.isfile() else None
-                    if member.name == _LIST and content is not None:
-                        images += json.load(content)
-                    elif member.name == _OLD_LIST and content is not None:
-                        for name, tags in json.load(content).items():
-                            repositories.setdefault(name, {}).update(tags)
-                    elif member.name not in written:
-                        written.add(member.name)
-                        joined.addfile(member, content)
-        for name, value in ((_LIST, images), (_OLD_LIST, repositories)):
-            data = json.dumps(value).encode()
-            entry = tarfile.TarInfo(name)
-            entry.size = len(data)
-            joined.addfile(entry, io.BytesIO(data))
 
 
 def names(
@@ -125,7 +92,7 @@ def _list_of(opened: tarfile.TarFile, max_members: int, max_list_bytes: int) -> 
     for number, member in enumerate(opened):
         if number >= max_members:
             raise _no_images(f"it has more than {max_members} files")
-        if member.name == _LIST and member.isfile():
+        if posixpath.normpath(member.name) == _LIST and member.isfile():
             if member.size > max_list_bytes:
                 raise _no_images(f"its {_LIST} is larger than {max_list_bytes >> 20} MiB")
             content = opened.extractfile(member)

@@ -548,25 +548,8 @@ class BuildahImages:
         """Writes the images to one archive in Docker's format."""
         if not references:
             raise InvalidArgument("name at least one image to save")
+        from agent.images import saving  # costs 1 MB, and few nodes need it
+
         layers, _ = await self.storage.open()
         async with self.storage.prune_lock.shared():
-            await self._save(layers, references, archive)
-
-    async def _save(self, layers: Layers, references: list[str], archive: Path) -> None:
-        from agent.images import archives  # costs 1 MB, and few nodes need it
-
-        with self.storage.scratch() as scratch:
-            parts = []
-            for number, text in enumerate(references):
-                record, wanted = lookup.by_id_or_name(layers, text, self.storage.reference)
-                part = scratch / f"{number}.tar"
-                # An image that was named by its id or digest has no name in the archive.
-                name = f":{wanted.tagged}" if wanted is not None and wanted.tag else ""
-                words = ["push", *self._buildah.policy_options(), record.id, f"docker-archive:{part}{name}"]
-                await self._buildah.run(layers.driver, words, f"image {text}", timeout=PULL_TIMEOUT)
-                parts.append(part)
-            try:
-                await asyncio.to_thread(archives.join, parts, archive)
-            except OSError as error:
-                archive.unlink(missing_ok=True)
-                raise disk_error(error, archive) from error
+            await saving.save(layers, references, self.storage.reference, archive)

@@ -407,7 +407,7 @@ async def test_archives_keep_images_without_a_name_and_may_be_compressed(base: P
     await one.save([id_, "localhost/web:1"], base / "both.tar")
     (base / "both.tar.zst").write_bytes(zstd.compress((base / "both.tar").read_bytes()))
     assert await two.load(base / "nameless.tar") == [f"sha256:{id_}"]
-    assert await three.load(base / "both.tar.zst") == [f"sha256:{id_}", "localhost/web:1"]
+    assert await three.load(base / "both.tar.zst") == ["localhost/web:1"]
 
 
 async def test_an_archive_that_is_damaged_is_no_fault_of_a_registry(base: Path, authority: Authority) -> None:

@@ -310,17 +310,10 @@ def write_archive(path: Path, files: dict[str, bytes]) -> None:
             archive.addfile(entry, io.BytesIO(data))
 
 
-def test_archives_are_joined_and_shared_files_stay_single(tmp_path: Path) -> None:
-    for name in ("a", "b"):
-        manifest = json.dumps([{"RepoTags": [f"reg/{name}:1"], "Layers": ["shared.tar"]}]).encode()
-        old = json.dumps({f"reg/{name}": {"1": name}}).encode()
-        write_archive(tmp_path / name, {"shared.tar": b"layer", "manifest.json": manifest, "repositories": old})
-    archives.join([tmp_path / "a", tmp_path / "b"], tmp_path / "both")
-    with tarfile.open(tmp_path / "both") as archive:
-        assert sorted(archive.getnames()) == ["manifest.json", "repositories", "shared.tar"]
-        shared = archive.extractfile("shared.tar")
-        assert shared is not None and shared.read() == b"layer"
-    assert archives.names(opened(tmp_path / "both")) == [["reg/a:1"], ["reg/b:1"]]
+def test_the_names_of_images_in_an_archive(tmp_path: Path) -> None:
+    manifest = json.dumps([{"RepoTags": ["reg/a:1", "b:2"]}, {"RepoTags": None}]).encode()
+    write_archive(tmp_path / "packed", {"./index.json": b"{}", "./manifest.json": manifest})
+    assert archives.names(opened(tmp_path / "packed")) == [["reg/a:1", "b:2"], []]
     write_archive(tmp_path / "oci", {"index.json": b"{}"})
     assert archives.names(opened(tmp_path / "oci")) is None
     write_archive(tmp_path / "oci", {"blobs/x": b"", "./index.json": b"{}"})

@@ -1,0 +1,127 @@
+"""Writes images to an archive as `docker save` does: in OCI's layout, with Docker's list of images (manifest.json) beside it.
+
+Configurations and layers are written byte for byte, so an image keeps its id. Each file is in the archive once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import tarfile
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from swarm.errors import NotFound
+from swarm.rpc.cancellation import carried_through
+from swarm.specs.references import parse_image_reference
+
+from agent.images.reference import Reference, image_id
+from agent.images.storage import layer_archives, lookup
+from agent.images.storage.directory import disk_error
+from agent.images.storage.layers import Layers, Record
+
+_INDEX = "application/vnd.oci.image.index.v1+json"
+_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
+_CONFIG = "application/vnd.oci.image.config.v1+json"
+_LAYER = "application/vnd.oci.image.layer.v1.tar"
+
+Names = Mapping[str, Reference]  # by the name as the user wrote it, with its tag
+
+
+async def save(layers: Layers, texts: Sequence[str], parse: lookup.Parse, archive: Path) -> None:
+    """Hold the prune lock. Raises SwarmError, and then leaves no file."""
+    images: dict[str, dict[str, Reference]] = {}
+    for text in texts:
+        for record, names in _meant(layers, text, parse):
+            images.setdefault(record.id, {}).update(names)
+    pieces = _pieces(layers, images)
+    try:
+        with archive.open("wb") as file:
+            while await carried_through(asyncio.to_thread(lambda: file.write(next(pieces, b"")))):
+                pass
+    except BaseException as error:
+        archive.unlink(missing_ok=True)
+        if isinstance(error, OSError):
+            raise disk_error(error, archive) from error
+        raise
+
+
+def _meant(layers: Layers, text: str, parse: lookup.Parse) -> list[tuple[Record, Names]]:
+    """A repository without a tag stands for all of its tags. An image that is named by its id or digest gets no name."""
+    if not image_id(text) and not (written := parse_image_reference(text)).tag and not written.digest:
+        prefix = f"{parse(text).name}:"
+        tagged = sorted((name, record.id, record) for record in layers.records() for name in record.visible_names)
+        found: list[tuple[Record, Names]] = [
+            (record, {f"{text}:{name.removeprefix(prefix)}": parse(name)})
+            for name, _, record in tagged
+            if name.startswith(prefix) and "@" not in name
+        ]
+        if found:
+            return found
+    record, wanted = lookup.by_id_or_name(layers, text, parse)
+    if wanted is None or wanted.digest:
+        return [(record, {})]
+    return [(record, {f"{text.removesuffix(f':{wanted.tag}')}:{wanted.tag}": wanted})]
+
+
+def _pieces(layers: Layers, images: Mapping[str, Names]) -> Iterator[bytes]:
+    """Yields the archive, in pieces that are not empty. Blocks."""
+    stored = layers.sizes_by_digest()
+    documents: dict[str, bytes] = {}
+    needed: dict[str, int] = {}
+    listed, indexed = [], []
+
+    def described(kind: str, data: bytes) -> dict[str, Any]:
+        digest = layer_archives.digest_of(data)
+        documents[_path(digest)] = data
+        return {"mediaType": kind, "digest": digest, "size": len(data)}
+
+    for id_, names in images.items():
+        config = layer_archives.configuration(layers, id_)
+        diff_ids: list[str] = json.loads(config).get("rootfs", {}).get("diff_ids") or []
+        if missing := [each for each in diff_ids if each not in stored]:
+            raise NotFound(f"the layer {missing[0][7:19]} of the image {id_[:12]} is not on this node; pull it again")
+        needed |= {each: stored[each] for each in diff_ids}
+        parts = [{"mediaType": _LAYER, "digest": each, "size": stored[each]} for each in diff_ids]
+        manifest = {"schemaVersion": 2, "mediaType": _MANIFEST, "config": described(_CONFIG, config), "layers": parts}
+        entry = described(_MANIFEST, _encoded(manifest))
+        indexed += [entry | {"annotations": _annotations(name)} for name in names.values()] or [entry]
+        paths = [_path(each) for each in diff_ids]
+        listed.append({"Config": _path(f"sha256:{id_}"), "RepoTags": list(names) or None, "Layers": paths})
+    documents["index.json"] = _encoded({"schemaVersion": 2, "mediaType": _INDEX, "manifests": indexed})
+    documents["manifest.json"] = _encoded(listed)
+    documents["oci-layout"] = _encoded({"imageLayoutVersion": "1.0.0"})
+
+    yield _header("blobs", None) + _header("blobs/sha256", None)
+    for diff_id, size in needed.items():
+        yield _header(_path(diff_id), size)
+        yield from filter(None, layer_archives.read_layer(layers, diff_id))
+        if padding := _padding(size):
+            yield padding
+    for path, data in documents.items():
+        yield _header(path, len(data)) + data + _padding(len(data))
+    yield bytes(2 * tarfile.BLOCKSIZE)
+
+
+def _annotations(name: Reference) -> dict[str, str]:
+    return {"io.containerd.image.name": name.tagged, "org.opencontainers.image.ref.name": name.tag}
+
+
+def _path(digest: str) -> str:
+    return f"blobs/{digest.replace(':', '/')}"
+
+
+def _encoded(document: object) -> bytes:
+    return json.dumps(document, separators=(",", ":")).encode()
+
+
+def _header(path: str, size: int | None) -> bytes:
+    """Without a size: of a directory."""
+    entry = tarfile.TarInfo(path)
+    entry.type, entry.mode, entry.size = (tarfile.DIRTYPE, 0o755, 0) if size is None else (tarfile.REGTYPE, 0o644, size)
+    return entry.tobuf()
+
+
+def _padding(size: int) -> bytes:
+    return bytes(-size % tarfile.BLOCKSIZE)
