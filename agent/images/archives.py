@@ -7,10 +7,12 @@ import lzma
 import posixpath
 import sys
 import zlib
-from typing import BinaryIO
+from pathlib import Path
+from typing import Any, BinaryIO
 
 from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError
 
+from agent.host.disk import check_room, disk_error
 from agent.images.messages import explain
 
 if sys.version_info >= (3, 14):
@@ -24,6 +26,7 @@ _LIST = "manifest.json"
 _INDEX = "index.json"  # of OCI's format
 MAX_LIST_BYTES = 4 << 20
 MAX_MEMBERS = 50_000  # files in an archive of images; each layer needs only a few
+_PIECE_BYTES = 1 << 20
 _DAMAGED = (tarfile.TarError, zlib.error, lzma.LZMAError, ZstdError)
 
 
@@ -56,6 +59,32 @@ def names(
         raise _no_images(f"its {_LIST} is not a list of images") from error
 
 
+def decompress(archive: BinaryIO, target: BinaryIO, disk: Path) -> bool:
+    """Writes the tar file in a compressed archive to `target`, which is on `disk`. False if it is not compressed.
+
+    buildah would decompress it again for each name, and version 1.28 loses the end of some gzip files.
+    Raises InvalidArgument and ResourceExhausted.
+    """
+    archive.seek(0)
+    try:
+        with tarfile.open(fileobj=archive) as opened:
+            plain: Any = opened.fileobj
+            if plain is archive:
+                return False
+            plain.seek(0)
+            while piece := plain.read(_PIECE_BYTES):
+                check_room(disk, len(piece))
+                target.write(piece)
+            target.flush()
+    except EOFError as error:
+        raise _no_images("it is truncated") from error
+    except _DAMAGED as error:
+        raise _no_images(f"it is damaged ({error})") from error
+    except OSError as error:  # gzip and bz2 raise this too
+        raise disk_error(error, "this node", _no_images(f"it is damaged ({error})")) from error
+    return True
+
+
 def check_root(archive: BinaryIO) -> None:
     """Raises InvalidArgument if a root filesystem is not a tar file. buildah would put such a file into the image."""
     if not archive.read(1):
@@ -73,7 +102,8 @@ def check_root(archive: BinaryIO) -> None:
 def unreadable(subject: str, stderr: str) -> SwarmError:
     """Returns the error for an archive that buildah failed to read."""
     error = explain(subject, stderr)
-    return error if isinstance(error, ResourceExhausted) else _no_images(f"it is damaged ({error})")
+    reason = stderr.rpartition("\n")[2].removeprefix("Error: ")  # `explain` would blame a registry
+    return error if isinstance(error, ResourceExhausted) else _no_images(f"it is damaged ({reason})")
 
 
 def _no_images(reason: str) -> InvalidArgument:

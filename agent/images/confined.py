@@ -25,6 +25,7 @@ TIMEOUT = 1800.0  # seconds
 _CPU_GRACE_SECONDS = 5  # between the kernel's SIGXCPU and SIGKILL
 _NOBODY = 65534
 _CONTEXT = "context"
+_PLAIN = "decompressed.tar"
 
 
 class Limits(NamedTuple):
@@ -55,12 +56,10 @@ def _give_to_root(context: Path) -> None:
             (context / name).chmod(stat.S_IMODE(status.st_mode))
 
 
-async def image_names(archive: Path, limits: Limits = LIMITS) -> list[list[str]] | None:
-    """Runs `archives.names` in the sandbox."""
-    names: list[list[str]] | None = (
-        await read(__name__, "image-names", "the archive of images", archive, archive.parent, limits=limits)
-    )["names"]
-    return names
+async def image_names(archive: Path, directory: Path, limits: Limits = LIMITS) -> tuple[list[list[str]] | None, Path]:
+    """Runs `archives.names` in the sandbox. Also returns the archive, or its decompressed copy in the empty `directory`."""
+    found = await read(__name__, "image-names", "the archive of images", archive, directory, limits=limits)
+    return found["names"], directory / _PLAIN if found["decompressed"] else archive
 
 
 async def check_root(archive: Path, limits: Limits = LIMITS) -> None:
@@ -137,11 +136,11 @@ def _unpack_context(values: Values) -> Values:
 
 
 def _image_names(values: Values) -> Values:
-    from agent.images.archives import names
+    from agent.images.archives import decompress, names
 
-    with Path(values["archive"]).open("rb") as stream:
+    with Path(values["archive"]).open("rb") as stream, Path(values["directory"], _PLAIN).open("wb") as plain:
         _confine(values)
-        return {"names": names(stream)}
+        return {"names": names(stream), "decompressed": decompress(stream, plain, Path("/"))}
 
 
 def _check_root(values: Values) -> Values:

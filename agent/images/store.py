@@ -493,12 +493,16 @@ class BuildahImages:
     async def load(self, archive: Path) -> list[str]:
         """Loads the images of an archive from `save`, docker or podman. Returns their names, or the ids of images without a
         name. Raises InvalidArgument."""
+        with self.storage.scratch() as scratch:
+            try:
+                images, plain = await confined.image_names(archive, scratch)
+            except OSError as error:
+                raise InvalidArgument(f"the archive {archive} cannot be read: {error.strerror}") from error
+            return await self._load(plain, images)
+
+    async def _load(self, archive: Path, images: list[list[str]] | None) -> list[str]:
         from agent.images import archives  # costs 1 MB, and few nodes need it
 
-        try:
-            images = await confined.image_names(archive)
-        except OSError as error:
-            raise InvalidArgument(f"the archive {archive} cannot be read: {error.strerror}") from error
         if images is None:
             sources = {f"oci-archive:{archive}": ""}
         else:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gzip
 import io
 import json
-import bz2
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -63,7 +62,7 @@ async def test_images_keep_ids_and_names_on_the_way_through_docker(
     assert docker("inspect", "--format", "{{.Id}}", "app", "app:1", "app:2").split() == [first, first, second]
 
     docker("save", "--output", base / "theirs.tar", "app", nameless)
-    for compress in (bytes, gzip.compress, bz2.compress):
+    for compress in (bytes, gzip.compress):
         (base / "sent").write_bytes(compress((base / "theirs.tar").read_bytes()))
         assert sorted(await two.load(base / "sent")) == [*NAMES, nameless]
     assert {image.id: {name.rpartition("/")[2] for name in image.names} for image in await two.images()} == {

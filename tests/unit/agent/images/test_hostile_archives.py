@@ -63,7 +63,7 @@ async def test_an_archive_that_stalls_its_reader_is_given_up(
         if read == "context":
             await confined.unpack_context(archive, context, limits)
         elif read == "images":
-            await confined.image_names(archive, limits)
+            await confined.image_names(archive, tmp_path, limits)
         else:
             await confined.check_root(archive, limits)
 
