@@ -26,6 +26,7 @@ from orchestrator.cli.lazy import load
 from orchestrator.cli.main import app
 from orchestrator.controllers import reaper, runs
 from orchestrator.identity import certificates
+from orchestrator.images import publishing
 from orchestrator.stacks.compose import interpolation, nodes, project_files, shapes
 from orchestrator.store import history
 from orchestrator.validation import clusters, files, networks
@@ -103,6 +104,7 @@ LIMITS = {
         ("options of a log driver", log_drivers.MAX_OPTIONS),
     ),
     "Images": (
+        ("the swarm's own images; names of each", f"{publishing.MAX_IMAGES:,}; {publishing.MAX_NAMES:,}"),
         ("archive for `image load` and `image import`", _size(archives.MAX_ARCHIVE_BYTES)),
         ("files in an archive for `image load`", image_archives.MAX_MEMBERS),
         ("build context", f"{contexts.MAX_MEMBERS:,} files, {_size(contexts.MAX_CONTEXT_BYTES)}"),

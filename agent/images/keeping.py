@@ -59,7 +59,7 @@ class ImageKeeper:
         self._changed, self._checked = Pulse(), Pulse()
 
     def changed(self) -> None:
-        """Call this when the mirror has changed."""
+        """Call this when the mirror has changed, or an image was removed."""
         self._changed.beat()
 
     def only_here(self) -> list[str]:

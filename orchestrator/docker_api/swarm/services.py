@@ -92,11 +92,13 @@ async def _allowing_local_image(
     """As in Docker, an image that no registry has is only worth a warning: it may have been built on the nodes."""
     try:
         return await method(request, timeout=RESOLVE_TIMEOUT)
-    except NotFound:  # if something else is missing, the second call fails too
-        request.no_resolve_image = True
+    except NotFound as error:  # if something else is missing, the second call fails too
+        request.no_resolve_image, advice = True, str(error).partition("; ")[2]
     response = await method(request, timeout=RESOLVE_TIMEOUT)
     image = request.spec.task.container.image
-    response.warnings.append(f"image {image} is not in its registry; only nodes that have it can run its tasks")
+    response.warnings.append(
+        f"image {image} is not in its registry; only nodes that have it can run its tasks; {advice}"
+    )
     return response
 
 

@@ -23,7 +23,8 @@ from orchestrator.stacks.plan import BUILT
 def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapping[str, str]:
     """Builds images and pushes them to their registry or publishes them to the swarm. Returns the id of each image that
     stays on its host, and "" for the others."""
-    own_registry, built = has_own_registry(made), {}
+    own_registry = has_own_registry(made)
+    built: dict[str, str] = {}
     publishes = not own_registry and can_publish(made)
     for build in builds:
         push = own_registry or bool(parse_image_reference(build.image).domain)

@@ -28,7 +28,14 @@ from tests.unit.orchestrator.api.support import ServedApi
 from tests.unit.orchestrator.docker_api.support import SwarmClient, document
 
 # Docker has no words for these. An update through its API keeps them (see the test below).
-OURS = ("schedule", "depends_on", "rebalance", "task.container.devices", "hides_platforms")
+OURS = (
+    "schedule",
+    "depends_on",
+    "rebalance",
+    "task.container.devices",
+    "task.container.image_in_swarm",
+    "hides_platforms",
+)
 
 
 def fill(message: Message) -> None:
