@@ -5,5 +5,5 @@ needed `stages` and applies their instructions to a `state`: `settings` change t
 `copying` add steps. `checks` finds likely mistakes, and `changes` applies settings without a build.
 Every refusal is an InvalidArgument with file and line.
 
-May import `graph` and `swarm`.
+May import `graph`, `files.attributes` and `swarm`.
 """

@@ -1,10 +1,9 @@
-"""Limits that bound the time and memory for one Dockerfile."""
+"""Limits that bound the time and memory for one Dockerfile. `swarm.builds.limits` has its size."""
 
 from __future__ import annotations
 
 from swarm.errors import InvalidArgument
 
-MAX_DOCKERFILE_BYTES = 1 << 20
 MAX_LINE_BYTES = 65_535  # as in Docker
 MAX_INSTRUCTIONS = 5_000  # in the file, and again among the ONBUILD triggers of a build
 MAX_STEPS = 1_000  # RUN, COPY, ADD and WORKDIR of the needed stages

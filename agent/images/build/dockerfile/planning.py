@@ -7,11 +7,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from swarm.builds.urls import without_credentials
 from swarm.errors import InvalidArgument
 
 from agent.images.build.dockerfile import platforms
 from agent.images.build.dockerfile.checks import Finding, instruction_findings, run_checks
-from agent.images.build.dockerfile.copying import plan_copy, without_login
+from agent.images.build.dockerfile.copying import plan_copy
 from agent.images.build.dockerfile.expansion import Expander
 from agent.images.build.dockerfile.instruction import Instruction, located, quoted
 from agent.images.build.dockerfile.limits import MAX_STEPS, Budget
@@ -256,4 +257,4 @@ def _title(instruction: Instruction, variables: Mapping[str, str]) -> str:
     ):
         first, more, _ = instruction.documents[0].content.strip().partition("\n")
         text += f" ({first}{'...' if more else ''})"
-    return ("ONBUILD " if instruction.is_trigger else "") + without_login(text)[:_MAX_TITLE_LENGTH]
+    return ("ONBUILD " if instruction.is_trigger else "") + without_credentials(text)[:_MAX_TITLE_LENGTH]

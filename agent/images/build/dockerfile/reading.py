@@ -6,10 +6,11 @@ import codecs
 import re
 from collections.abc import Iterator
 
+from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.errors import InvalidArgument
 
 from agent.images.build.dockerfile.instruction import HereDocument, quoted
-from agent.images.build.dockerfile.limits import MAX_DOCKERFILE_BYTES, MAX_LINE_BYTES
+from agent.images.build.dockerfile.limits import MAX_LINE_BYTES
 from agent.images.build.graph import Location
 
 _DIRECTIVE = re.compile(r"#\s*(syntax|escape|check)\s*=\s*(\S.*)", re.IGNORECASE)
@@ -121,4 +122,4 @@ class Reader:
                 check_text(text)
                 self._next = position + 1
                 return text
-        raise InvalidArgument(f"the here-document has no end; add a line with only {quoted(end)}")
+        raise InvalidArgument(f"the here-document has no end; add a line with only {quoted(end)}, and no spaces")

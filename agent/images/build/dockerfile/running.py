@@ -41,7 +41,7 @@ def plan_run(state: State, instruction: Instruction, scope: Scope) -> tuple[Run,
         platform=state.platform,
         mounts=(*scripts, *plan_mounts(state, instruction, scope)),
         network=network,
-        proxies=_proxies(scope.build_args, state.variables),
+        proxies=_proxies(scope.build_args),
         hostname=scope.build_args.get("BUILDKIT_SANDBOX_HOSTNAME") or DEFAULT_HOSTNAME,
     )
     return run, " ".join(["RUN", *([f"|{len(declared)}", *declared] if declared else []), *arguments])
@@ -70,12 +70,7 @@ def file_name(name: str) -> str:
     return name
 
 
-def _proxies(build_args: Mapping[str, str], variables: Mapping[str, str]) -> tuple[str, ...]:
+def _proxies(build_args: Mapping[str, str]) -> tuple[str, ...]:
     """Proxy arguments need no ARG. Each is set in upper and lower case, because programs differ in what they read."""
     values = {name: build_args.get(name) or build_args.get(name.upper()) for name in _PROXIES}
-    return tuple(
-        f"{spelling}={value}"
-        for name, value in values.items()
-        for spelling in (name.upper(), name)
-        if value and spelling not in variables
-    )
+    return tuple(f"{spelling}={value}" for name, value in values.items() for spelling in (name.upper(), name) if value)

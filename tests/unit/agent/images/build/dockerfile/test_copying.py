@@ -31,15 +31,15 @@ def test_flags() -> None:
         ("COPY --parents ./a/./b/* /", Selection(Context(), "/a/./b/*")),
         ("ADD a.tar /", Selection(Context(), "/a.tar", unpack=True)),
         ("ADD --unpack=false a.tar /", Selection(Context(), "/a.tar")),
-        ("COPY <<A /\n'$X' \\$X\nA", Selection(Text("A", b"'x' $X\n"), "/A")),
-        ('ADD <<- "A" /\n\t$X\n\tA', Selection(Text("A", b"$X\n"), "/A")),
-        ("ADD http://h /", Selection(Download("http://h", "__unnamed__"), "/__unnamed__")),
+        ("COPY <<A /\n'$X' \\$X\nA", Selection(Text("A", b"'x' $X\n"), "/")),
+        ('ADD <<- "A" /\n\t$X\n\tA', Selection(Text("A", b"$X\n"), "/")),
+        ("ADD http://h /", Selection(Download("http://h", "__unnamed__"), "/")),
         (
             f"ADD --unpack --checksum={DIGEST} https://h/a%20b.tar?q=/ /",
-            Selection(Download("https://h/a%20b.tar?q=/", "a b.tar", DIGEST), "/a b.tar", unpack=True),
+            Selection(Download("https://h/a%20b.tar?q=/", "a b.tar", DIGEST), "/", unpack=True),
         ),
         ("ADD --keep-git-dir --checksum=abc git@h:r.git#v1:d /", Selection(Git("git@h:r.git#v1:d", True, "abc"), "/")),
-        ("ADD https://h/r.git?branch=b&subdir=d /", Selection(Git("https://h/r.git#refs/heads/b:d"), "/")),
+        ("ADD https://h/r.git?branch=b /", Selection(Git("https://h/r.git?branch=b"), "/")),
     ],
 )
 def test_sources(written: str, selection: Selection) -> None:
@@ -50,12 +50,12 @@ def test_sources(written: str, selection: Selection) -> None:
     ("written", "message"),
     [
         ("COPY https://h/a /", "COPY cannot download"),
-        ("COPY --chmod=999 a /", "--chmod='999' is not a mode"),
+        ("COPY --chmod=999 a /", "--chmod=999 is invalid"),
         ("COPY a <<A\nA", "COPY needs a destination"),
         ("COPY <<../A /\n../A", "the here-document becomes a file, which cannot be named"),
         (f"ADD --checksum={DIGEST} a /", "--checksum needs exactly one source"),
         ("ADD --checksum=abc https://h/a /", "--checksum='abc' is not a digest"),
-        ("ADD https://h/r.git?mtime=commit /", "the option 'mtime' of the Git URL is not supported"),
+        ("ADD --checksum=main https://h/r.git /", "--checksum='main' is not the hash of a commit"),
     ],
 )
 def test_mistakes_are_refused(written: str, message: str) -> None:

@@ -42,7 +42,7 @@ def test_a_stage_that_two_others_use_is_planned_once() -> None:
 
 def test_a_title_shows_variables_and_hides_passwords() -> None:
     titles = [step.title for step in steps(planned("FROM a\nARG P=pw\nADD http://u:$P@h/f /\nrun <<E\n$P\nb\nE"))]
-    assert titles == ["[2/3] ADD http://xxxxx:xxxxx@h/f /", "[3/3] RUN <<E ($P...)"]
+    assert titles == ["[2/3] ADD http://h/f /", "[3/3] RUN <<E ($P...)"]
 
 
 def test_named_contexts_replace_stages_and_images() -> None:
