@@ -60,7 +60,7 @@ class Runner:
             mounts += self._etc_files(memory, run, namespace)
             if self.settings.shm_bytes:
                 mounts.append(TmpfsMount("/dev/shm", self.settings.shm_bytes))
-            environment = dict(pair.partition("=")[::2] for pair in (*run.proxies, *run.environment)) | variables
+            environment = dict(pair.partition("=")[::2] for pair in (*run.environment, *run.proxies)) | variables
             settings = ContainerSettings(
                 id=f"build-{self._workspace.directory.name}-{secrets.token_hex(4)}",
                 rootfs=root.absolute(),

@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.errors import InvalidArgument, SwarmError, kind_named
 from swarm.rpc.cancellation import first_failure
 from swarm.v1.builds_pb2 import BuildOptions, BuildResult
@@ -17,7 +18,6 @@ from agent.images.build.cache import BuildCache
 from agent.images.build.client import BuildClient
 from agent.images.build.containers import StepContainers
 from agent.images.build.dockerfile import parsing, planning
-from agent.images.build.dockerfile.limits import MAX_DOCKERFILE_BYTES
 from agent.images.build.execution import Execution, SourceDigests
 from agent.images.build.exporting import export_files, export_image
 from agent.images.build.files import ignoring, roots
