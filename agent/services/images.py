@@ -7,11 +7,10 @@ import json
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
 from pathlib import Path
 from typing import Any
 
-import grpc
 from swarm.clock import seconds_of, timestamp
 from swarm.errors import InvalidArgument, NotFound
 from swarm.filters import matches
@@ -19,17 +18,17 @@ from swarm.rpc.streams import first_of
 from swarm.specs.image_uploads import parse_configuration
 from swarm.v1 import build_cache_pb2 as cache
 from swarm.v1 import node_pb2 as node
+from swarm.v1.builds_pb2 import BuildInput, BuildOutput
 from swarm.v1.control_pb2 import CheckLoginResponse
 from swarm.v1.image_uploads_pb2 import FindLayersRequest, FindLayersResponse, UploadRequest
 from swarm.v1.node_pb2_grpc import ImagesServicer
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
-from agent.images import confined
-from agent.images.interface import BuildInputs, CacheRecord, ErrorLine, ImageStore, Result, StoredImage
-from agent.images.limits import MAX_CONTEXT_BYTES
+from agent.images.interface import CacheRecord, ImageStore, Result, StoredImage
 from agent.images.reference import is_image_id
-from agent.services import archives
+from agent.services import archives, older_builds
+from agent.services.builds import Builds
 
 CHUNK_BYTES = 1 << 20
 
@@ -50,15 +49,14 @@ class ImagesService(ImagesServicer):
         now: Callable[[], float] = time.time,
     ) -> None:
         self._node_id, self._now = node_id, now
-        self._network = network
         self._emit = emit
         self._images = images
         self._uploads = state / "uploads"
         self._containers_of = containers_of
+        self._builds = Builds(images, self._uploads, emit, network, self._pushed)
 
-    async def Solve(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "")  # clients then call `Build`
-        yield None
+    def Solve(self, requests: AsyncIterator[BuildInput], context: Any) -> AsyncIterator[BuildOutput]:
+        return self._builds.solve(requests)
 
     async def Build(
         self, requests: AsyncIterator[node.BuildRequest], context: Any
@@ -66,44 +64,18 @@ class ImagesService(ImagesServicer):
         options = (await first_of(requests, "options")).options
         if not options.tags and not options.nameless:
             raise InvalidArgument("a build needs at least one name for its image; give it with --tag")
-        async with archives.drain_on_error(requests), scratch(self._uploads) as directory:
-            archive, root = directory / "context.tar", directory / "root"
-            await archives.receive(_pieces(requests, "context"), archive, MAX_CONTEXT_BYTES)
-            root.mkdir()
-            unpacked = await confined.unpack_context(archive, root)
-            archive.unlink()
-            joined = self._network(options.network) if options.network else nullcontext()
-            async with joined as network, self._images.holding():
-                image_id = ""
-                async for line in self._images.build(
-                    unpacked,
-                    tags=list(options.tags),
-                    file=options.file,
-                    build_args=dict(options.build_args),
-                    target=options.target,
-                    no_cache=options.no_cache,
-                    labels=dict(options.labels),
-                    pull=options.pull,
-                    hosts=list(options.hosts),
-                    inputs=BuildInputs(
-                        instructions=options.instructions,
-                        secrets=dict(options.secrets),
-                        logins=list(options.logins),
-                        filtered=options.filtered,
-                        images=dict(options.images),
-                        network=network,
-                    ),
-                ):
-                    if isinstance(line, Result):
-                        image_id = str(line)
-                    else:
-                        yield node.ImageProgress(line=line, stderr=isinstance(line, ErrorLine))
-                for tag in options.tags:
-                    self._emit("tag", image_id, tag)
-                async for message in self._pushed_and_named(
-                    list(options.tags) or [image_id], options.push, options.registry_auth
-                ):
+        image_id, archive = "", _pieces(requests, "context")
+        async with (
+            archives.drain_on_error(requests),
+            aclosing(older_builds.build(self._builds, options, archive)) as messages,
+        ):
+            async for message in messages:
+                image_id = message.image_id
+                if not image_id:
                     yield message
+        names = list(options.tags) or [image_id]
+        async for message in self._pushed_and_named(names, options.push, options.registry_auth):
+            yield message
 
     async def _pushed_and_named(
         self, references: list[str], push: bool, auths: Mapping[str, str]

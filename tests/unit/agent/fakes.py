@@ -9,7 +9,7 @@ import asyncio
 import os
 import random
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,14 +20,14 @@ from swarm.specs.ports import PortKey
 from swarm.v1 import dispatcher_pb2 as dispatcher
 from swarm.v1 import system_pb2 as system
 from swarm.v1 import types_pb2 as types
+from swarm.v1.builds_pb2 import BuildOptions, BuildOutput, BuildResult, StepProgress
 
 from agent.containers.backends import Backends
 from agent.containers.engine import Engine
 from agent.containers.events import EventFeed
 from agent.host.layout import Directories, Owner
+from agent.images.build.client import BuildClient
 from agent.images.interface import (
-    NO_INPUTS,
-    BuildInputs,
     Image,
     ImageConfig,
     ImageDetails,
@@ -229,23 +229,13 @@ class FakeImages:
     async def resolve(self, reference: str, auth: str = "") -> ResolvedImage:
         return ResolvedImage(reference, self.image.digest, [types.Platform(architecture="amd64", os="linux")])
 
-    async def build(
-        self,
-        context: Path,
-        *,
-        tags: list[str],
-        file: str,
-        build_args: dict[str, str],
-        target: str,
-        no_cache: bool,
-        labels: Mapping[str, str] | None = None,
-        pull: bool = False,
-        hosts: Sequence[str] = (),
-        inputs: BuildInputs = NO_INPUTS,
-    ) -> AsyncIterator[str]:
-        self.calls.append(f"build {sorted(path.name for path in context.iterdir())} {tags}")
-        yield "STEP 1"
-        yield Result(self.image.id)
+    async def solve(
+        self, options: BuildOptions, client: BuildClient, network: Path | None = None
+    ) -> AsyncGenerator[BuildOutput, None]:
+        async with client.context("", ["."]) as context:
+            self.calls.append(f"build {sorted(path.name for path in context.iterdir())} {list(options.tags)}")
+        yield BuildOutput(step=StepProgress(number=1, title="[1/1] RUN make", state=StepProgress.STATE_DONE))
+        yield BuildOutput(result=BuildResult(image_id=self.image.id))
 
     async def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]:
         yield f"pulling {reference}"
