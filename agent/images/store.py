@@ -141,11 +141,11 @@ class BuildahImages:
     async def _fetch_by_name(self, reference: str) -> bool:
         """If the reference means one of the swarm's own images, gets that and gives it the tag. Returns whether it does."""
         wanted = self.storage.reference(reference)
-        digest = "" if self._buildah.default_registry else await self.peers.own_digest(reference)
-        if not digest:
+        own = await self.peers.own_image(reference)
+        if own is None:
             return False
         async with self.holding():
-            image = await self.ensure(reference, digest, own=True)
+            image = await self.ensure(reference, own.digest, own=True)
             if not wanted.digest:
                 await add_image(self.storage, configuration((await self.storage.open())[0], image.id), {}, [wanted])
         return True
@@ -248,8 +248,11 @@ class BuildahImages:
         return ResolvedImage(str(wanted), found.digest, found.platforms)
 
     async def variants(self, reference: str, auth: str = "") -> list[tuple[str, dict[str, Any]]]:
-        """Asks the registry for the digest and the platform of each variant of an image."""
-        return await self._registries.variants(*self._registry_access(self.storage.reference(reference), auth))
+        """Asks the swarm, or else the registry, for the digest and the platform of each variant of an image."""
+        wanted = self.storage.reference(reference)
+        if (own := await self.peers.own_image(reference)) is not None:
+            return [(id_, {"os": "linux", "architecture": architecture}) for architecture, id_ in own.image_ids.items()]
+        return await self._registries.variants(*self._registry_access(wanted, auth))
 
     def _registry_access(self, wanted: Reference, auth: str) -> tuple[Sequence[Source], FindLogin, TlsFiles | None]:
         tls = self._tls if wanted.registry == self._buildah.default_registry and self._tls.exists() else None

@@ -106,10 +106,12 @@ class BaseImages:
         name = wanted = self._store.storage.reference(image.reference)
         login = await self._client.login(name.registry)
         auth = auth_of([_named(login, name.registry)] if login else [], name.registry)
+        written = image.reference  # only a name without a registry can mean one of the swarm's own images
         try:
             if not platforms.matches(image.platform, platforms.fields_of(platforms.native())):
-                wanted = Reference(name.registry, name.path, "", await self._variant(name, image.platform, auth))
-            async for line in self._store.pull(str(wanted), auth):
+                wanted = Reference(name.registry, name.path, "", await self._variant(written, image.platform, auth))
+                written = f"{written.partition('@')[0]}@{wanted.digest}"
+            async for line in self._store.pull(written, auth):
                 await report.status(line)
         except SwarmError as error:
             raise kind_named(error.kind)(f"{error}{_advice(layers, image, name, error)}") from error
@@ -118,9 +120,9 @@ class BaseImages:
             self._variants[str(name), image.platform] = wanted.digest or record.digest
         return record
 
-    async def _variant(self, name: Reference, platform: str, auth: str) -> str:
+    async def _variant(self, name: str, platform: str, auth: str) -> str:
         """Pulling by the tag, or by the digest of the index, would take that name from the node's own variant."""
-        variants = await self._store.variants(str(name), auth)
+        variants = await self._store.variants(name, auth)
         digest = next((digest for digest, described in variants if platforms.matches(platform, described)), None)
         if digest is None:
             raise FailedPrecondition(f"image {name} has no variant for {platform}")

@@ -16,7 +16,7 @@ from swarm.identity.peers import TlsFiles
 from swarm.rpc.cancellation import cancelled, carried_through
 from swarm.rpc.channels import open_channel
 from swarm.specs.references import swarm_name
-from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, LocateImageRequest, OwnImage
+from swarm.v1.image_peers_pb2 import ImageAdvice, ImagePeer, LocateImageRequest, OwnImage, ResolveImageNameResponse
 
 from agent.host.disk import scratch
 from agent.images.messages import NoVariant
@@ -73,16 +73,19 @@ class Peers:
             raise Unavailable("this host is in no swarm")
         return self._tracker
 
-    async def own_digest(self, reference: str) -> str:
-        """The digest if the reference means one of the swarm's own images. Empty if not, or if no manager answers.
+    async def own_image(self, reference: str) -> ResolveImageNameResponse | None:
+        """The swarm's own image that the reference means. None if there is none, or if no manager answers.
 
         Raises PermissionDenied if this node may not have the image."""
+        if self.storage.buildah.default_registry or not swarm_name(reference):
+            return None
         try:
-            return await self.tracker.resolve(reference) if swarm_name(reference) else ""
+            found = await self.tracker.resolve(reference)
         except SwarmError as error:
             if isinstance(error, PermissionDenied) and not isinstance(error, ManagerDemoted):
                 raise
-            return ""
+            return None
+        return found if found.digest else None
 
     async def obtain(self, wanted: Reference, origin: Origin | None, on_stall: OnStall) -> None:
         """Stores an image under its name with the digest. Without an `origin`, it is one of the swarm's own."""

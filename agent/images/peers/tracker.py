@@ -33,9 +33,10 @@ class TrackerClient:
         advice: messages.ImageAdvice = await self._call("Locate", request, wait + CALL_TIMEOUT)
         return advice
 
-    async def resolve(self, reference: str) -> str:
-        """The digest if the reference means one of the swarm's own images, else ""."""
-        return str((await self._call("ResolveName", messages.ResolveImageNameRequest(reference=reference))).digest)
+    async def resolve(self, reference: str) -> messages.ResolveImageNameResponse:
+        request = messages.ResolveImageNameRequest(reference=reference)
+        response: messages.ResolveImageNameResponse = await self._call("ResolveName", request)
+        return response
 
     async def authorize(self, receiver_id: str, digest: str) -> None:
         await self._call("AuthorizeTransfer", messages.AuthorizeTransferRequest(receiver_id=receiver_id, digest=digest))

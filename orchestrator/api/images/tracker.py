@@ -194,7 +194,9 @@ class TrackerService(ImageTrackerServicer):
             return messages.ResolveImageNameResponse()
         if not self._may_have(node, digest or image.id):
             raise PermissionDenied(f"image {request.reference}: {_refusal(node, request.reference)}")
-        return messages.ResolveImageNameResponse(digest=digest or image.id)
+        variants = [each for each in image.variants if digest in ("", image.id, each.image_id)]
+        image_ids = {each.platform.architecture: each.image_id for each in variants}
+        return messages.ResolveImageNameResponse(digest=digest or image.id, image_ids=image_ids)
 
     async def AuthorizeTransfer(
         self, request: messages.AuthorizeTransferRequest, context: Any
