@@ -84,7 +84,7 @@ class Digests:
             return known
         tick = _CLOCK_TICK if status.st_ctime_ns % _SECOND else 2 * _SECOND  # some file systems keep only seconds
         is_settled = status.st_ctime_ns + tick < self._now_ns()
-        content = self._older.get(key) or _hash_file(path, checkpoint)
+        content = self._older.get(key) or _hash_file(path, status.st_size, checkpoint)
         if is_settled:
             if len(self._recent) >= self._capacity:
                 self._older, self._recent = self._recent, {}
@@ -103,11 +103,11 @@ async def _digest(records: Callable[[Checkpoint], Iterator[str]], roots: Sequenc
         return await in_thread(work)
 
 
-def _hash_file(path: str, checkpoint: Checkpoint) -> str:
+def _hash_file(path: str, size: int, checkpoint: Checkpoint) -> str:
     file = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
     try:
         digest = hashlib.sha256()
-        while piece := os.read(file, _PIECE):
+        while piece := os.read(file, min(size + 1, _PIECE)):
             checkpoint()
             digest.update(piece)
         return digest.hexdigest() + capabilities_of(file).hex()

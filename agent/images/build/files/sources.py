@@ -59,11 +59,11 @@ def matches(operation: Copy, selection: Selection, root: Path) -> Iterator[Match
 
 def existing(root: Path, path: str, *, in_context: bool = False) -> Match:
     """Follows links. Raises NotFound, OSError."""
-    resolved = f"{root}/{patterns.follow(str(root), path)}"
-    status = patterns.lstat(resolved)
+    resolved = patterns.follow(str(root), path)
+    status = patterns.lstat(f"{root}/{resolved}")
     if status is None:
-        raise _not_found(path, in_context)
-    return Match(posixpath.basename(path), resolved.rstrip("/"), status)
+        raise _not_found(path, resolved, in_context)
+    return Match(posixpath.basename(path), f"{root}/{resolved}".rstrip("/"), status)
 
 
 def _check_without_following(root: Path, path: str, source: str, *, in_context: bool) -> None:
@@ -72,9 +72,10 @@ def _check_without_following(root: Path, path: str, source: str, *, in_context: 
     below = posixpath.join(patterns.follow(str(root), start), path.removeprefix(start).lstrip("/"))
     parent = posixpath.dirname(below)
     if patterns.follow(str(root), parent) != parent or patterns.lstat(f"{root}/{below}") is None:
-        raise _not_found(path, in_context)
+        raise _not_found(path, path, in_context)
 
 
-def _not_found(path: str, in_context: bool) -> NotFound:
+def _not_found(path: str, resolved: str, in_context: bool) -> NotFound:
     hint = " in the build context; check the path, and that .dockerignore does not exclude it" if in_context else ""
-    return NotFound(f'"/{patterns.clean(path)}": not found{hint}')
+    link = "" if resolved == path else f' (the target of "/{path}")'
+    return NotFound(f'"/{resolved}"{link}: not found{hint}')

@@ -60,7 +60,8 @@ class Writer:
             if self._make_directory(here):
                 if owner is not None:
                     os.chown(f"{self._root}/{here}", *owner)
-                os.chmod(f"{self._root}/{here}", 0o755)
+                inherited = os.lstat(f"{self._root}/{here}").st_mode & stat.S_ISGID
+                os.chmod(f"{self._root}/{here}", 0o755 | inherited)
 
     def directory(self, path: str, attributes: Attributes, *, keep_existing: bool = False) -> None:
         if self._make_directory(path) or not keep_existing:

@@ -104,6 +104,7 @@ async def test_where_files_go(
     ("before", "line", "options", "kind", "sentence"),
     [
         ({}, "missing /", {}, NotFound, r'"/missing": not found in the build context; .*\.dockerignore'),
+        ({}, "to-d/missing /", {}, NotFound, r'"/d/missing" \(the target of "/to-d/missing"\): not found'),
         ({}, "missing/*.jar /", {}, NotFound, '"/missing": not found'),
         ({}, "/d/missing /", {"parents": True}, NotFound, '"/d/missing": not found'),
         ({}, "/to-d/x /", {"parents": True}, NotFound, '"/to-d/x": not found'),
@@ -176,11 +177,12 @@ def test_modes(text: str, before: int, after: int) -> None:
 @pytest.mark.root
 async def test_workdir_gives_new_directories_to_the_user(trees: Trees) -> None:
     write_tree(trees.target, {**ACCOUNTS, "srv": "-> /data"})
+    (trees.target / "etc").chmod(0o2755)
     await make_directory(MakeDirectory("/srv/app", "app"), trees.target)
     await make_directory(MakeDirectory("/etc", "app"), trees.target)
-    await make_directory(MakeDirectory("/other", "added-later"), trees.target)
-    found = [trees.attributes(name) for name in ("data", "data/app", "etc", "other")]
-    assert found == ["755 1000:2000", "755 1000:2000", "755 0:0", "755 0:0"]
+    await make_directory(MakeDirectory("/etc/other", "added-later"), trees.target)
+    found = [trees.attributes(name) for name in ("data", "data/app", "etc", "etc/other")]
+    assert found == ["755 1000:2000", "755 1000:2000", "2755 0:0", "2755 0:0"]
 
 
 async def test_the_name_of_a_here_document_is_no_pattern(trees: Trees) -> None:
