@@ -68,7 +68,7 @@ def test_any_text_is_a_pattern_or_is_refused(seed: int) -> None:
 
 
 PROJECT = {
-    "app/main.py": "", "app/main.pyc": "", "app/deep/x.py": "", "docs/a.md": "", "docs/keep.md": "", "go.mod": "",
+    "app/main.py": "", "app/main.pyc": "", "app/deep/x.py": "", "notes/a.md": "", "notes/keep.md": "", "go.mod": "",
     "go.sum": "", "current": "-> releases/latest", "releases/latest": "-> /releases/2", "releases/1/f": "",
     "releases/2/f": "", "loop": "-> loop", "out": "-> ../outside", "[id]/page": "",
 }  # fmt: skip
@@ -80,9 +80,9 @@ PROJECT = {
         (["go.*"], [], "go.mod go.sum"),
         (["/app/deep/x.py", "missing", "missing/*"], [], "app app/deep app/deep/x.py"),
         (["app"], ["**/*.pyc", "app/deep"], "app app/main.py"),
-        (["docs"], ["docs", "!docs/keep.md"], "docs docs/keep.md"),
-        (["docs/a.md"], ["docs"], ""),
-        (["*/*.md"], ["docs", "!**/keep.md"], "docs docs/keep.md"),
+        (["notes"], ["notes", "!notes/keep.md"], "notes notes/keep.md"),
+        (["notes/a.md"], ["notes"], ""),
+        (["*/*.md"], ["notes", "!**/keep.md"], "notes notes/keep.md"),
         (["current"], [], "current releases releases/2 releases/2/f releases/latest"),
         (["current/f"], ["releases/latest"], "current releases"),
         (["loop", "out", "out/secret", "../outside"], [], "loop out"),

@@ -1,4 +1,4 @@
-"""Repositories are checked out from a real `git http-backend` on loopback."""
+"""Repositories are checked out from real HTTP and SSH servers on loopback."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from agent.images.build.files.git import checkout
 from agent.images.build.graph import Git
 from tests.support.trees import read_tree, write_tree
 from tests.unit.agent.images.build.files.servers import Client, Site
+from tests.unit.agent.images.build.files.ssh import serving_over_ssh, ssh_agent
 
 
 def git(directory: Path, *arguments: str) -> str:
@@ -140,16 +141,16 @@ async def test_the_hosts_settings_have_no_effect(
     assert [stat.S_IMODE((tree / name).stat().st_mode) for name in ("d", "text")] == [0o755, 0o644]
 
 
-async def test_ssh_gets_the_clients_agent(
-    site: Site, first: str, directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    script = f'#!/bin/sh\n[ "$SSH_AUTH_SOCK" = {tmp_path}/agent ] && exec git upload-pack {site.repositories}/app.git\n'
-    (write_tree(tmp_path / "bin", {"ssh": script}) / "ssh").chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}/bin:{os.environ['PATH']}")
-    source = Git("git@localhost:app.git#v1")
-    with pytest.raises(FailedPrecondition, match="build with --ssh default"):
-        await checkout(source, directory, Client())
-    assert read_tree(await checkout(source, directory, Client(agent=tmp_path / "agent"))) == {"d/version": "1"}
+@pytest.mark.slow
+async def test_ssh_logs_in_with_the_clients_agent(site: Site, first: str, tmp_path: Path) -> None:
+    with ssh_agent(tmp_path) as (agent, key), serving_over_ssh(site.repositories / "app.git", key) as port:
+        source = Git(f"ssh://git@127.0.0.1:{port}/app.git#v1")
+        with pytest.raises(FailedPrecondition, match="build with --ssh default"):
+            await checkout(source, write_tree(tmp_path / "none", {}), Client())
+        with pytest.raises(FailedPrecondition, match="Permission denied"):
+            await checkout(source, write_tree(tmp_path / "gone", {}), Client(agent=tmp_path / "no-agent"))
+        tree = await checkout(source, write_tree(tmp_path / "with", {}), Client(agent=agent))
+    assert read_tree(tree) == {"d/version": "1"}
 
 
 async def test_a_node_without_git_says_so(site: Site, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
