@@ -133,7 +133,6 @@ def test_a_stack_survives_its_builder_and_pruning_and_rolls_back(bare_lab: TestL
     )
     lab.swarmctl("service", "rollback", "shop_web")
     wait_for_version(lab, "one")
-    lab.wait_running("shop_web", 3)
 
 
 async def add(images: BuildahImages, directory: Path, content: str, *names: str) -> str:

@@ -52,9 +52,12 @@ async def _by_name(snapshot: Snapshot, name: str, channel: AgentChannel, now: fl
     warnings = [f"a newer {name} on a manager's host would be missed: {problem}" for problem in silent]
     if (image := catalog.by_name(snapshot, name)) is not None:
         published_at = next(seconds_of(each.published_at) for each in image.names if each.name == name)
-        if variant is None or now - ago <= published_at:
-            return OwnImage(image, image.id, warnings=warnings)
-        if image.index and variant.image_id in catalog.digests_of(image):
+        is_part = variant is not None and image.index and variant.image_id in catalog.digests_of(image)
+        if variant is None or now - ago <= published_at or is_part:
+            if not all(catalog.live_holders(snapshot, each) for each in image.variants):
+                warnings.append(
+                    f"no ready node keeps the image {name}; bring its holder back, or build or push it again"
+                )
             return OwnImage(image, image.id, warnings=warnings)
     if variant is None:
         return None

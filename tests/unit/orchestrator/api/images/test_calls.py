@@ -167,6 +167,15 @@ def test_the_image_that_got_the_name_last_wins(swarm: Swarm) -> None:
     assert swarm.api.asked == []
 
 
+def test_a_service_is_warned_if_the_holder_of_its_image_is_down(swarm: Swarm) -> None:
+    swarm.publish("web", ONE)
+    holder = copy_of(swarm.api.snapshot.nodes["w1"])
+    holder.status.state = types.NODE_STATE_DOWN
+    swarm.served.commit([Update(holder)])
+    (warning,) = swarm.served.call("CreateService", control.CreateServiceRequest(spec=web(image="web"))).warnings
+    assert warning.startswith("no ready node keeps the image web:latest")
+
+
 def test_images_of_workers_and_pulled_images_are_not_published(swarm: Swarm) -> None:
     swarm.hosts["w1"].names["web:latest"] = ONE, 1.0
     swarm.hosts["m2"].names["nginx:1"] = TWO, None
