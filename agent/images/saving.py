@@ -70,7 +70,8 @@ def _pieces(layers: Layers, images: Mapping[str, Names]) -> Iterator[bytes]:
     stored = layers.sizes_by_digest()
     documents: dict[str, bytes] = {}
     needed: dict[str, int] = {}
-    listed, indexed = [], []
+    listed: list[dict[str, Any]] = []
+    indexed: list[dict[str, Any]] = []
 
     def described(kind: str, data: bytes) -> dict[str, Any]:
         digest = layer_archives.digest_of(data)

@@ -1,4 +1,4 @@
-"""Images in Docker's JSON, and the progress of pulls, pushes and builds. Pure.
+"""Images in Docker's JSON, and the progress of pulls and pushes. Pure.
 
 The node knows images by their full names. Docker's clients use short ones: `alpine` for `docker.io/library/alpine`, or for what
 the swarm's default registry has under this name.
@@ -164,11 +164,6 @@ _HIDDEN_LINES = (
     *("Trying to pull", "Getting image source", "Copying config", "Writing manifest", "Storing signatures"),
     "sha256:",  # the id of the image
 )
-_CACHED = "--> Using cache "
-_FAILED_STEP = re.compile(
-    r"the step `RUN (.*?)` failed: (?:exit status|process exited with status) ([0-9]+)", re.DOTALL
-)
-_STEP = re.compile(r"STEP ([0-9]+)(?:/([0-9]+))?: (.*)")
 
 
 def line_of(document: Json) -> bytes:
@@ -194,29 +189,6 @@ def transferred(lines: Iterable[str], *, push: bool = False) -> Iterator[Json]:
                 yield {"status": done, "progressDetail": {}, "id": blob[1]}
         elif not line.startswith(_HIDDEN_LINES):
             yield {"status": line}
-
-
-def build_step(line: str, *, stderr: bool = False) -> str:
-    """Translates a line of the node's build output: `STEP 1/3: FROM alpine` → `Step 1/3 : FROM alpine`. Empty if the line
-    is hidden. Error output is red."""
-    found = _STEP.fullmatch(line)
-    if found is not None:
-        return f"Step {found[1]}/{found[2] or found[1]} : {found[3]}\n"
-    if not line or line.startswith(("COMMIT", "Successfully tagged ")):
-        return ""
-    if line.startswith(_CACHED):
-        return f" ---> Using cache\n ---> {line.removeprefix(_CACHED)[:12]}\n"
-    if line.startswith("--> "):
-        return f" -{line}\n"
-    return f"\x1b[91m{line}\n\x1b[0m" if stderr else f"{line}\n"
-
-
-def build_failure(sentence: str) -> bytes:
-    """Clients look for these words if a command failed."""
-    found = _FAILED_STEP.search(sentence)
-    if found is None:
-        return failure(sentence)
-    return failure(f"The command '/bin/sh -c {found[1]}' returned a non-zero code: {found[2]}", int(found[2]))
 
 
 def distribution(found: control.CheckImagesResponse.Image | node.ResolveImageResponse) -> Json:

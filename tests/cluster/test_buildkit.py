@@ -1,17 +1,27 @@
-"""`docker buildx` and `docker compose` build on a node. Both speak BuildKit's protocol."""
+"""Docker's real clients build on a node: those of Debian 13, and the newest ones."""
 
 from __future__ import annotations
 
+import io
 import json
 import os
+import re
+import shutil
+import signal
 import subprocess
-from collections.abc import Callable
+import sys
+import tarfile
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from docker import APIClient
 
 from tests.cluster.programs import program
-from tests.support.lab import TestLab
+from tests.support.docker26 import Client
+from tests.support.lab import TestLab, eventually
 
 # conda-forge's buildx does not know its version, and `docker compose` refuses such a plugin.
 PLUGIN = """#!/bin/sh
@@ -39,12 +49,182 @@ services:
   two: {image: two, build: {context: context, target: other}}
   three: {image: three, build: {context: context, dockerfile_inline: "FROM two", additional_contexts: {two: "service:two"}}}
 """
+BAKE = """
+target "base" { dockerfile-inline = "FROM web\\nRUN echo base > /said" }
+target "top" {
+  dockerfile-inline = "FROM base\\nRUN echo top >> /said"
+  contexts = { base = "target:base" }
+  tags = ["made:top"]
+}
+"""
 Docker = Callable[..., str]
 
 
 @pytest.fixture
-def docker(lab: TestLab, tmp_path: Path) -> Docker:
-    """Runs `docker` against a worker. Returns what it prints."""
+def docker(lab: TestLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    """Docker 26's clients for a worker, in an empty directory."""
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    client = Client(f"unix://{lab.layout.hosts[-1].docker_socket}", tmp_path / "configuration")
+    yield client
+    if made := client("images", "--format", "{{.Repository}}:{{.Tag}}", "made").split():
+        client("rmi", *made)
+
+
+def write(**files: str) -> None:
+    """A double underscore in a name stands for a slash."""
+    for name, text in files.items():
+        path = Path(name.replace("__", "/"))
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+
+
+def build(docker: Client, *words: str, exit_code: int = 0, **options) -> str:
+    """Returns all that the build shows."""
+    done = docker.run("build", *words, **options)
+    shown = (done.stdout + done.stderr).decode()
+    assert done.returncode == exit_code, shown
+    return shown
+
+
+def packed(**files: str) -> bytes:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w:gz") as archive:
+        for name, text in files.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(text)
+            archive.addfile(member, io.BytesIO(text.encode()))
+    return buffer.getvalue()
+
+
+@contextmanager
+def running(*command: str | Path, **options) -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen(command, **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_a_rebuild_sees_changes_and_shows_cached_steps(docker: Client) -> None:
+    write(
+        Dockerfile=f"FROM web AS first\nCOPY link /one\nRUN echo {uuid.uuid4()}\nFROM first\nCOPY src/ /src/\n",
+        real__one="linked", src__a="old", src__left="out", **{".dockerignore": "**/left"},
+    )  # fmt: skip
+    Path("link").symlink_to("real/one")
+    os.link("src/a", "src/b")
+    build(docker, "-t", "made:1", ".")
+    assert docker("run", "--rm", "made:1", "sh", "-c", "cat /one /src/*") == "linkedoldold"
+    write(src__a="new")
+    assert re.search(r"RUN echo \S+\n#\d+ CACHED", build(docker, "-t", "made:1", "."))
+    assert docker("run", "--rm", "made:1", "sh", "-c", "cat /src/*") == "newnew"
+    assert re.search(r"RUN echo (\S+)\n#\d+ \S+ \1", build(docker, "--no-cache-filter", "first", "-t", "made:1", "."))
+
+    assert "RUN echo" in docker("buildx", "du", "--verbose")
+    assert docker("system", "df", "--format", "{{.Type}} {{.TotalCount}}").splitlines()[-1] != "Build Cache 0"
+    docker("builder", "prune", "--all", "--force", "--filter", "until=1h")
+    assert "RUN echo" in docker("buildx", "du", "--verbose")
+    docker("builder", "prune", "--all", "--force")
+    assert "RUN echo" not in docker("buildx", "du", "--verbose")
+
+
+def test_the_result_can_be_files_or_nothing(docker: Client) -> None:
+    script = "mkdir -p a/b a-b && seq 900000 > a/b/long && : > empty && ln empty a/same && ln -s a/b link"
+    write(
+        Dockerfile=f"FROM web AS make\nWORKDIR /out\nRUN {script} && chmod 750 a\nFROM scratch\nCOPY --from=make /out /\n"
+    )
+    before = docker("images", "--quiet")
+    build(docker, "--output", "../local", ".")
+    build(docker, "--output", "type=tar,dest=../result.tar", ".")
+    build(docker, "--output", "type=cacheonly", ".")
+    assert docker("images", "--quiet") == before
+    Path("../tar").mkdir()
+    subprocess.run(["tar", "-C", "../tar", "-xf", "../result.tar"], check=True)
+    for result in (Path("../local"), Path("../tar")):
+        assert (result / "link/long").read_text().split() == [str(number + 1) for number in range(900000)]
+        assert (result / "a").stat().st_mode & 0o777 == 0o750 and (result / "a/same").read_text() == ""
+        assert sorted(path.name for path in result.iterdir()) == ["a", "a-b", "empty", "link"]
+    assert "--cgroup-parent" in build(docker, "--cgroup-parent", "x", ".", exit_code=1)
+
+
+def test_steps_get_their_options_and_the_ssh_agent(docker: Client) -> None:
+    program_and_libraries = ["/usr/bin/ssh-add", *re.findall(r"/\S+", subprocess.getoutput("ldd /usr/bin/ssh-add"))]
+    Path("../tools").mkdir()
+    for path in program_and_libraries:
+        shutil.copy(path, "../tools")
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "../key"], check=True)
+    write(
+        Dockerfile="""FROM base
+RUN --mount=type=ssh,required --mount=from=tools,target=/t /t/ld-* --library-path /t /t/ssh-add -L > /said
+RUN ulimit -n >> /said; df -k /dev/shm >> /said; cat /etc/hosts >> /said; ! ip route | grep default
+"""
+    )
+    contexts = ("--build-context", "base=docker-image://web", "--build-context", "tools=../tools")
+    options = ("--ulimit", "nofile=321", "--shm-size", "3m", "--add-host", "far:10.1.2.3", "--network", "none")
+    assert "default" in build(docker, "--no-cache", *contexts, ".", exit_code=1)
+    build(docker, *contexts, *options, "--ssh", "default=../key", "--push", "--load", "-t", "made:pushed", ".")
+    docker("rmi", "made:pushed")
+    said = docker("run", "--rm", "made:pushed", "cat", "/said").split()
+    assert {Path("../key.pub").read_text().split()[1], "321", "3072", "10.1.2.3"} <= set(said)
+
+
+@pytest.mark.parametrize("buildkit", ["1", "0"])
+def test_contexts_come_from_stdin_and_from_urls(docker: Client, lab: TestLab, buildkit: str) -> None:
+    files = {"Dockerfile": "FROM web\nCOPY said /\nRUN cat /said", "said": f"{uuid.uuid4()}\n"}
+    write(**files)
+    Path("../served").mkdir()
+    Path("../served/context.tar.gz").write_bytes(packed(**files))
+    commit = "git -c user.name=a -c user.email=a@example.com commit -qm a"
+    publish = "git clone -q --bare . ../served/app.git && git -C ../served/app.git update-server-info"
+    subprocess.run(f"git init -q -b main && git add . && {commit} && {publish}", shell=True, check=True)
+    inside = ("nsenter", f"--net={lab.layout.hosts[-1].namespace_path}")
+    web = (sys.executable, "-um", "http.server", "-b", "127.0.0.1", "-d", "../served", "0")
+    with running(*inside, *web, stdout=subprocess.PIPE) as server:
+        address = re.findall(r"http://[\d.:]+", server.stdout.readline().decode())[0]
+        for context in ("-", f"{address}/context.tar.gz", f"{address}/app.git#main"):
+            if buildkit == "1" or context == "-":  # the classic client would fetch the others itself
+                options = {"stdin": packed(**files), "environment": {"DOCKER_BUILDKIT": buildkit}}
+                shown = build(docker, "--no-cache", "-t", "made:1", context, **options)
+            else:
+                with APIClient(docker.host) as api:
+                    shown = "".join(
+                        part["stream"]
+                        for part in api.build(context, nocache=True, tag="made:1", decode=True)
+                        if "aux" not in part
+                    )
+            assert files["said"] in shown
+    assert buildkit == "1" or "Step 3/3 : RUN cat /said" in shown
+
+
+def test_bake_and_compose_build_several_images(docker: Client) -> None:
+    services = {name: {"image": f"made:{name}", "build": {"context": ".", "target": name}} for name in ("one", "two")}
+    write(
+        Dockerfile="FROM web AS one\nCOPY one /said\nFROM web AS two\nCOPY two /said\n", one="1", two="2",
+        **{"bake.hcl": BAKE, "compose.yaml": json.dumps({"services": services})},
+    )  # fmt: skip
+    docker("buildx", "bake", "--file", "bake.hcl", "top")
+    docker("compose", "build")
+    said = [docker("run", "--rm", f"made:{name}", "cat", "/said") for name in ("top", "one", "two")]
+    assert said == ["base\ntop", "1", "2"]
+
+
+def test_an_interrupted_build_stops_its_step(docker: Client) -> None:
+    seconds = str(100_000 + os.getpid())
+    write(Dockerfile=f"FROM web\nRUN sleep {seconds}\n")
+
+    def sleeps() -> bool:
+        return subprocess.run(["pgrep", "-fx", f"sleep {seconds}"], capture_output=True, check=False).returncode == 0
+
+    with running(*docker.command, "build", ".", env=docker.environment, start_new_session=True) as building:
+        eventually(sleeps, timeout=60)
+        os.killpg(building.pid, signal.SIGINT)
+        assert building.wait(30) != 0
+    eventually(lambda: not sleeps())
+
+
+@pytest.fixture
+def newest(lab: TestLab, tmp_path: Path) -> Docker:
+    """Runs the newest `docker` against a worker. Returns what it prints."""
     plugins = tmp_path / "configuration/cli-plugins"
     plugins.mkdir(parents=True)
     (plugins / "docker-compose").symlink_to(program(tmp_path, "docker-compose"))
@@ -65,7 +245,7 @@ def docker(lab: TestLab, tmp_path: Path) -> Docker:
     return run
 
 
-def test_buildx_and_compose_build_on_a_node(docker: Docker, tmp_path: Path) -> None:
+def test_the_newest_buildx_and_compose_build_on_a_node(newest: Docker, tmp_path: Path) -> None:
     context = tmp_path / "context"
     context.mkdir()
     for name in ("kept", "left-out"):
@@ -74,7 +254,7 @@ def test_buildx_and_compose_build_on_a_node(docker: Docker, tmp_path: Path) -> N
     (tmp_path / "Elsewhere").write_text(INSTRUCTIONS)
     (tmp_path / "token").write_text("hidden")
     options = ("--progress", "plain", "--file", "Elsewhere", "--secret", "id=token,src=token", "--iidfile", "id")
-    shown = docker(
+    shown = newest(
         "buildx", "build", *options, "--build-arg", "WORDS=it is", "-t", "said:1", "-t", "said:2",
         "--metadata-file", "metadata", "context",
     )  # fmt: skip
@@ -83,13 +263,13 @@ def test_buildx_and_compose_build_on_a_node(docker: Docker, tmp_path: Path) -> N
     image = (tmp_path / "id").read_text()
     assert json.loads((tmp_path / "metadata").read_text())["containerimage.config.digest"] == image
     for name in ("said:1", "said:2"):
-        assert docker("image", "inspect", "--format", "{{.Id}}", name).strip() == image
+        assert newest("image", "inspect", "--format", "{{.Id}}", name).strip() == image
 
     failing = "FROM web\nRUN echo before the end; exit 7\n"
-    shown = docker("build", "--progress", "plain", "-", exit_code=1, stdin=failing)
-    assert "before the end" in shown and "exit status 7" in shown
+    shown = newest("build", "--progress", "plain", "-", exit_code=1, stdin=failing)
+    assert "before the end" in shown and "exit code 7" in shown
 
     (context / "Dockerfile").write_text("FROM web AS other\nLABEL name=second\nFROM web\nLABEL name=first\n")
     (tmp_path / "compose.yaml").write_text(COMPOSE)
-    docker("compose", "build")
-    assert docker("image", "inspect", "--format", "{{.Config.Labels.name}}", "one", "three") == "first\nsecond\n"
+    newest("compose", "build")
+    assert newest("image", "inspect", "--format", "{{.Config.Labels.name}}", "one", "three") == "first\nsecond\n"

@@ -144,7 +144,7 @@ def test_images_are_built_sent_and_fetched(client: Any) -> None:
     image, lines = client.images.build(
         fileobj=context, custom_context=True, tag="made:2", buildargs={"COLOUR": "green"}
     )
-    assert any("Step 3/5 : RUN" in line.get("stream", "") for line in lines)
+    assert any("Step 2/2 : RUN" in line.get("stream", "") for line in lines)
     assert client.containers.run("made:2", remove=True) == b"green\n"
     assert "digest: sha256:" in client.images.push("made", "2")
     client.images.remove("made:2")

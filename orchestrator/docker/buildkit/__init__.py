@@ -1,1 +1,1 @@
-"""BuildKit's messages, translated: what a client wants built (`frontend`), and the steps that it sees (`progress`)."""
+"""BuildKit's messages, translated: what a client wants built (`frontend`), its `files`, and the `progress`."""

@@ -1,46 +1,73 @@
-"""Reads a build request: the options of BuildKit's frontend `dockerfile.v0`, and the Dockerfile."""
+"""Reads a build request: the options of BuildKit's frontend `dockerfile.v0`, and where the result goes."""
 
 from __future__ import annotations
 
 import os
-import posixpath
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from hashlib import sha256
 
 from swarm.buildkit.control_pb2 import Exporter, SolveRequest
 from swarm.buildkit.gateway_pb2 import Definition, Input, Op, OpMetadata, SourceOp
+from swarm.builds.urls import is_url
 from swarm.errors import FailedPrecondition, InvalidArgument
-from swarm.specs.registries import registry_of
-from swarm.v1.node_pb2 import BuildRequest
+from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.docker.images import as_typed
 from orchestrator.docker.swarm_objects import MACHINES
 
 FRONTEND = "dockerfile.v0"
 IMAGE = "docker-image://"
-UPLOAD = "http://buildkit-session/"  # the client has the context as an archive
-_BUILDKIT_ARGUMENT = "BUILDKIT_"  # build arguments that configure BuildKit and not the Dockerfile
-_EXPORTERS = ("", "moby")  # nothing, and the host's images
-_ARG = re.compile(r"^[ \t]*ARG\s+(\w+)=(\S*)", re.MULTILINE | re.IGNORECASE)
-_IMAGE_NAME = re.compile(
-    r"^[ \t]*FROM\s+(?:--\S+\s+)*+(\S+)|\s--from=(\S+)|[,=]from=([^\s,]+)", re.MULTILINE | re.IGNORECASE
-)
-_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::?-([^}$]*))?\}|(\w+))")
-_MAX_NAME = 512  # characters of an image name that matter; the registry is at its start
-_MOUNT = re.compile(r"--mount=(\S+)")
+ARCHIVE = "archive:"
+RESULT = "build://"  # of another build of the same client
+_UPLOAD = "http://buildkit-session/"  # the client has the context as an archive
+_LOCAL = "local:"
+STORE, DIRECTORY, TAR = "moby", "local", "tar"  # exporters
+_OUTPUTS = {
+    "": BuildOptions.OUTPUT_NONE,
+    STORE: BuildOptions.OUTPUT_IMAGE,
+    DIRECTORY: BuildOptions.OUTPUT_FILES,
+    TAR: BuildOptions.OUTPUT_FILES,
+}
+# Clients push by themselves, after the build. The others do not matter for an image of one platform in the host's store.
+_EXPORTER_OPTIONS = ("name", "push", "load", "unpack", "buildinfo-attrs")
+_REFUSED = {
+    "requestid": "--check or --call",
+    "multi-platform": "BUILDKIT_MULTI_PLATFORM",
+    "contextsubdir": "the option contextsubdir",
+    "hostname": "the option hostname",
+    "cgroup-parent": "--cgroup-parent",
+    "memswap": "a limit of swap",
+    **dict.fromkeys(("cpushares", "cpuperiod", "cpuquota", "cpusetcpus", "cpusetmems"), "limits of CPU time or CPUs"),
+}
+_OWN_CACHE = "has no effect: this host builds with its own cache only"
 
 
 @dataclass(frozen=True)
-class Source:
-    """Where the client has the build context and the Dockerfile (`instructions`)."""
+class Directory:
+    """A directory that a client offers in a session."""
 
-    context: str  # a directory, or an address that begins with UPLOAD
-    context_session: str
-    instructions: str
-    instructions_session: str
-    file: str  # in that directory
+    session: str
+    name: str
+    key: str = ""  # the same in each build from this directory. Empty: the session has it
+
+
+@dataclass(frozen=True)
+class Sources:
+    """What a build gets from its client."""
+
+    directories: Mapping[str, Directory]  # by the name of the context; "" is the main one
+    dockerfile: Directory | None  # None: it is in the context, which is an archive or a URL
+    upload: str = ""  # names the archive
+
+
+@dataclass(frozen=True)
+class Export:
+    """Where the result goes."""
+
+    kind: str = ""  # STORE, DIRECTORY or TAR; empty: only into the cache
+    names: tuple[str, ...] = ()
 
 
 def host_platform() -> str:
@@ -48,132 +75,135 @@ def host_platform() -> str:
     return f"linux/{next((ours for ours, theirs in MACHINES.items() if theirs == machine), machine)}"
 
 
-def _exporters(request: SolveRequest) -> list[Exporter]:
-    old = Exporter(Type=request.ExporterDeprecated, Attrs=request.ExporterAttrsDeprecated)
-    return list(request.Exporters) or [old]
-
-
-def names_of(request: SolveRequest) -> str:
-    """The names that the image gets, with commas between them."""
-    return _exporters(request)[0].Attrs.get("name", "")
-
-
-def refuse_outputs(request: SolveRequest) -> None:
+def export_of(request: SolveRequest) -> Export:
     """Raises FailedPrecondition for results that this host cannot make."""
-    for exporter in _exporters(request):
-        if exporter.Type not in _EXPORTERS:
-            raise FailedPrecondition(
-                f"this host cannot write a build's result as `{exporter.Type}`, only into its own images"
-            )
+    if request.SourcePolicy or request.SourcePolicySession:
+        raise FailedPrecondition("this host cannot enforce a source policy; build without it")
     for cache in request.Cache.Exports:
         if cache.Type != "inline":
             raise FailedPrecondition(f"this host cannot export its cache as `{cache.Type}`; build without --cache-to")
-
-
-def options_of(attributes: Mapping[str, str], names: str) -> BuildRequest.Options:
-    """`names` are those of the image (`names_of`). Raises SwarmError for what this host cannot do."""
-    here = host_platform()
-    for platform in filter(None, attributes.get("platform", "").split(",")):
-        if not f"{platform}/".startswith(f"{here}/"):
-            raise FailedPrecondition(f"this host builds images for {here} only, not for {platform}")
-    if attributes.get("requestid"):
-        raise FailedPrecondition("this host only builds; it cannot check or describe a Dockerfile")
-    others = _with_prefix(attributes, "context:")
-    for name, place in others.items():
-        if not place.startswith(IMAGE):
+    exporters = request.Exporters or [Exporter(Type=request.ExporterDeprecated, Attrs=request.ExporterAttrsDeprecated)]
+    for exporter in exporters:
+        if exporter.Type not in _OUTPUTS:
             raise FailedPrecondition(
-                f"this host cannot use the build context {name!r}; additional contexts must be images"
+                f"this host cannot write a build's result as `{exporter.Type}`; build an image, and use `docker save`"
             )
+        if unknown := sorted(exporter.Attrs.keys() - _EXPORTER_OPTIONS):
+            raise FailedPrecondition(f"this host does not support `{unknown[0]}` for a build's result; leave it out")
+    if len(exporters) > 1 and any(exporter.Type != STORE for exporter in exporters):
+        raise FailedPrecondition("this host cannot write files beside another output; build once for each --output")
+    names = (name for exporter in exporters for name in exporter.Attrs.get("name", "").split(",") if name)
+    return Export(exporters[0].Type, tuple(dict.fromkeys(names)))
+
+
+def warnings_of(request: SolveRequest) -> list[str]:
+    """Names the options that only affect speed, and that this host lacks. Docker does not fail for those either."""
+    given = {"--cache-from": request.Cache.Imports, "an inline cache": request.Cache.Exports}
+    return [f"{option} {_OWN_CACHE}" for option, entries in given.items() if entries]
+
+
+def options_of(attributes: Mapping[str, str], export: Export) -> BuildOptions:
+    """The options without the Dockerfile and the client's directories. Raises SwarmError for what this host cannot do."""
+    for key, option in _REFUSED.items():
+        if attributes.get(key):
+            raise FailedPrecondition(f"this host does not support {option} for builds; leave it out")
+    if "," in attributes.get("platform", ""):
+        raise FailedPrecondition("Docker's clients build one platform at a time here; use `swarmctl image build`")
     arguments = _with_prefix(attributes, "build-arg:")
-    return BuildRequest.Options(
-        tags=[as_typed(name) for name in names.split(",") if name],
-        nameless=True,
-        filtered=True,
-        network=attributes.get("force-network-mode", ""),
-        target=attributes.get("target", ""),
-        build_args={key: value for key, value in arguments.items() if not key.startswith(_BUILDKIT_ARGUMENT)},
+    arguments.pop("BUILDKIT_INLINE_CACHE", None)
+    return BuildOptions(
+        file=attributes.get("filename") or "Dockerfile",
+        contexts=_remote_contexts(attributes),
+        tags=map(as_typed, export.names),
+        output=_OUTPUTS[export.kind],
+        build_args=arguments,
         labels=_with_prefix(attributes, "label:"),
-        no_cache="no-cache" in attributes,  # some stages, or all
+        target=attributes.get("target", ""),
+        platform=attributes.get("platform", ""),
+        no_cache=attributes.get("no-cache") == "",
+        no_cache_stages=_list(attributes, "no-cache"),
         pull=attributes.get("image-resolve-mode") == "pull",
-        images={name: as_typed(place.removeprefix(IMAGE)) for name, place in others.items()},
-        hosts=[host.replace("=", ":", 1) for host in attributes.get("add-hosts", "").split(",") if host],
+        hosts=[host.replace("=", ":", 1) for host in _list(attributes, "add-hosts")],
+        network=attributes.get("force-network-mode", ""),
+        shm_size_bytes=_size(attributes, "shm-size"),
+        memory_bytes=_size(attributes, "memory"),
+        ulimits=_list(attributes, "ulimit"),
     )
 
 
-def source_of(attributes: Mapping[str, str], session: str) -> Source:
-    """Raises FailedPrecondition if the context is somewhere else."""
-    context = attributes.get("context", "")
-    if context and not context.startswith(UPLOAD):
-        raise FailedPrecondition(f"this host fetches no build contexts; download {context} and build the directory")
-    context = context or attributes.get("contextkey", "context")
-    instructions = attributes.get("dockerfilekey", "dockerfile")
-    return Source(
-        context,
-        attributes.get(f"local-sessionid:{context}", session),
-        instructions,
-        attributes.get(f"local-sessionid:{instructions}", session),
-        attributes.get("filename", "Dockerfile"),
-    )
+def _remote_contexts(attributes: Mapping[str, str]) -> dict[str, str]:
+    found = {}
+    if main := attributes.get("context"):
+        found[""] = ARCHIVE if main.startswith(_UPLOAD) else _url(main, "the build context")
+    for name, place in _with_prefix(attributes, "context:").items():
+        if place.startswith(IMAGE):
+            found[name] = IMAGE + as_typed(place.removeprefix(IMAGE))
+        elif not place.startswith(_LOCAL):
+            found[name] = _url(place, f"the build context {name!r}")
+    return found
+
+
+def _url(place: str, subject: str) -> str:
+    if not is_url(place):
+        raise FailedPrecondition(
+            f"{subject} cannot come from `{place.partition(':')[0][:80]}`; "
+            "use a directory, an image, or the URL of a Git repository or an archive"
+        )
+    return place
+
+
+def sources_of(attributes: Mapping[str, str], session: str) -> Sources:
+    """`session` is that of the build. Directories that several builds share have sessions of their own."""
+
+    def directory(name: str, key: str = "") -> Directory:
+        return Directory(attributes.get(f"local-sessionid:{name}", session), name, key)
+
+    directories = {
+        name: directory(place.removeprefix(_LOCAL), attributes.get(f"sharedkey:localdir:{name}", ""))
+        for name, place in _with_prefix(attributes, "context:").items()
+        if place.startswith(_LOCAL)
+    }
+    main = attributes.get("context", "")
+    if not main:
+        directories[""] = directory(attributes.get("contextkey", "context"))
+    in_context = main and "dockerfilekey" not in attributes
+    dockerfile = None if in_context else directory(attributes.get("dockerfilekey", "dockerfile"))
+    return Sources(directories, dockerfile, main if main.startswith(_UPLOAD) else "")
+
+
+def kept_as(directory: Directory, session_key: str, options: BuildOptions) -> str:
+    """The context that makes the node keep its copy of `directory` for the next build.
+
+    Builds that share a directory use different files of it, so each gets a copy. Tags often differ from run to run."""
+    repository = re.sub(":[^/]*$", "", options.tags[0]) if options.tags else ""
+    parts = (directory.key or session_key, directory.name, options.file, options.target, repository)
+    return f"client:{sha256(repr(parts).encode()).hexdigest()}"
 
 
 def _with_prefix(attributes: Mapping[str, str], prefix: str) -> dict[str, str]:
     return {key.removeprefix(prefix): value for key, value in attributes.items() if key.startswith(prefix)}
 
 
-def ignored(text: str) -> list[str]:
-    """The patterns of a `.dockerignore`."""
-    found = []
-    for line in text.removeprefix("\ufeff").splitlines():
-        pattern = line.strip()
-        if not pattern or line.startswith("#"):
-            continue
-        mark = "!" if pattern.startswith("!") else ""
-        path = posixpath.normpath(pattern.removeprefix("!").strip()).lstrip("/")
-        found.append(f"{mark}{path or '.'}")
-    return found
+def _list(attributes: Mapping[str, str], key: str) -> list[str]:
+    return [item for item in attributes.get(key, "").split(",") if item]
 
 
-def registries(instructions: str, arguments: Mapping[str, str], images: Iterable[str] = ()) -> set[str]:
-    """The registries of `images`, and of those that the Dockerfile may use."""
-    values = {**dict(_ARG.findall(instructions)), **arguments}
-
-    def value(found: re.Match[str]) -> str:
-        return str(values.get(found[1] or found[3], found[2] or ""))[:_MAX_NAME].strip("\"'")
-
-    names = {
-        _VARIABLE.sub(value, "".join(groups)[:_MAX_NAME])[:_MAX_NAME] for groups in _IMAGE_NAME.findall(instructions)
-    }
-    found = set()
-    for name in (*names, *images):
-        try:
-            found.add(registry_of(name))
-        except InvalidArgument:
-            continue  # the number of a stage, or a mistake that the build will name
-    return found
+def _size(attributes: Mapping[str, str], key: str) -> int:
+    text = attributes.get(key) or "0"
+    if not (text.isascii() and text.isdigit() and len(text) <= 18):
+        raise InvalidArgument(f"{key}: {text[:80]!r} is not a number of bytes")
+    return int(text)
 
 
-def secrets(instructions: str) -> set[str]:
-    """The ids of all secrets that the steps use. Raises FailedPrecondition if a step uses the client's SSH agent."""
-    found = set()
-    for mount in _MOUNT.findall(instructions):
-        fields = dict(part.partition("=")[::2] for part in mount.strip("\"'").split(","))
-        if fields.get("type") == "ssh":
-            raise FailedPrecondition("the steps of a build cannot use SSH agents here; give them the key with --secret")
-        if fields.get("type") == "secret":
-            target = fields.get("target") or fields.get("dst") or fields.get("destination") or ""
-            found.add(fields.get("id") or posixpath.basename(target))
-    return found - {""}
-
-
-def definition_of(image: str) -> Definition:
-    """Names an image by its id (`sha256:…`) in LLB, with which clients pass the result of one build to another."""
-    step = Op(source=SourceOp(identifier=IMAGE + image.removeprefix("sha256:"))).SerializeToString()
+def definition_of(source: str) -> Definition:
+    """Wraps the name of a source in LLB, with which clients pass the result of one build to another."""
+    step = Op(source=SourceOp(identifier=source)).SerializeToString()
     digest = f"sha256:{sha256(step).hexdigest()}"
     result = Op(inputs=[Input(digest=digest)]).SerializeToString()
     return Definition(**{"def": [step, result]}, metadata={digest: OpMetadata()})  # `def` is a keyword of Python
 
 
 def source_identifier(definition: Definition) -> str:
-    """The source of an LLB definition: `docker-image://…` for those of `definition_of`."""
+    """The name of the source in an LLB definition."""
     steps = [Op.FromString(step) for step in getattr(definition, "def")]
     return next((step.source.identifier for step in steps if step.source.identifier), "")

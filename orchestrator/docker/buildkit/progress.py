@@ -1,82 +1,55 @@
-"""Translates the output lines of `Images.Build` into BuildKit's status updates."""
+"""Translates the steps of `Images.Solve` into BuildKit's status updates."""
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Callable
 from hashlib import sha256
 
-from swarm.buildkit.control_pb2 import StatusResponse, Vertex, VertexLog, VertexStatus
+from swarm.buildkit.control_pb2 import StatusResponse, Vertex
 from swarm.clock import timestamp
+from swarm.v1.builds_pb2 import StepProgress
 
-_STEP = re.compile(r"(?:\[(?P<stage>\d+)/\d+\] )?STEP (?P<number>\d+)(?:/(?P<total>\d+))?: (?P<text>.*)")
-_COMMIT = re.compile(r"(?:\[\d+/\d+\] )?COMMIT\b.*")
-_STAGE_NAME = re.compile(r"FROM\s.*\sAS\s+(\S+)\s*", re.IGNORECASE)
-_FROM_CACHE = "--> Using cache "
-_TAGGED = "Successfully tagged "
+_CANCELLED = "context canceled"  # clients show a step with this error as CANCELED
+_STDOUT, _STDERR = 1, 2
 
 
 class BuildProgress:
-    """Calls `emit` with each update. `ref` is the id of the build. `clock` returns seconds since 1970."""
+    """`ref` is the id of the build. `clock` returns seconds since 1970."""
 
-    def __init__(
-        self, ref: str, emit: Callable[[StatusResponse], None], clock: Callable[[], float] = time.time
-    ) -> None:
-        self._ref, self._emit, self._clock = ref, emit, clock
-        self._step: Vertex | None = None
-        self._count = 0
-        self._stage = ""
+    def __init__(self, ref: str, clock: Callable[[], float] = time.time) -> None:
+        self._ref, self._clock = ref, clock
+        self._running: dict[int, Vertex] = {}
 
-    def begin(self, name: str) -> None:
-        """Completes the current step and starts the next."""
-        self.end()
-        self._count += 1
-        digest = sha256(f"{self._ref} {self._count}".encode()).hexdigest()  # an id; clients show equal steps once
-        self._step = Vertex(digest=f"sha256:{digest}", name=name, started=timestamp(self._clock()))
-        self._emit(StatusResponse(vertexes=[self._step]))
+    def step(self, step: StepProgress) -> StatusResponse:
+        update, now = StatusResponse(), timestamp(self._clock())
+        vertex, is_new = self._running.get(step.number), step.number not in self._running
+        if vertex is None:
+            vertex = self._running[step.number] = Vertex(digest=self._id(step.number), name=step.title, started=now)
+        if step.output:
+            stream = _STDERR if step.stderr else _STDOUT
+            update.logs.add(vertex=vertex.digest, timestamp=now, stream=stream, msg=step.output)
+        if step.state != StepProgress.STATE_RUNNING:
+            del self._running[step.number]
+            vertex.completed.CopyFrom(now)
+            vertex.cached = step.state == StepProgress.STATE_CACHED
+            vertex.error = _CANCELLED if step.state == StepProgress.STATE_CANCELLED else step.error
+        if is_new or vertex.HasField("completed"):
+            update.vertexes.append(vertex)
+        return update
 
-    def end(self, error: str = "") -> None:
-        """Completes the current step. With an error, the build has failed."""
-        if self._step is None:
-            return
-        self._step.completed.CopyFrom(timestamp(self._clock()))
-        self._step.error = error
-        self._emit(StatusResponse(vertexes=[self._step]))
-        self._step = None
+    def warning(self, text: str) -> StatusResponse:
+        update = StatusResponse()
+        update.warnings.add(vertex=self._id(0), level=1, short=text.encode())
+        return update
 
-    def log(self, text: str) -> None:
-        """Output of the current step."""
-        if self._step is not None:
-            entry = VertexLog(vertex=self._step.digest, timestamp=timestamp(self._clock()), stream=1, msg=text.encode())
-            self._emit(StatusResponse(logs=[entry]))
+    def abandon(self) -> StatusResponse:
+        """Completes the steps that still ran when the build failed."""
+        update = StatusResponse()
+        for number in list(self._running):
+            update.MergeFrom(self.step(StepProgress(number=number, state=StepProgress.STATE_CANCELLED)))
+        return update
 
-    def transferred(self, what: str, count: int, *, complete: bool = False) -> None:
-        """`count`: bytes until now."""
-        if self._step is None:
-            return
-        now, step = timestamp(self._clock()), self._step
-        status = VertexStatus(
-            ID=f"transferring {what}:", vertex=step.digest, current=count, timestamp=now, started=step.started
-        )
-        if complete:
-            status.completed.CopyFrom(now)
-        self._emit(StatusResponse(statuses=[status]))
-
-    def line(self, line: str) -> None:
-        """Handles a line of the node's build output."""
-        if found := _STEP.fullmatch(line):
-            text = found["text"]
-            if found["stage"] and found["number"] == "1":
-                named = _STAGE_NAME.fullmatch(text)
-                self._stage = f"{named[1]} " if named else f"stage-{int(found['stage']) - 1} "
-            self.begin(f"[{self._stage}{found['number']}/{found['total'] or found['number']}] {text}")
-        elif _COMMIT.fullmatch(line):
-            self.begin("exporting to image")
-        elif line.startswith(_FROM_CACHE):
-            if self._step is not None:
-                self._step.cached = True
-        elif line.startswith(_TAGGED):
-            self.log(f"naming to {line.removeprefix(_TAGGED)}\n")
-        elif line and not line.startswith("--> "):
-            self.log(f"{line}\n")
+    def _id(self, number: int) -> str:
+        """Clients show steps with equal ids once, even if they belong to different builds."""
+        return f"sha256:{sha256(f'{self._ref} {number}'.encode()).hexdigest()}"

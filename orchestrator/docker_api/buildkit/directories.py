@@ -1,141 +1,125 @@
-"""Receives a directory of a client, and makes a tar archive of it on the way.
+"""Reads a directory of a client.
 
-The client first lists all files, and numbers them. It sends the contents that we ask for, those of several files at once. An
-archive needs one after the other. So we ask for as many small files in advance as fit into memory, but for large ones alone.
+The client first lists the files that we chose, and numbers them. Then it sends the contents that we ask for, those of several
+files at once.
 """
 
 from __future__ import annotations
 
-import tarfile
-from collections import deque
+import asyncio
+import os
+import posixpath
+import stat
 from collections.abc import AsyncGenerator, Sequence
 from typing import Any
 
 import grpc
-from swarm.buildkit.session_pb2 import Packet, Stat
-from swarm.errors import FailedPrecondition, InternalError, ResourceExhausted, from_rpc
+from swarm.buildkit.session_pb2 import Packet
+from swarm.errors import FailedPrecondition, ResourceExhausted, Unavailable
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.builds_pb2 import FileContents, FileEntry, FileList
 
-MAX_FILES = 500_000  # as `swarmd` takes them
-PREFETCH_BYTES = 4 << 20  # bytes
-PIECE = 256 << 10  # bytes of the archive that are sent together
-# Modes as Go has them.
-_DIRECTORY, _LINK = 1 << 31, 1 << 27
-_OTHER_KINDS = 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19  # devices, pipes, sockets
-_BITS = {1 << 23: 0o4000, 1 << 22: 0o2000, 1 << 20: 0o1000}
+from orchestrator.docker.buildkit.files import entry_of
 
-Call = Any  # a call of `FileSync.DiffCopy`
+MAX_FILES = 1_000_000  # more than `swarmd` takes
+MAX_LINKS = 40  # in a row, as in Linux
+MESSAGE_BYTES = 256 << 10  # of a list or of contents that are passed on together
 
 
-async def archive(call: Call) -> AsyncGenerator[bytes, None]:
-    """Raises SwarmError if the client cannot send the directory."""
-    held = bytearray()
-    try:
-        async for part in _parts(call, await _listed(call)):
-            held += part
-            if len(held) >= PIECE:
-                yield bytes(held)
-                held.clear()
-        yield bytes(held) + bytes(2 * tarfile.BLOCKSIZE)
-        await call.write(Packet(type=Packet.FIN))
-        while (await _next(call)).type != Packet.FIN:
-            pass
-        await call.done_writing()
-    except grpc.aio.AioRpcError as error:
-        raise from_rpc(error, "the client of the build") from error
-    finally:
-        call.cancel()
+class Listing:
+    """One call of `FileSync.DiffCopy`. Its methods raise SwarmError and AioRpcError."""
 
+    def __init__(self, call: Any) -> None:
+        self._call = call
+        self._files: list[tuple[int, bytes, int]] = []  # by position in our list: the client's number, path and size
 
-async def _next(call: Call) -> Packet:
-    packet = await call.read()
-    if packet is grpc.aio.EOF:
-        raise InternalError("the client of the build stopped sending files")
-    if packet.type == Packet.ERR:
-        raise FailedPrecondition(f"the client cannot send its files: {packet.data.decode(errors='replace')}")
-    return packet  # type: ignore[no-any-return]
+    async def entries(self) -> AsyncGenerator[FileList, None]:
+        batch, size, number = FileList(), 0, 0
+        while (packet := await received(self._call)).HasField("stat"):
+            if number >= MAX_FILES:
+                raise ResourceExhausted(
+                    f"the build context has more than {MAX_FILES} files; name what is not needed in .dockerignore"
+                )
+            if (entry := entry_of(packet.stat)) is not None:
+                self._files.append((number, entry.path, entry.size))
+                batch.entries.append(entry)
+                size += entry.ByteSize()
+            number += 1
+            if size >= MESSAGE_BYTES:
+                yield batch
+                batch, size = FileList(), 0
+        yield batch
 
+    async def contents(self, positions: Sequence[int]) -> AsyncGenerator[FileContents, None]:
+        """The contents of regular files of the list, whatever their size is by now."""
+        missing = {self._files[position][0]: position for position in positions}
+        begun: set[int] = set()
+        asking = asyncio.create_task(self._ask(list(missing)))  # the client stops reading while we do not read
+        try:
+            batch, size = FileContents(), 0
+            while missing:
+                packet = await received(self._call)
+                if packet.ID not in missing:
+                    raise FailedPrecondition("the client of the build sent a file that was not requested")
+                batch.parts.add(file=missing[packet.ID], data=packet.data, last=not packet.data)
+                size += packet.ByteSize()
+                if packet.data:
+                    begun.add(packet.ID)
+                else:
+                    self._check_read(missing.pop(packet.ID), has_data=packet.ID in begun)
+                if size >= MESSAGE_BYTES or not missing:
+                    yield batch
+                    batch, size = FileContents(), 0
+        finally:
+            await cancelled(asking)
 
-async def _listed(call: Call) -> list[Stat]:
-    found: list[Stat] = []
-    while (packet := await _next(call)).HasField("stat"):
-        found.append(packet.stat)
-        if len(found) > MAX_FILES:
-            raise ResourceExhausted(
-                f"the build context has more than {MAX_FILES} files; name what is not needed in .dockerignore"
-            )
-    return found
-
-
-async def _parts(call: Call, files: Sequence[Stat]) -> AsyncGenerator[bytes, None]:
-    contents = _Contents(call, files)
-    for number, file in enumerate(files):
-        if file.mode & _OTHER_KINDS:
-            continue
-        yield _header(file)
-        if _has_content(file):
-            async for part in contents.of(number):
-                yield part
-            yield bytes(-file.size % tarfile.BLOCKSIZE)
-
-
-class _Contents:
-    """The contents of the files. They must be taken in the order of the list."""
-
-    def __init__(self, call: Call, files: Sequence[Stat]) -> None:
-        self._call, self._files = call, files
-        self._later = deque(number for number, file in enumerate(files) if _has_content(file))  # not requested yet
-        self._arrived: dict[int, bytearray] = {}  # buffered bytes of the requested files
-        self._missing: dict[int, int] = {}  # bytes that the client must still send of them
-        self._expected = 0  # size of these files
-
-    async def of(self, number: int) -> AsyncGenerator[bytes, None]:
-        await self._ask()
-        while number in self._missing or self._arrived[number]:
-            if not self._arrived[number]:
-                await self._receive()
-                continue
-            yield bytes(self._arrived[number])
-            self._arrived[number].clear()
-        del self._arrived[number]
-        self._expected -= self._files[number].size
-
-    async def _ask(self) -> None:
-        while self._later:
-            size = self._files[self._later[0]].size
-            if self._expected and self._expected + size > PREFETCH_BYTES:
-                return
-            number = self._later.popleft()
-            self._arrived[number], self._missing[number] = bytearray(), size
-            self._expected += size
+    async def _ask(self, numbers: Sequence[int]) -> None:
+        for number in numbers:
             await self._call.write(Packet(type=Packet.REQ, ID=number))
 
-    async def _receive(self) -> None:
-        packet = await _next(self._call)
-        missing = self._missing.get(packet.ID, 0) - len(packet.data)
-        if missing < 0 or (missing and not packet.data):
-            raise FailedPrecondition("a file changed while the client sent it; build again")
-        if packet.data:
-            self._missing[packet.ID] = missing
-            self._arrived[packet.ID] += packet.data
-        else:  # the end of the file
-            self._missing.pop(packet.ID, None)
+    def _check_read(self, position: int, *, has_data: bool) -> None:
+        """Clients send a file that they cannot open as an empty one."""
+        _, path, size = self._files[position]
+        if size and not has_data:
+            raise FailedPrecondition(
+                f"the client cannot read {path.decode(errors='replace')}, or it was just removed or emptied; "
+                "check its permissions, or name it in .dockerignore"
+            )
+
+    async def first_of(self, names: Sequence[Sequence[str]], max_bytes: int) -> list[bytes | None]:
+        """For each group of names, the content of the first file that exists. The list must have the targets of links."""
+        entries = [entry async for batch in self.entries() for entry in batch.entries]
+        chosen = [next((at for name in group if (at := _find(entries, name)) is not None), None) for group in names]
+        found = {position: bytearray() for position in chosen if position is not None}
+        async for batch in self.contents(list(found)):
+            for part in batch.parts:
+                found[part.file] += part.data
+                if len(found[part.file]) > max_bytes:
+                    name = entries[part.file].path.decode(errors="replace")
+                    raise ResourceExhausted(f"{name} is longer than {max_bytes} bytes; shorten it")
+        return [None if position is None else bytes(found[position]) for position in chosen]
 
 
-def _has_content(file: Stat) -> bool:
-    return file.size > 0 and not file.linkname and not file.mode & (_DIRECTORY | _LINK | _OTHER_KINDS)
+def _find(entries: Sequence[FileEntry], name: str) -> int | None:
+    """The position of the regular file that `name` leads to."""
+    positions = {entry.path: position for position, entry in enumerate(entries)}
+    path = os.fsencode(name)
+    for _ in range(MAX_LINKS):
+        path = posixpath.normpath(b"/" + path).lstrip(b"/")
+        position = positions.get(path)
+        if position is None or stat.S_ISREG(entries[position].mode):
+            return position
+        if not entries[position].link:
+            break
+        path = posixpath.join(posixpath.dirname(path), entries[position].link)
+    return None
 
 
-def _header(file: Stat) -> bytes:
-    entry = tarfile.TarInfo(file.path)
-    entry.mode = file.mode & 0o777 | sum(ours for theirs, ours in _BITS.items() if file.mode & theirs)
-    entry.mtime = file.modTime // 10**9
-    entry.linkname = file.linkname
-    if file.mode & _DIRECTORY:
-        entry.type = tarfile.DIRTYPE
-    elif file.mode & _LINK:
-        entry.type = tarfile.SYMTYPE
-    elif file.linkname:
-        entry.type = tarfile.LNKTYPE
-    else:
-        entry.size = file.size
-    return entry.tobuf(tarfile.PAX_FORMAT)
+async def received(call: Any) -> Packet:
+    """The next packet of a transfer in either direction. Raises SwarmError and AioRpcError."""
+    packet = await call.read()
+    if packet is grpc.aio.EOF:
+        raise Unavailable("the client of the build stopped the transfer of files")
+    if packet.type == Packet.ERR:
+        raise FailedPrecondition(f"the client cannot transfer the files: {packet.data.decode(errors='replace')}")
+    return packet  # type: ignore[no-any-return]

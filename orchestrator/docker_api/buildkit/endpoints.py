@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from typing import TYPE_CHECKING
 
 from swarm.errors import InvalidArgument
 from swarm.http.messages import Document, RawStream
 
-from orchestrator.docker.parts import parsing
-from orchestrator.docker_api.buildkit import ID_HEADER
+from orchestrator.docker_api.buildkit import ID_HEADER, KEY_HEADER
 from orchestrator.docker_api.call import Call
 from orchestrator.docker_api.router import Routes, streamed
 
@@ -42,14 +41,13 @@ async def session_connection(call: Call) -> Document:
     id_ = call.request.headers.get(ID_HEADER, "")
     if not id_:
         raise InvalidArgument(f"the session has no id ({ID_HEADER})")
-    return _upgraded(lambda stream: _sessions().hold(id_, stream))
+    return _upgraded(lambda stream: _sessions().hold(id_, call.request.headers.get(KEY_HEADER, ""), stream))
 
 
-async def build_with_session(call: Call) -> Document:
+async def build_with_session(call: Call, attributes: Mapping[str, str]) -> Document:
     from orchestrator.docker_api.buildkit import older_clients
 
-    with parsing("the build"):
-        return await streamed(older_clients.build(call, _sessions()))
+    return await streamed(older_clients.build(call, _sessions(), attributes))
 
 
 def _upgraded(carry: Callable[[RawStream], Awaitable[None]]) -> Document:

@@ -15,9 +15,9 @@ from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 
 from orchestrator.docker.buildkit import frontend
 from orchestrator.docker.buildkit.frontend import definition_of, source_identifier
-from orchestrator.docker.buildkit.progress import BuildProgress
-from orchestrator.docker_api.buildkit import ID_HEADER, solving
+from orchestrator.docker_api.buildkit import ID_HEADER, KEY_HEADER, cache, solving
 from orchestrator.docker_api.buildkit.sessions import Sessions
+from orchestrator.docker_api.buildkit.updates import Updates
 from orchestrator.docker_api.remote import Node
 
 BUILD_KEY = "buildkit-controlapi-buildid"  # in the metadata of calls that belong to a build
@@ -34,13 +34,15 @@ CAPABILITIES = (
     "frontend.inputs",
     "gateway.evaluate",
 )
-# With these, clients ask for what we refuse, and show our error message.
-SOURCES = (
+# Without these, clients do not even ask. With them, they show our message for what we refuse.
+LLB_CAPABILITIES = (
     *("source.local", "source.git", "source.git.fullurl", "source.http"),
-    *("constraints", "platform", "file.base", "meta.description"),
+    *("constraints", "platform", "file.base", "meta.description", "exporter.multiple"),
 )
 VERSION = control.BuildkitVersion(package="swarmctl", version="v0.13.2")  # as in the engine of `ENGINE_VERSION`
-_NO_REMOTE_CONTEXTS = "this host fetches no build contexts; download the files and build their directory"
+# buildx looks for a policy file in each remote context in this way, and goes on if it reads "not found".
+_NO_LLB = "file not found: this host cannot pass remote files to the client; download the Dockerfile or bake file first"
+_AFRESH = ("no-cache", "image-resolve-mode")
 
 Context = grpc.aio.ServicerContext[Any, Any]
 T = TypeVar("T")
@@ -49,18 +51,20 @@ T = TypeVar("T")
 class Build:
     """The state that the calls of one build share."""
 
-    def __init__(self, ref: str) -> None:
+    def __init__(self) -> None:
         self.begun: asyncio.Future[control.SolveRequest] = asyncio.Future()
         self.returned: asyncio.Future[gateway.ReturnRequest] = asyncio.Future()
-        self.updates: asyncio.Queue[control.StatusResponse | None] = asyncio.Queue()
-        self.progress = BuildProgress(ref, self.updates.put_nowait)
+        self.updates = Updates()
+        self.attributes: dict[str, str] = {}
+        self.image = ""  # its id, if the result is an image
+        self.storing = asyncio.Lock()
 
 
 class Connection:
     """The services for one client. Its builds end with its connection."""
 
     def __init__(self, node: Node, sessions: Sessions) -> None:
-        self._node, self.sessions = node, sessions
+        self.node, self.sessions = node, sessions
         self._builds: dict[str, Build] = {}
 
     def add_to(self, server: grpc.aio.Server) -> None:
@@ -68,22 +72,40 @@ class Connection:
         add_LLBBridgeServicer_to_server(_Bridge(self), server)
 
     def build(self, ref: str) -> Build:
-        return self._builds.setdefault(ref, Build(ref))
+        return self._builds.setdefault(ref, Build())
 
-    async def solve(self, build: Build, attributes: dict[str, str], kind: str) -> str:
-        """Returns the id of the image. Raises SwarmError."""
+    async def solve(self, build: Build, attributes: dict[str, str], kind: str) -> None:
+        """Raises SwarmError."""
         if kind != frontend.FRONTEND:
             raise FailedPrecondition(
-                "this host reads Dockerfiles itself; build without the argument BUILDKIT_SYNTAX"
-                if kind
-                else _NO_REMOTE_CONTEXTS
+                "this host reads Dockerfiles itself; build without the argument BUILDKIT_SYNTAX" if kind else _NO_LLB
             )
         try:
             async with asyncio.timeout(SOLVE_START_TIMEOUT):
                 request = await asyncio.shield(build.begun)
         except TimeoutError:
             raise FailedPrecondition("the client has not begun the build that it asks about") from None
-        return await solving.build(self._node, self.sessions, request, attributes, build.progress)
+        build.attributes = {key: await self._resolved(key, value) for key, value in attributes.items()}
+        build.image = await solving.build(self.node, self.sessions, request, build.attributes, build.updates.put)
+
+    async def _resolved(self, key: str, value: str) -> str:
+        """Replaces a context that names the result of another build by its image."""
+        if not key.startswith("context:") or not value.startswith(frontend.RESULT):
+            return value
+        other = self._builds.get(value.removeprefix(frontend.RESULT))
+        if other is None or not other.attributes:
+            raise FailedPrecondition(f"the {key} is the result of a build that this host does not know")
+        async with other.storing:
+            if not other.image:  # only now is it clear that one is needed. All steps are in the cache
+                first = other.begun.result()
+                again = control.SolveRequest(Session=first.Session, Exporters=[control.Exporter(Type=frontend.STORE)])
+                cached = {key: value for key, value in other.attributes.items() if key not in _AFRESH}
+                other.image = await solving.build(self.node, self.sessions, again, cached, _hide)
+        return frontend.IMAGE + other.image
+
+
+async def _hide(update: control.StatusResponse) -> None:
+    """The client has seen these steps."""
 
 
 async def _with_status(context: Context, work: Awaitable[T]) -> T:
@@ -112,22 +134,22 @@ class _Control(ControlServicer):
         try:
             return await _with_status(context, self._solved(build, request))
         finally:
-            build.updates.put_nowait(None)
+            build.updates.close()
 
     async def _solved(self, build: Build, request: control.SolveRequest) -> control.SolveResponse:
         if build.begun.done():
             raise InvalidArgument(f"the build {request.Ref} has begun already")
         build.begun.set_result(request)
         if request.Frontend:
-            image = await self._connection.solve(build, dict(request.FrontendAttrs), request.Frontend)
+            await self._connection.solve(build, dict(request.FrontendAttrs), request.Frontend)
         else:
             returned = await build.returned
             if returned.error.code:
                 raise FailedPrecondition(returned.error.message)
-            image = returned.result.ref.id
-        if not image:
+        export = frontend.export_of(request)
+        if export.kind != frontend.STORE:
             return control.SolveResponse()
-        names = frontend.names_of(request)
+        image, names = build.image, ",".join(export.names)
         return control.SolveResponse(
             ExporterResponse={
                 "containerimage.digest": image,
@@ -139,13 +161,13 @@ class _Control(ControlServicer):
     async def Status(
         self, request: control.StatusRequest, context: Any
     ) -> AsyncGenerator[control.StatusResponse, None]:
-        updates = self._connection.build(request.Ref).updates
-        while (update := await updates.get()) is not None:
+        async for update in self._connection.build(request.Ref).updates.read():
             yield update
 
     async def Session(self, requests: AsyncIterator[control.BytesMessage], context: Any) -> None:  # type: ignore[override]
         headers = dict(context.invocation_metadata() or ())
-        await self._connection.sessions.hold(str(headers.get(ID_HEADER, "")), _Messages(context))
+        id_, key = (str(headers.get(name, "")) for name in (ID_HEADER, KEY_HEADER))
+        await self._connection.sessions.hold(id_, key, _Messages(context))
 
     async def ListenBuildHistory(
         self, request: control.BuildHistoryRequest, context: Any
@@ -154,13 +176,13 @@ class _Control(ControlServicer):
         yield control.BuildHistoryEvent()
 
     async def DiskUsage(self, request: control.DiskUsageRequest, context: Any) -> control.DiskUsageResponse:
-        """The cache consists of images, which `docker system df` shows."""
-        return control.DiskUsageResponse()
+        return control.DiskUsageResponse(
+            record=await _with_status(context, cache.usage(self._connection.node, request))
+        )
 
     async def Prune(self, request: control.PruneRequest, context: Any) -> AsyncGenerator[control.UsageRecord, None]:
-        """`docker image prune` removes the steps of builds."""
-        return
-        yield
+        for record in await _with_status(context, cache.prune(self._connection.node, request)):
+            yield record
 
 
 class _Messages:
@@ -177,30 +199,37 @@ class _Messages:
         await self._context.write(control.BytesMessage(data=data))
 
 
+def _ref_of(context: Context) -> str:
+    """The build to which a call belongs."""
+    return str(dict(context.invocation_metadata() or ()).get(BUILD_KEY, ""))
+
+
 class _Bridge(LLBBridgeServicer):
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def _build(self, context: Context) -> Build:
-        return self._connection.build(str(dict(context.invocation_metadata() or ()).get(BUILD_KEY, "")))
-
     async def Ping(self, request: gateway.PingRequest, context: Any) -> gateway.PongResponse:
         capabilities = [gateway.APICap(ID=ability, Enabled=True) for ability in CAPABILITIES]
-        sources = [gateway.APICap(ID=source, Enabled=True) for source in SOURCES]
-        return gateway.PongResponse(FrontendAPICaps=capabilities, LLBCaps=sources)
+        others = [gateway.APICap(ID=ability, Enabled=True) for ability in LLB_CAPABILITIES]
+        return gateway.PongResponse(FrontendAPICaps=capabilities, LLBCaps=others)
 
     async def Solve(self, request: gateway.SolveRequest, context: Any) -> gateway.SolveResponse:
         inputs = {f"input:{name}": source_identifier(definition) for name, definition in request.FrontendInputs.items()}
-        attributes = {key: inputs.get(value, value) for key, value in request.FrontendOpt.items()}
-        image = await _with_status(context, self._connection.solve(self._build(context), attributes, request.Frontend))
-        return gateway.SolveResponse(result=gateway.Result(ref=gateway.Ref(id=image, **{"def": definition_of(image)})))
+        attributes = {
+            key: inputs.get(value, value) if key.startswith("context:") else value
+            for key, value in request.FrontendOpt.items()
+        }
+        ref = _ref_of(context)
+        await _with_status(context, self._connection.solve(self._connection.build(ref), attributes, request.Frontend))
+        result = gateway.Ref(id=ref, **{"def": definition_of(frontend.RESULT + ref)})
+        return gateway.SolveResponse(result=gateway.Result(ref=result))
 
     async def Evaluate(self, request: gateway.EvaluateRequest, context: Any) -> gateway.EvaluateResponse:
         """`Solve` has built the image already."""
         return gateway.EvaluateResponse()
 
     async def Return(self, request: gateway.ReturnRequest, context: Any) -> gateway.ReturnResponse:
-        returned = self._build(context).returned
+        returned = self._connection.build(_ref_of(context)).returned
         if not returned.done():
             returned.set_result(request)
         return gateway.ReturnResponse()

@@ -1,125 +1,159 @@
-"""One build: gets what it needs from the client, and has `swarmd` build the image."""
+"""One build of a client with a session: serves the node's requests from the session, and passes on what the node reports."""
 
 from __future__ import annotations
 
 import asyncio
-import io
-import tarfile
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import aclosing
 
-from swarm.buildkit.control_pb2 import SolveRequest
-from swarm.errors import NotFound, SwarmError, Unavailable
-from swarm.rpc.cancellation import raise_if_cancelled
-from swarm.v1.node_pb2 import BuildRequest, ImageProgress
+from swarm.buildkit.control_pb2 import SolveRequest, StatusResponse
+from swarm.builds.patterns import read_ignore_file
+from swarm.errors import FailedPrecondition, NotFound, SwarmError
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
 from orchestrator.docker.buildkit import frontend
+from orchestrator.docker.buildkit.files import followed
+from orchestrator.docker.buildkit.frontend import Directory
 from orchestrator.docker.buildkit.progress import BuildProgress
-from orchestrator.docker_api.buildkit.sessions import Session, Sessions
+from orchestrator.docker_api.buildkit.conversation import Channel, converse
+from orchestrator.docker_api.buildkit.sessions import Sessions
 from orchestrator.docker_api.remote import Node
 
-MAX_DOCKERFILE_BYTES = 1 << 20  # bytes
+MAX_FILE_BYTES = 1 << 20  # of a Dockerfile or an ignore file
+IGNORE_FILE = ".dockerignore"
+_DOCKERFILE_STEP = 0  # the node counts from 1
+
+Emit = Callable[[StatusResponse], Awaitable[None]]
 
 
 async def build(
-    node: Node, sessions: Sessions, request: SolveRequest, attributes: Mapping[str, str], progress: BuildProgress
+    node: Node, sessions: Sessions, request: SolveRequest, attributes: Mapping[str, str], emit: Emit
 ) -> str:
-    """Returns the image's id. `attributes` are the options of the frontend. Raises SwarmError."""
+    """Returns the image's id, if the result is an image. `attributes` are the options of the frontend. Raises SwarmError."""
+    export = frontend.export_of(request)
+    options = frontend.options_of(attributes, export)
+    client = _Client(sessions, request.Session, frontend.sources_of(attributes, request.Session))
+    progress = BuildProgress(request.Ref)
+    image = ""
+
+    async def archive() -> AsyncGenerator[bytes, None]:
+        """Runs the build. Yields nothing unless the result consists of files."""
+        nonlocal image
+        async with aclosing(converse(node, options, client.serve)) as outputs:
+            async for output in outputs:
+                match output.WhichOneof("part"):
+                    case "step":
+                        await emit(progress.step(output.step))
+                    case "warning":
+                        await emit(progress.warning(output.warning))
+                    case "files":
+                        yield output.files
+                    case "result":
+                        image = output.result.image_id
+
     try:
-        image = await _build(node, sessions, request, attributes, progress)
-    except SwarmError as error:
-        progress.end(str(error))
+        title = f"[internal] load build definition from {options.file}"
+        await emit(progress.step(StepProgress(number=_DOCKERFILE_STEP, title=title)))
+        await client.complete(options)
+        for warning in frontend.warnings_of(request):
+            await emit(progress.warning(warning))
+        await emit(progress.step(StepProgress(number=_DOCKERFILE_STEP, state=StepProgress.STATE_DONE)))
+        async with aclosing(archive()) as parts:
+            if (first := await anext(parts, None)) is not None:  # a failed build must not replace an earlier result
+                await (await sessions.get(request.Session)).export(export.kind, _chained(first, parts))
+    except SwarmError:
+        await emit(progress.abandon())
         raise
-    progress.end()
     return image
 
 
-async def _build(
-    node: Node, sessions: Sessions, request: SolveRequest, attributes: Mapping[str, str], progress: BuildProgress
-) -> str:
-    frontend.refuse_outputs(request)
-    options = frontend.options_of(attributes, frontend.names_of(request))
-    source = frontend.source_of(attributes, request.Session)
-    client = await sessions.get(source.context_session)
-    if source.context.startswith(frontend.UPLOAD):
-        options.file = source.file
-        context = client.uploaded(source.context)
-    else:
-        progress.begin(f"[internal] load build definition from {source.file}")
-        dockerfile_client = await sessions.get(source.instructions_session)
-        ignoring = f"{source.file}.dockerignore"
-        found = await _read(dockerfile_client, source.instructions, source.file, source.file.lower(), ignoring)
-        options.instructions = found.get(source.file) or found.get(source.file.lower()) or b""
-        if not options.instructions.strip():
-            raise NotFound(f"failed to read dockerfile: {source.file} does not exist, or is empty")
-        await _add_secrets_and_credentials(options, client)
-        if ignoring not in found:
-            ignoring = ".dockerignore"
-            found = await _read(client, source.context, ignoring)
-        without = frontend.ignored(found.get(ignoring, b"").decode(errors="replace"))
-        context = client.archive(source.context, without=without)
-    progress.begin("[internal] load build context")
-    return await _built(node, options, context, progress)
+async def _chained(first: bytes, rest: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+    yield first
+    async for part in rest:
+        yield part
 
 
-async def _read(client: Session, directory: str, *names: str) -> dict[str, bytes]:
-    """The files with these names, as far as they exist."""
-    archive = bytearray()
-    async for part in client.archive(directory, only=names):
-        archive += part
-        if len(archive) > MAX_DOCKERFILE_BYTES:
-            raise NotFound(f"{names[0]} is longer than {MAX_DOCKERFILE_BYTES} bytes")
-    found = {}
-    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-        for name in names:
-            try:
-                content = tar.extractfile(name)
-            except KeyError:
-                continue
-            if content is not None:
-                found[name] = content.read()
-    return found
+class _Client:
+    """The client of one build."""
 
+    def __init__(self, sessions: Sessions, session: str, sources: frontend.Sources) -> None:
+        self._sessions, self._session, self._sources = sessions, session, sources
+        self._ignored: dict[str, list[str]] = {}  # patterns, by context
 
-async def _add_secrets_and_credentials(options: BuildRequest.Options, client: Session) -> None:
-    """Adds the secrets and registry credentials that the Dockerfile needs."""
-    instructions = options.instructions.decode(errors="replace")
-    for name in sorted(frontend.secrets(instructions)):
-        secret = await client.secret(name)
-        if secret is not None:
-            options.secrets[name] = secret
-    for registry in sorted(frontend.registries(instructions, options.build_args, options.images.values())):
-        login = await client.login(registry)
-        if login is not None:
-            options.logins.append(login)
-
-
-async def _built(
-    node: Node, options: BuildRequest.Options, context: AsyncGenerator[bytes, None], progress: BuildProgress
-) -> str:
-    problem: list[SwarmError] = []
-
-    async def requests() -> AsyncIterator[BuildRequest]:
-        yield BuildRequest(options=options)
-        sent = 0
+    async def complete(self, options: BuildOptions) -> None:
+        """Adds the Dockerfile and the client's directories, and reads their ignore files. Raises SwarmError."""
+        directories = self._sources.directories
+        reading = {name: asyncio.create_task(self._read(each, [IGNORE_FILE])) for name, each in directories.items()}
         try:
-            async for part in context:
-                yield BuildRequest(context=part)
-                sent += len(part)
-                progress.transferred("context", sent)
-            progress.transferred("context", sent, complete=True)
-        except SwarmError as error:
-            problem.append(error)
-            raise  # cancels the call, so that nothing is built from half of the files
+            own = await self._read_dockerfile(options)
+            for name, directory in directories.items():
+                (content,) = [own] if own is not None and not name else await reading[name]
+                self._ignored[name] = read_ignore_file(content or b"")
+                session = await self._sessions.get(directory.session)
+                options.contexts[name] = frontend.kept_as(directory, session.key, options)
+        finally:
+            await cancelled(*reading.values())
 
-    last = ImageProgress()
-    try:
-        async for last in node.images.Build(requests()):
-            progress.line(last.line)
-    except (SwarmError, asyncio.CancelledError) as error:
-        raise_if_cancelled()
-        if problem:
-            raise problem[0] from error
-        if isinstance(error, asyncio.CancelledError):
-            raise Unavailable("the build was cut off; build again") from error
-        raise
-    return last.image_id
+    async def _read_dockerfile(self, options: BuildOptions) -> bytes | None:
+        """Returns the Dockerfile's own ignore file, which replaces that of the main context."""
+        if self._sources.dockerfile is None:
+            return None
+        names = [options.file, "dockerfile"] if options.file == "Dockerfile" else [options.file]
+        content, ignored = await self._read(self._sources.dockerfile, names, [options.file + IGNORE_FILE])
+        if not content:
+            raise NotFound(f"failed to read dockerfile: {options.file} does not exist, or is empty")
+        options.dockerfile = content
+        return ignored
+
+    async def _read(self, directory: Directory, *names: list[str]) -> list[bytes | None]:
+        session = await self._sessions.get(directory.session)
+        with session.listing(directory.name, only=[name for group in names for name in group]) as listing:
+            return await listing.first_of(names, MAX_FILE_BYTES)
+
+    async def serve(self, channel: Channel) -> None:
+        """Responds to a request of the node. Raises SwarmError."""
+        request, session = channel.request, await self._sessions.get(self._session)
+        match channel.kind:
+            case "list_files":
+                await self._serve_files(channel)
+            case "read_archive":
+                async with aclosing(session.uploaded(self._sources.upload)) as parts:
+                    async for part in parts:
+                        await channel.send(data=part)
+            case "get_secret":
+                if (secret := await session.secret(request.get_secret)) is not None:
+                    await channel.send(data=secret)
+            case "get_login":
+                if (login := await session.login(request.get_login)) is not None:
+                    await channel.send(login=login)
+            case "connect_ssh":
+                if await session.has_agent(request.connect_ssh):
+                    await channel.send(data=b"")
+                    async with aclosing(session.agent(request.connect_ssh, _data(channel))) as parts:
+                        async for part in parts:
+                            await channel.send(data=part)
+            case _:
+                raise FailedPrecondition("Docker's API does not know this request of the node")
+        await channel.send(end=True)
+
+    async def _serve_files(self, channel: Channel) -> None:
+        """Runs until the node closes the channel."""
+        wanted = channel.request.list_files
+        directory = self._sources.directories[wanted.context]
+        session = await self._sessions.get(directory.session)
+        only, without = followed(wanted.patterns), self._ignored[wanted.context]
+        with session.listing(directory.name, only=only, without=without) as listing:
+            async for files in listing.entries():
+                await channel.send(files=files)
+            while True:
+                await channel.send(end=True)
+                positions = (await channel.received.get()).read_files.files
+                async with aclosing(listing.contents(positions)) as batches:
+                    async for contents in batches:
+                        await channel.send(contents=contents)
+
+
+async def _data(channel: Channel) -> AsyncGenerator[bytes, None]:
+    while True:
+        yield (await channel.received.get()).data

@@ -1,55 +1,56 @@
-"""The classic build: a client sends a directory, and gets what each step prints."""
+"""The classic build: a client sends an archive or names a URL, and gets what each step prints."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import suppress
+import time
+from collections import deque
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, suppress
 
-from swarm.errors import InvalidArgument, NotFound, SwarmError
-from swarm.http.messages import Document
+from swarm.clock import timestamp
+from swarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
+from swarm.http.messages import Document, HttpError
 from swarm.v1 import node_pb2 as node
+from swarm.v1.build_cache_pb2 import PruneBuildCacheRequest
+from swarm.v1.builds_pb2 import BuildOptions
+from swarm.v1.types_pb2 import LoginSpec
 
+from orchestrator.docker import build_cache
+from orchestrator.docker.classic_builds import ClassicOutput, attributes_of, build_failure, success
 from orchestrator.docker.credentials import credentials_for_build
-from orchestrator.docker.images import as_typed, build_failure, build_step, line_of
+from orchestrator.docker.images import as_typed, line_of
 from orchestrator.docker.loose import parse
 from orchestrator.docker.parts import Json, parsing
+from orchestrator.docker.times import moment
 from orchestrator.docker_api.buildkit import endpoints as buildkit
+from orchestrator.docker_api.buildkit.conversation import Channel, converse
 from orchestrator.docker_api.call import Call
-from orchestrator.docker_api.node.images import refuse_other_platform
+from orchestrator.docker_api.node.images import CHANGE_TIMEOUT
 from orchestrator.docker_api.router import Routes, streamed
 
 routes = Routes()
-SHORT_ID = 12  # digits
+QUIET_TEXTS = 100  # the last parts of the output, which a quiet build shows if it fails
 
 
 @routes.add("POST", "/build")
 async def build(call: Call) -> Document:
-    if call.query.get("session") or call.query.get("buildid", "").startswith("upload-request:"):
-        return await buildkit.build_with_session(call)
-    if call.query.get("remote"):
-        raise InvalidArgument("this host fetches no build contexts; send the directory with the request")
-    refuse_other_platform(call)
-    network = call.query.get("networkmode", "")
-    tags = [as_typed(tag) for tag in call.query.every("t") if tag]
+    from orchestrator.docker.buildkit import frontend  # most clients never build, and it loads BuildKit's stubs
+
     with parsing("the build"):
-        options = node.BuildRequest.Options(
-            tags=tags,
-            file=call.query.get("dockerfile") or "Dockerfile",
-            build_args={key: value for key, value in _object(call, "buildargs").items() if value is not None},
-            target=call.query.get("target", ""),
-            no_cache=call.flag("nocache"),
-            labels=_object(call, "labels"),
-            nameless=True,
-            network="" if network in ("default", "bridge") else network,
-            pull=call.flag("pull"),
-            filtered=True,  # by the client
-            logins=credentials_for_build(call.request.headers.get("x-registry-config", "")),
-            hosts=[host for text in call.query.every("extrahosts") for host in text.split(",") if host],
+        attributes = attributes_of(
+            call.query, no_cache=call.flag("nocache"), pull=call.flag("pull"), squash=call.flag("squash")
         )
+        if call.query.get("session") or call.query.get("buildid", "").startswith("upload-request:"):
+            return await buildkit.build_with_session(call, attributes)
+        attributes["context"] = call.query.get("remote", "")
+        export = frontend.Export(frontend.STORE, tuple(filter(None, call.query.every("t"))))
+        options = frontend.options_of(attributes, export)
+        options.contexts.setdefault("", frontend.ARCHIVE)
         sources = [as_typed(name) for name in parse((call.query.get("cachefrom") or "[]").encode()) or ()]
-    if sources and not await _has_any(call, sources):  # buildah uses all of its cache or nothing
+    if sources and not await _has_any(call, sources):  # the classic builder would take steps only from these images
         options.no_cache = True
-    return await streamed(_built(call, options))
+    logins = credentials_for_build(call.request.headers.get("x-registry-config", ""))
+    return await streamed(_built(call, options, logins))
 
 
 async def _has_any(call: Call, images: list[str]) -> bool:
@@ -60,42 +61,58 @@ async def _has_any(call: Call, images: list[str]) -> bool:
     return False
 
 
-def _object(call: Call, key: str) -> Json:
-    found: Json = parse((call.query.get(key) or "{}").encode()) or {}
-    return found
+async def _built(call: Call, options: BuildOptions, logins: Sequence[LoginSpec]) -> AsyncGenerator[bytes, None]:
+    async def serve(channel: Channel) -> None:
+        """These clients have no secrets and no SSH agents."""
+        if channel.kind == "read_archive":
+            await _send_body(call, channel)
+        elif login := next((each for each in logins if each.name == channel.request.get_login), None):
+            await channel.send(login=login)
+        await channel.send(end=True)
 
-
-async def _built(call: Call, options: node.BuildRequest.Options) -> AsyncGenerator[bytes, None]:
-    async def requests() -> AsyncIterator[node.BuildRequest]:
-        yield node.BuildRequest(options=options)
-        async for part in call.request.body:
-            yield node.BuildRequest(context=part)
-
-    quiet, begun, last = call.flag("q"), False, node.ImageProgress()
+    quiet, shown, image = call.flag("q"), ClassicOutput(), ""
+    last: deque[bytes] = deque(maxlen=QUIET_TEXTS)
     try:
-        async for last in call.node.images.Build(requests()):
-            text = build_step(last.line, stderr=last.stderr)
-            if text and not quiet:
-                begun = True
-                yield line_of({"stream": text})
+        async with aclosing(converse(call.node, options, serve)) as outputs:
+            async for output in outputs:
+                image = output.result.image_id
+                for text in [f"[Warning] {output.warning}\n"] if output.warning else shown.step(output.step):
+                    last.append(line_of({"stream": text}))
+                    if not quiet:
+                        yield last[-1]
     except SwarmError as error:
-        if not begun:
+        if not last:
             raise
-        yield build_failure(str(error))
+        yield b"".join([*(last if quiet else ()), build_failure(str(error))])
         return
-    if quiet:
-        yield line_of({"stream": f"{last.image_id}\n"})
-        return
-    yield line_of({"aux": {"ID": last.image_id}})
-    yield line_of({"stream": f"Successfully built {last.image_id.removeprefix('sha256:')[:SHORT_ID]}\n"})
-    for tag in options.tags:
-        yield line_of({"stream": f"Successfully tagged {tag if ':' in tag.rpartition('/')[2] else f'{tag}:latest'}\n"})
+    for line in [line_of({"stream": f"{image}\n"})] if quiet else success(image, options.tags):
+        yield line
+
+
+async def _send_body(call: Call, channel: Channel) -> None:
+    try:
+        async for part in call.request.body:
+            await channel.send(data=part)
+    except (OSError, HttpError) as error:
+        raise Unavailable("the client stopped sending the build context") from error
 
 
 @routes.add("POST", "/build/prune")
 async def prune(call: Call) -> Json:
-    """`docker image prune` removes the steps of builds too."""
-    return {"CachesDeleted": None, "SpaceReclaimed": 0}
+    filters = call.filters((*build_cache.FILTERS, "until", "unused-for"))
+    request = PruneBuildCacheRequest(
+        all=call.flag("all"),
+        keep_bytes=max(call.number("keep-storage"), call.number("reserved-space")),
+        ids=filters.get("id", ()),
+        types=filters.get("type", ()),
+    )
+    for text in (*filters.get("until", ()), *filters.get("unused-for", ())):
+        request.until.CopyFrom(timestamp(moment(text, time.time())))
+    removed = (await call.node.images.PruneBuildCache(request, timeout=CHANGE_TIMEOUT)).records
+    return {
+        "CachesDeleted": [record.id for record in removed] or None,
+        "SpaceReclaimed": sum(record.size_bytes for record in removed),
+    }
 
 
 @routes.add("POST", "/build/cancel")

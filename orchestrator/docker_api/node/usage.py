@@ -6,16 +6,18 @@ import asyncio
 import shlex
 import time
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 
-from swarm.errors import InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.host.process import run
 from swarm.http.messages import Document
 from swarm.identity.authorization import Action, allowed, authorize
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import node_pb2 as node
+from swarm.v1.build_cache_pb2 import ListBuildCacheRequest
 
-from orchestrator.docker import images, usage, volumes
+from orchestrator.docker import build_cache, images, usage, volumes
 from orchestrator.docker.containers import chosen, listed
 from orchestrator.docker.images import line_of
 from orchestrator.docker.parts import Json
@@ -91,6 +93,13 @@ async def stats(call: Call) -> Document | Json:
 async def disk_usage(call: Call) -> Json:
     wanted = call.query.every("type") or ["container", "image", "volume", "build-cache"]
     response: Json = {"LayersSize": 0, "Images": [], "Containers": [], "Volumes": [], "BuildCache": []}
+    if "build-cache" in wanted:
+        with suppress(FailedPrecondition):  # during an upgrade, the running swarmd may not have this call
+            records = (await call.node.images.ListBuildCache(ListBuildCacheRequest())).records
+            hidden = (
+                {} if allowed(acting.get(), Action.SEE_SENSITIVE) else {"Description": ""}
+            )  # it has build arguments
+            response["BuildCache"] = [build_cache.listed(record) | hidden for record in records]
     if "image" in wanted:
         registry = await default_registry(call)
         found = (await call.node.images.List(node.ListImagesRequest(nameless=True))).images

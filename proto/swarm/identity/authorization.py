@@ -82,7 +82,7 @@ _READS_OF_NODES = frozenset((
     *(_NODE_CONTAINERS + method for method in _CONTAINER_READS),
     _IMAGES + "List", _IMAGES + "Inspect", _LOCAL_NODE + "GetState", _LOCAL_NODE + "ListTasks",
     "/swarm.v1.NodeVolumes/List", "/swarm.v1.NodeInside/Look", "/swarm.v1.NodeAgent/TaskLogs",
-    "/swarm.v1.NodeSystem/GetDiskUsage",
+    "/swarm.v1.NodeSystem/GetDiskUsage", _IMAGES + "ListBuildCache",
 ))  # fmt: skip
 
 

@@ -10,8 +10,6 @@ from swarm.v1 import node_pb2 as node
 
 from orchestrator.docker.images import (
     as_typed,
-    build_failure,
-    build_step,
     chosen,
     history,
     inspected,
@@ -99,11 +97,3 @@ def test_progress() -> None:
         "Already exists",
         "the registry has not answered yet",
     ]
-    assert build_step("STEP 2/3: RUN make") == "Step 2/3 : RUN make\n"
-    assert build_step("--> 0123456789ab") == " ---> 0123456789ab\n"
-    assert build_step("COMMIT web") == ""
-    message = "building context: the step `RUN exit 1` failed: exit status 1 without a word on stderr"
-    assert json.loads(build_failure(message))["errorDetail"] == {
-        "message": "The command '/bin/sh -c exit 1' returned a non-zero code: 1",
-        "code": 1,
-    }

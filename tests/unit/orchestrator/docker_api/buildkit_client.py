@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -40,7 +40,8 @@ class Files(FileSyncServicer):
 
     directories: dict[str, dict[str, bytes | str]]
     asked: list[dict[str, list[str]]] = field(default_factory=list)
-    cut_short: bool = False  # all files, while they are sent
+    changed: dict[str, bytes] = field(default_factory=dict)  # what files have when they are read
+    read: list[str] = field(default_factory=list)
 
     async def DiffCopy(self, requests: AsyncIterator[session.Packet], context: Any) -> AsyncIterator[session.Packet]:
         asked: dict[str, list[str]] = {}
@@ -56,7 +57,7 @@ class Files(FileSyncServicer):
         for path, content in files.items():
             yield session.Packet(stat=_stat(path, content))
         yield session.Packet()
-        contents = list(files.values())
+        paths = list(files)
         wanted: asyncio.Queue[session.Packet] = asyncio.Queue()
 
         async def listen() -> None:
@@ -64,17 +65,15 @@ class Files(FileSyncServicer):
                 wanted.put_nowait(request)
 
         listening = asyncio.create_task(listen())
+        context.add_done_callback(lambda _: listening.cancel())
         sending: dict[int, bytes] = {}
         while True:  # parts of all wanted files in turn
             if not sending or not wanted.empty():
                 request = await wanted.get()
-                if request.type == session.Packet.FIN:
-                    yield request
-                    await listening
-                    return
-                content = contents[request.ID]
+                self.read.append(paths[request.ID])
+                content = self.changed.get(paths[request.ID], files[paths[request.ID]])
                 assert isinstance(content, bytes)
-                sending[request.ID] = content[: len(content) // 2] if self.cut_short else content
+                sending[request.ID] = content
             for number, content in list(sending.items()):
                 yield session.Packet(type=session.Packet.DATA, ID=number, data=content[:PIECE])
                 sending[number] = content[PIECE:]
@@ -84,10 +83,10 @@ class Files(FileSyncServicer):
 
 def _stat(path: str, content: bytes | str) -> session.Stat:
     if isinstance(content, str):
-        return session.Stat(path=path, mode=0o777 | LINK, linkname=content)
+        return session.Stat(path=path.encode(), mode=0o777 | LINK, linkname=content.encode())
     if path.endswith("/"):
-        return session.Stat(path=path.rstrip("/"), mode=0o755 | DIRECTORY)
-    return session.Stat(path=path, mode=0o640, size=len(content), modTime=7 * 10**9)
+        return session.Stat(path=path.rstrip("/").encode(), mode=0o755 | DIRECTORY)
+    return session.Stat(path=path.encode(), mode=0o640, size=len(content), modTime=7 * 10**9)
 
 
 class Logins(AuthServicer):
@@ -148,29 +147,38 @@ class Client:
         self._socket, self.files = socket, files
         self.updates: list[control.StatusResponse] = []
         self.results: dict[str, gateway.Definition] = {}  # of its builds, which later ones can use by their `ref`
+        self._connection: tuple[grpc.aio.Channel, AsyncExitStack] | None = None
 
     def _add_services(self, server: grpc.aio.Server) -> None:
         add_FileSyncServicer_to_server(self.files, server)
         add_AuthServicer_to_server(Logins(), server)
         add_SecretsServicer_to_server(Secrets(), server)
 
+    @asynccontextmanager
+    async def connected(self) -> AsyncIterator[tuple[grpc.aio.Channel, AsyncExitStack]]:
+        """Builds in this block share one connection, and their sessions stay open, as with `buildx bake`."""
+        if self._connection is not None:
+            yield self._connection
+            return
+        async with AsyncExitStack() as opened:
+            calls = await opened.enter_async_context(upgraded(self._socket, "/grpc"))
+            channel, _ = await opened.enter_async_context(tunnels.calling(calls))
+            self._connection = channel, opened
+            try:
+                yield self._connection
+            finally:
+                self._connection = None
+
     async def build(self, ref: str = "r1", exporter: str = "moby", names: str = "", **options: str) -> Outcome:
         """Underscores in the names of `options` stand for colons. The context comes through a session of its own."""
         attributes = {key.replace("_", ":", 1): value for key, value in options.items()}
-        async with (
-            upgraded(self._socket, "/grpc") as calls,
-            upgraded(self._socket, "/session", f"X-Docker-Expose-Session-Uuid: s-{ref}\r\n") as back,
-            tunnels.calling(calls) as (channel, _),
-        ):
-            sessions = [back, Messages(channel, f"context-{ref}")]
-            answering = [asyncio.create_task(tunnels.serve(each, self._add_services)) for each in sessions]
-            attributes["local-sessionid:context"] = f"context-{ref}"
-            try:
-                return await self._solved(
-                    channel, ref, control.Exporter(Type=exporter, Attrs={"name": names}), attributes
-                )
-            finally:
-                await cancelled(*answering)
+        attributes["local-sessionid:context"] = f"context-{ref}"
+        async with self.connected() as (channel, sessions):
+            header = f"X-Docker-Expose-Session-Uuid: s-{ref}\r\n"
+            back = await sessions.enter_async_context(upgraded(self._socket, "/session", header))
+            for each in (back, Messages(channel, f"context-{ref}")):
+                sessions.push_async_callback(cancelled, asyncio.create_task(tunnels.serve(each, self._add_services)))
+            return await self._solved(channel, ref, control.Exporter(Type=exporter, Attrs={"name": names}), attributes)
 
     async def build_as_before(self, **query: str) -> list[dict[str, Any]]:
         """As `docker` 20.10 does with `DOCKER_BUILDKIT=1`. Returns the documents of the answer."""

@@ -11,14 +11,16 @@ from unittest.mock import AsyncMock
 import pytest
 from swarm.clock import timestamp
 from swarm.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
+from swarm.identity.peers import Peer, Role
 from swarm.v1 import containers_pb2 as containers
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import inside_pb2 as inside
 from swarm.v1 import node_pb2 as node
 from swarm.v1 import types_pb2 as types
+from swarm.v1.build_cache_pb2 import BuildCacheRecord, BuildCacheRecords
 
 from orchestrator.docker_api.apis import api_of_node
-from orchestrator.docker_api.remote import Managers
+from orchestrator.docker_api.remote import Managers, acting
 from tests.unit.orchestrator.docker_api.support import Answer, ask, document
 
 IMAGE = node.ImageInfo(id="sha256:" + "e" * 64, names=["docker.io/library/alpine:latest"], created_at=timestamp(5))
@@ -95,6 +97,13 @@ class Containers:
 
 
 class Images:
+    async def ListBuildCache(self, request: Any) -> BuildCacheRecords:
+        return BuildCacheRecords(records=[BuildCacheRecord(id="c", description="RUN login secret", size_bytes=5)])
+
+    async def PruneBuildCache(self, request: Any, timeout: float) -> BuildCacheRecords:
+        assert (request.all, request.keep_bytes, request.until.seconds) == (True, 3, 100)
+        return await self.ListBuildCache(request)
+
     async def List(self, request: Any) -> node.ListImagesResponse:
         return node.ListImagesResponse(images=[IMAGE])
 
@@ -236,8 +245,8 @@ async def test_another_platform_is_not_ignored(api: Any, host: Any) -> None:
     assert await streamed(api, "POST", "/images/create", fromImage="alpine", platform="linux/mips")
     refused = await ask(api, "POST", "/images/create", fromImage="alpine", platform="linux/s390x")
     assert refused.status == 400 and "is for linux/mips on this host, not for linux/s390x" in refused.json["message"]
-    for path in ("/images/create?fromSrc=-&platform=linux/s390x", "/build?platform=linux/s390x"):
-        assert "its own platform only" in (await ask(api, "POST", path)).json["message"]
+    refused = await ask(api, "POST", "/images/create", fromSrc="-", platform="linux/s390x")
+    assert "its own platform only" in refused.json["message"]
 
 
 async def test_images_and_volumes(api: Any) -> None:
@@ -250,8 +259,13 @@ async def test_images_and_volumes(api: Any) -> None:
 
 async def test_disk_usage(api: Any) -> None:
     found = (await ask(api, "GET", "/system/df")).json
-    assert [len(found[key]) for key in ("Images", "Containers", "Volumes", "BuildCache")] == [1, 0, 1, 0]
+    assert [len(found[key]) for key in ("Images", "Containers", "Volumes", "BuildCache")] == [1, 0, 1, 1]
     assert found["Images"][0]["SharedSize"] == 0, "with -1, images in use count as reclaimable"
+    assert found["BuildCache"][0]["Description"] == "RUN login secret"
+    pruned = await ask(api, "POST", "/build/prune?all=1&keep-storage=3", filters='{"until": ["100"]}')
+    assert pruned.json == {"CachesDeleted": ["c"], "SpaceReclaimed": 5}
+    acting.set(Peer("guest", Role.VIEWER, "c"))
+    assert (await ask(api, "GET", "/system/df?type=build-cache")).json["BuildCache"][0]["Description"] == ""
 
 
 async def test_malformed_values_are_the_fault_of_the_client(api: Any) -> None:

@@ -1,0 +1,85 @@
+"""The client's side of `Images.Solve`: sends the options, and has each request of the node served by a task of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing
+from typing import Any, cast
+
+from swarm.errors import FailedPrecondition, SwarmError, Unavailable
+from swarm.rpc.cancellation import cancelled
+from swarm.v1.builds_pb2 import BuildInput, BuildOptions, BuildOutput
+
+from orchestrator.docker_api.remote import Node
+
+log = logging.getLogger(__name__)
+
+MAX_UNSENT = 8  # messages
+_SHOWN = ("step", "warning", "files", "result")
+_FOLLOWING = ("read_files", "data")  # on a channel that is open
+_NO_SUCH_CALL = "does not offer this call"
+
+
+class Channel:
+    """One request of the node."""
+
+    def __init__(self, request: BuildOutput, unsent: asyncio.Queue[BuildInput]) -> None:
+        self.request, self.kind = request, request.WhichOneof("part")
+        self.received: asyncio.Queue[BuildOutput] = asyncio.Queue()
+        self._unsent = unsent
+
+    async def send(self, **part: Any) -> None:
+        """Sends a `BuildInput` with this part."""
+        await self._unsent.put(BuildInput(channel=self.request.channel, **part))
+
+
+Serve = Callable[[Channel], Awaitable[None]]  # sends the response with its `end`. Raises SwarmError
+
+
+async def converse(node: Node, options: BuildOptions, serve: Serve) -> AsyncGenerator[BuildOutput, None]:
+    """Yields steps, warnings, files and at last the result. Closing it cancels the build. Raises SwarmError."""
+    unsent: asyncio.Queue[BuildInput] = asyncio.Queue(MAX_UNSENT)
+    channels: dict[int, tuple[Channel, asyncio.Task[None]]] = {}
+
+    async def inputs() -> AsyncIterator[BuildInput]:
+        yield BuildInput(options=options)
+        while True:
+            yield await unsent.get()
+
+    try:
+        async with aclosing(cast("AsyncGenerator[BuildOutput, None]", node.images.Solve(inputs()))) as outputs:
+            async for output in outputs:
+                kind = output.WhichOneof("part")
+                if kind in _SHOWN:
+                    yield output
+                    if kind == "result":
+                        return
+                elif output.channel not in channels:
+                    if kind not in ("close", *_FOLLOWING):
+                        channel = Channel(output, unsent)
+                        channels[output.channel] = channel, asyncio.create_task(_served(serve, channel))
+                elif kind == "close":
+                    await cancelled(channels.pop(output.channel)[1])
+                else:
+                    channels[output.channel][0].received.put_nowait(output)
+        raise Unavailable("the build was cut off; build again")
+    except FailedPrecondition as error:
+        if _NO_SUCH_CALL in str(error):  # an upgrade has replaced the files, but the old daemon still runs
+            raise FailedPrecondition(
+                "the running swarmd is older than the installed one; restart it to build"
+            ) from error
+        raise
+    finally:
+        await cancelled(*(task for _, task in channels.values()))
+
+
+async def _served(serve: Serve, channel: Channel) -> None:
+    try:
+        await serve(channel)
+    except SwarmError as error:
+        await channel.send(error=str(error))
+    except Exception as error:
+        log.exception("the request %s of a build failed", channel.kind)
+        await channel.send(error=f"the request {channel.kind} failed unexpectedly ({type(error).__name__})")
