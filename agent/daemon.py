@@ -36,7 +36,8 @@ from agent.containers.events import EventFeed
 from agent.exec.sessions import Sessions
 from agent.host import mounting
 from agent.host.layout import Directories, Owner
-from agent.images.interface import ImageStore, StoredImage
+from agent.images.build.interface import BuildingStore
+from agent.images.interface import StoredImage
 from agent.images.peers.peers import Peers
 from agent.metrics import AgentMetrics
 from agent.network.bridge.networks import StandaloneNetworks
@@ -77,7 +78,7 @@ class Daemon:
         self,
         options: Options,
         runtime: Runtime,
-        images: ImageStore,
+        images: BuildingStore,
         data_plane: LinuxDataPlane,
         *,
         clock: Clock,

@@ -7,12 +7,14 @@ import lzma
 import posixpath
 import sys
 import zlib
+from gzip import BadGzipFile
 from pathlib import Path
 from typing import Any, BinaryIO
 
 from swarm.errors import InvalidArgument, ResourceExhausted, SwarmError
 
 from agent.host.disk import check_room, disk_error
+from agent.images.contexts import StrictMember
 from agent.images.messages import explain
 
 if sys.version_info >= (3, 14):
@@ -85,18 +87,33 @@ def decompress(archive: BinaryIO, target: BinaryIO, disk: Path) -> bool:
     return True
 
 
-def check_root(archive: BinaryIO) -> None:
-    """Raises InvalidArgument if a root filesystem is not a tar file. buildah would put such a file into the image."""
+def repack_root(archive: BinaryIO, layer: BinaryIO) -> None:
+    """Writes a root filesystem as a layer. Raises InvalidArgument if it is no intact tar file, and OSError.
+
+    A layer must not be compressed. It must not have sparse files either, because the store cannot rebuild such an archive."""
     if not archive.read(1):
-        reason = "it is empty"
-    else:
-        archive.seek(0)
-        try:
-            with tarfile.open(fileobj=archive):
-                return
-        except (EOFError, *_DAMAGED):
-            reason = "it is not a tar file"
-    raise InvalidArgument(f"the input is not a root filesystem: {reason}; send one packed with tar")
+        raise _no_root("it is empty")
+    archive.seek(0)
+    reason = "it is not a tar file"
+    try:
+        with (
+            tarfile.open(fileobj=archive, tarinfo=StrictMember) as source,
+            tarfile.open(fileobj=layer, mode="w", format=tarfile.PAX_FORMAT) as target,
+        ):
+            reason = "it is truncated or damaged"
+            while (member := source.next()) is not None:
+                content = source.extractfile(member) if member.isreg() else None
+                member.type = tarfile.REGTYPE if member.isreg() else member.type
+                member.pax_headers = {key: value for key, value in member.pax_headers.items() if ".xattr." in key}
+                target.addfile(member, content)
+                for tar in (source, target):
+                    tar.members.clear()  # type: ignore[attr-defined]  # tarfile would keep all members in memory
+    except (EOFError, ValueError, OverflowError, RecursionError, BadGzipFile, *_DAMAGED) as error:
+        raise _no_root(reason) from error
+
+
+def _no_root(reason: str) -> InvalidArgument:
+    return InvalidArgument(f"the input is not a root filesystem: {reason}; send one packed with tar")
 
 
 def unreadable(subject: str, stderr: str) -> SwarmError:

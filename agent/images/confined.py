@@ -26,6 +26,7 @@ _CPU_GRACE_SECONDS = 5  # between the kernel's SIGXCPU and SIGKILL
 _NOBODY = 65534
 _CONTEXT = "context"
 _PLAIN = "decompressed.tar"
+_LAYER = "layer.tar"
 
 
 class Limits(NamedTuple):
@@ -62,9 +63,10 @@ async def image_names(archive: Path, directory: Path, limits: Limits = LIMITS) -
     return found["names"], directory / _PLAIN if found["decompressed"] else archive
 
 
-async def check_root(archive: Path, limits: Limits = LIMITS) -> None:
-    """Runs `archives.check_root` in the sandbox."""
-    await read(__name__, "check-root", "the root filesystem", archive, archive.parent, limits=limits)
+async def root_as_layer(archive: Path, directory: Path, limits: Limits = LIMITS) -> Path:
+    """Runs `archives.repack_root` in the sandbox, and returns the new file in `directory`."""
+    await read(__name__, "repack-root", "the root filesystem", archive, directory, limits=limits)
+    return directory / _LAYER
 
 
 async def read(
@@ -143,12 +145,16 @@ def _image_names(values: Values) -> Values:
         return {"names": names(stream), "decompressed": decompress(stream, plain, Path("/"))}
 
 
-def _check_root(values: Values) -> Values:
-    from agent.images.archives import check_root
+def _repack_root(values: Values) -> Values:
+    from agent.host.disk import disk_error
+    from agent.images.archives import repack_root
 
-    with Path(values["archive"]).open("rb") as stream:
-        _confine(values)
-        check_root(stream)
+    try:
+        with Path(values["archive"]).open("rb") as stream, Path(values["directory"], _LAYER).open("wb") as layer:
+            _confine(values)
+            repack_root(stream, layer)
+    except OSError as error:
+        raise disk_error(error, "this node", InvalidArgument(f"the root filesystem cannot be read: {error}")) from error
     return {}
 
 
@@ -170,7 +176,8 @@ def bounded(operation: Any) -> Any:
 OPERATIONS: Operations = {
     "unpack-context": bounded(_unpack_context),
     "image-names": bounded(_image_names),
-    "check-root": bounded(_check_root),
+    "repack-root": bounded(_repack_root),
+    "check-root": lambda _: {},  # a running daemon of feature level 4 asks for this during an upgrade
 }
 
 

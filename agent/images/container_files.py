@@ -6,10 +6,12 @@ layout that contains only what is new, because it finds the other layers in the 
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from datetime import UTC, datetime
+from functools import reduce
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +19,6 @@ from swarm.errors import NotFound
 from swarm.host.operations import Values, call
 from swarm.host.process import run
 
-from agent.images.build.builder import Builds
-from agent.images.build.instructions import check_changes
 from agent.images.changes import Change, ChangeKind
 from agent.images.interface import ImageDetails, RootSize
 from agent.images.storage.directory import Storage
@@ -33,9 +33,8 @@ _REPLACED = ("Healthcheck", "OnBuild", "Shell", "StopSignal", "StopTimeout", "Us
 class ContainerFiles:
     """The root filesystems of standalone containers. `mount` mounts one if it is not mounted."""
 
-    def __init__(self, storage: Storage, builds: Builds, mount: Callable[[str], Awaitable[Path]]) -> None:
+    def __init__(self, storage: Storage, mount: Callable[[str], Awaitable[Path]]) -> None:
         self._storage = storage
-        self._builds = builds
         self._mount = mount
 
     async def root_size(self, container_id: str) -> RootSize:
@@ -101,33 +100,22 @@ class ContainerFiles:
         message: str = "",
     ) -> str:
         """See `ImageStore`. Raises InvalidArgument for a bad name or bad changes."""
-        name = self._storage.reference(reference) if reference else None
-        check_changes(changes)
+        from agent.images.build.dockerfile.changes import apply_changes  # most hosts never parse a Dockerfile
+
+        names = [self._storage.reference(reference)] if reference else []
         details = await self.image_of(container_id)
+        config = await asyncio.to_thread(apply_changes, reduce(joined_config, configs, details.config), changes)
         with self._storage.scratch() as scratch:
             archive = scratch / "layer.tar"
             layer = await self._compared(container_id, "layer", archive=str(archive))
             digest = f"sha256:{layer['digest']}"
-            document = image_document(details, configs, digest, author=author, message=message, now=datetime.now(UTC))
-            config = json.dumps(document).encode()
-            image_id = await add_image(self._storage, config, {digest: archive}, [name] if name and not changes else [])
-            if changes:
-                return await self._changed(scratch, image_id.removeprefix("sha256:"), changes, reference)
-            return image_id
-
-    async def _changed(self, scratch: Path, image_id: str, changes: Sequence[str], reference: str) -> str:
-        context = scratch / "context"
-        context.mkdir()
-        (context / "Containerfile").write_text("\n".join([f"FROM {image_id}", *changes, ""]))
-        tags, last = [reference] if reference else [], ""
-        async for line in self._builds.build(context, tags=tags, file="", build_args={}, target="", no_cache=False):
-            last = line
-        return last if last.startswith("sha256:") else f"sha256:{last}"
+            document = image_document(details, config, digest, author=author, message=message, now=datetime.now(UTC))
+            return await add_image(self._storage, json.dumps(document).encode(), {digest: archive}, names)
 
 
 def image_document(
     below: ImageDetails,
-    configs: Sequence[Mapping[str, object]],
+    config: Mapping[str, object],
     layer: str,
     *,
     author: str,
@@ -135,9 +123,6 @@ def image_document(
     now: datetime,
 ) -> dict[str, object]:
     """Returns the configuration of an image that adds one layer to `below`."""
-    config: Mapping[str, object] = below.config
-    for further in configs:
-        config = joined_config(config, further)
     created = now.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     history: Any = below.document.get("history") or []
     step = {"created": created, "created_by": _command(config), "author": author, "comment": message}

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from swarm.v1 import system_pb2 as system
-from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
 from swarm.v1.types_pb2 import LoginSpec, Platform
 
 from agent.host.layout import Owner
-from agent.images.build.client import BuildClient
-from agent.images.build.transfer.kept import KeptContexts
 from agent.images.changes import Change
 from agent.images.registry.credentials import Logins, OwnLogins, no_logins
 
@@ -111,28 +108,11 @@ class Pruned:
     cache: tuple[CacheRecord, ...] = ()
 
 
-@dataclass(frozen=True)
-class BuildInputs:
-    """The inputs of a build other than its context."""
-
-    instructions: bytes = b""  # instead of a file in the context
-    secrets: Mapping[str, bytes] = field(default_factory=dict)
-    logins: Sequence[LoginSpec] = ()  # for base images
-    filtered: bool = False  # the context has exactly the files that steps may copy
-    images: Mapping[str, str] = field(default_factory=dict)  # named build contexts that are images
-    network: Path | None = None  # the network namespace of the steps, or HOST_NETWORK; None: a new one
-
-
-NO_INPUTS = BuildInputs()
-HOST_NETWORK = Path("host")
+HOST_NETWORK = Path("host")  # instead of the path of a network namespace
 
 
 class Result(str):
-    """The last item of a build's or a push's progress: the image's id, or its digest in the registry."""
-
-
-class ErrorLine(str):
-    """A line of progress that came from standard error."""
+    """The last item of a push's progress: the image's digest in the registry."""
 
 
 class ImageStore(Protocol):
@@ -145,7 +125,6 @@ class ImageStore(Protocol):
     refused access), Unavailable (the registry is not reachable) and ResourceExhausted (disk full).
     """
 
-    contexts: KeptContexts
     logins: Logins  # for registries; `auth` (base64 of user:password) precedes them for the image's registry
 
     async def ensure(
@@ -235,32 +214,6 @@ class ImageStore(Protocol):
         """Raises PermissionDenied if the registry refuses the login, and FailedPrecondition if it does not respond."""
         ...
 
-    # The last line of `build` and `pull` is the image's id. The last line of `push` is the digest in the registry.
-
-    def build(
-        self,
-        context: Path,
-        *,
-        tags: list[str],
-        file: str,
-        build_args: dict[str, str],
-        target: str,
-        no_cache: bool,
-        labels: Mapping[str, str] | None = None,
-        pull: bool = False,
-        hosts: Sequence[str] = (),
-        inputs: BuildInputs = NO_INPUTS,
-    ) -> AsyncIterator[str]: ...
-
-    def solve(
-        self, options: BuildOptions, client: BuildClient, network: Path | None = None
-    ) -> AsyncGenerator[BuildOutput, None]:
-        """Builds an image, and yields its progress, warnings, files and at last its result. Closing cancels the build.
-
-        `network` is the network namespace of the steps, or HOST_NETWORK; None: new ones. It replaces `options.network`.
-        The caller carries out `options.push`."""
-        ...
-
     async def build_cache(self) -> list[CacheRecord]: ...
 
     async def prune_build_cache(
@@ -268,6 +221,8 @@ class ImageStore(Protocol):
     ) -> list[CacheRecord]:
         """Removes unused records, least recently used first, until the cache has `keep_bytes`. Returns them."""
         ...
+
+    # The last line of `pull` is the image's id. The last line of `push` is the digest in the registry.
 
     def pull(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
 

@@ -1,7 +1,7 @@
 """The image store of a node.
 
-buildah pulls, builds, pushes and removes images. Everything else works without it, because starting buildah is slow.
-`layers` reads the store's files, `rootfs` mounts the root filesystems of containers, `builds` builds images, and `registry`
+buildah pulls, pushes and removes images. Everything else works without it, because starting buildah is slow.
+`layers` reads the store's files, `rootfs` mounts the root filesystems of containers, `build` builds images, and `registry`
 queries registries.
 
 Two rules always hold:
@@ -34,9 +34,7 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.layout import Owner
 from agent.images import confined
-from agent.images.build.builder import Builds
-from agent.images.build.node_builds import Builder
-from agent.images.build.steps import Steps
+from agent.images.build.builder import Builder
 from agent.images.container_files import ContainerFiles
 from agent.images.interface import Image, ImageDetails, MayPrune, Pruned, ResolvedImage, Result, StoredImage
 from agent.images.messages import NoVariant, explain_login
@@ -95,15 +93,12 @@ class BuildahImages:
         )
         self.solve, self.contexts, self.tidy = self._builder.build, self._builder.contexts, self._builder.tidy
         self.build_cache, self.prune_build_cache = self._builder.records, self._builder.prune
-        steps = Steps(run_dir, cgroup_parent, apparmor_profile)
         self.storage = Storage(state_dir, run_dir, self._tls, default_registry, self._builder.prepare)
         self._buildah = self.storage.buildah
         self.directory, self.use_registry = self.storage.directory, self.storage.use_registry
         self.logins = self.storage.logins
         self.note_name, self.named_at = self.storage.note_name, self.storage.named_at
-        builds = Builds(self.storage, steps)
-        self.build, self.import_archive = builds.build, builds.import_archive
-        files = ContainerFiles(self.storage, builds, self.mount)
+        files = ContainerFiles(self.storage, self.mount)
         self.root_size, self.changes, self.image_of = files.root_size, files.changes, files.image_of
         self.export, self.commit = files.export, files.commit
         self.peers = Peers(self.storage, self._tls)
@@ -492,6 +487,11 @@ class BuildahImages:
                     log.warning("cannot remove an unused image: %s", error)
             gone = tuple(stored[f"sha256:{record.id}"] for record in chosen if layers.by_id(record.id) is None)
             return Pruned(gone, max(0, before - layers.bytes_of_layers()))
+
+    async def import_archive(self, archive: Path, reference: str, changes: list[str]) -> str:
+        from agent.images.root_archives import import_root  # most hosts never parse a Dockerfile
+
+        return await import_root(self.storage, archive, reference, changes)
 
     async def load(self, archive: Path) -> list[str]:
         """Loads the images of an archive from `save`, docker or podman. Returns their names, or the ids of images without a

@@ -5,13 +5,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.errors import InvalidArgument, SwarmError
 from swarm.rpc.streams import first_of
 from swarm.specs.registries import registry_of
@@ -21,12 +19,12 @@ from swarm.v1.node_pb2 import ImageProgress
 from agent.host.disk import scratch
 from agent.images import confined
 from agent.images.build.client import BuildClient
+from agent.images.build.files.dockerfiles import take_dockerfile
 from agent.images.build.files.ignoring import apply_ignore_file
-from agent.images.build.files.roots import file_errors, resolve
 from agent.images.build.graph import MAIN_CONTEXT
+from agent.images.build.interface import BuildingStore
 from agent.images.build.transfer.conversation import Conversation
 from agent.images.build.transfer.remote_client import RemoteClient
-from agent.images.interface import ImageStore
 from agent.images.limits import MAX_CONTEXT_BYTES
 from agent.images.registry.credentials import auth_of
 from agent.services import archives
@@ -38,7 +36,7 @@ ARCHIVE = "archive:"
 class Builds:
     """See `ImagesService` for `emit` and `network`. `push` takes a reference and its credentials."""
 
-    images: ImageStore
+    images: BuildingStore
     uploads: Path
     emit: Callable[[str, str, str], None]
     network: Callable[[str], AbstractAsyncContextManager[Path | None]]
@@ -117,23 +115,3 @@ async def unpack(pieces: AsyncIterator[bytes], directory: Path) -> Path:
     unpacked = await confined.unpack_context(archive, root)
     archive.unlink()
     return unpacked
-
-
-async def take_dockerfile(root: Path, options: BuildOptions) -> None:
-    """Puts the Dockerfile of an unpacked context into the options, because the ignore file may exclude it."""
-    if options.dockerfile:
-        return
-    names = [options.file] if options.file else ["Containerfile", "Dockerfile"]
-
-    def read() -> None:
-        for name in names:
-            if (path := resolve(root, name)).is_file():
-                with path.open("rb") as file:
-                    options.file, options.dockerfile = name, file.read(MAX_DOCKERFILE_BYTES + 1)
-                return
-        raise InvalidArgument(f"the build context has no {' or '.join(names)}; name the file with --file")
-
-    with file_errors([root]):
-        await asyncio.to_thread(read)
-    if not options.dockerfile:
-        raise InvalidArgument(f"{options.file} is empty; a build begins with FROM")

@@ -25,7 +25,8 @@ from swarm.v1.node_pb2_grpc import ImagesServicer
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
-from agent.images.interface import CacheRecord, ImageStore, Result, StoredImage
+from agent.images.build.interface import BuildingStore
+from agent.images.interface import CacheRecord, Result, StoredImage
 from agent.images.reference import is_image_id
 from agent.services import archives, older_builds
 from agent.services.builds import Builds
@@ -39,7 +40,7 @@ class ImagesService(ImagesServicer):
 
     def __init__(
         self,
-        images: ImageStore,
+        images: BuildingStore,
         state: Path,
         containers_of: Callable[[StoredImage], int],
         emit: Callable[[str, str, str], None] = lambda _action, _subject, _name: None,

@@ -14,9 +14,10 @@ from swarm.v1.node_pb2 import BuildRequest, ImageProgress
 from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host.disk import scratch
+from agent.images.build.files.dockerfiles import take_dockerfile
 from agent.images.build.files.ignoring import apply_ignore_file
 from agent.images.build.graph import MAIN_CONTEXT
-from agent.services.builds import ARCHIVE, Builds, take_dockerfile, unpack
+from agent.services.builds import ARCHIVE, Builds, unpack
 
 _TITLE = re.compile(r"\[(?:\S+ +)? *(\d+/\d+)\] (.*)")
 _MAX_LINE = 1 << 14  # bytes; longer lines are split

@@ -88,7 +88,7 @@ class StandaloneContainers:
 
     @asynccontextmanager
     async def build_network(self, mode: str) -> AsyncIterator[Path]:
-        """Yields what a container with this network mode would get, for `BuildInputs.network`. Raises SwarmError."""
+        """Yields what a container with this network mode would get, for the steps of a build. Raises SwarmError."""
         networks = await self.networks()
         if mode.startswith(SHARED):
             yield await networks.shared(self.find(mode.removeprefix(SHARED)).id) or HOST_NETWORK

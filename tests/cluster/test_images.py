@@ -9,20 +9,18 @@ import io
 import json
 import os
 import platform
-import re
 import shutil
 import subprocess
-import sys
 import tarfile
 import uuid
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from backports import zstd
 from swarm.errors import (
     FailedPrecondition,
-    InternalError,
     InUse,
     InvalidArgument,
     NotFound,
@@ -37,12 +35,11 @@ from swarm.v1.types_pb2 import LoginSpec
 
 from agent.host import disk, mounting
 from agent.images import confined
-from agent.images.build.instructions import MAX_LINE
 from agent.images.interface import ImageStore
 from agent.images.store import BuildahImages
 from tests.cluster import registry as registries
 from tests.cluster.registry import Authority, Registry
-from tests.support.lab import eventually
+from tests.support.building import LocalClient, build_with
 
 pytestmark = [
     pytest.mark.cluster,
@@ -108,8 +105,7 @@ async def lines(iterator: AsyncIterator[str]) -> list[str]:
 
 
 async def build(images: BuildahImages, directory: Path, tag: str, **build_args: str) -> str:
-    done = await lines(images.build(directory, tags=[tag], file="", build_args=build_args, target="", no_cache=False))
-    return done[-1]
+    return (await build_with(images, directory, tags=[tag], build_args=build_args)).image_id
 
 
 def shell(words: list[str]) -> bytes:
@@ -190,83 +186,70 @@ async def test_short_names_in_instructions_mean_the_clusters_registry(
         directory = context(base, f'FROM {name}\nENV UPON="{name}"\n')
         await build(two, directory, "upon")
         assert f"UPON={name}" in (await two.ensure("upon")).config.environment
-    with pytest.raises(
-        NotFound, match=rf"building .*upon:latest: the image {registry.address}/nothing:latest .*docker.io/"
-    ):
+    with pytest.raises(NotFound, match=rf"Dockerfile:1: image {registry.address}/nothing:latest .*docker.io/"):
         await build(two, context(base, "FROM nothing\n"), "upon")
 
 
 async def test_a_build_says_each_thing_once(base: Path, authority: Authority, registry: Registry) -> None:
     images = store(base, "a", authority, registry)
     image_id = await build(images, context(base), "web:1")
-    output = await lines(images.build(context(base), tags=["web:2"], file="", build_args={}, target="", no_cache=False))
-    assert [line for line in output if "tagged" in line] == [f"Successfully tagged {registry.address}/web:2"]
-    assert [line for line in output if image_id.removeprefix("sha256:") in line and "cache" not in line] == [image_id]
+    built = await build_with(images, context(base), tags=["web:2"])
+    assert built.output.splitlines() == [f"writing image {image_id} done", f"naming to {registry.address}/web:2 done"]
     await lines(images.push("web:1"))
     assert [line for line in await lines(images.pull("web:1")) if image_id[7:] in line][1:] == [image_id]
 
 
-@pytest.mark.parametrize(
-    ("step", "words"),
-    [
-        ('["/bin/nosuch"]', "step `RUN /bin/nosuch` failed: exit status 1; .*/bin/nosuch: no such file or directory$"),
-        ('["/bin/busybox", "cat", "/nope"]', "exit status 1; cat: can't open '/nope': No such file or directory$"),
-    ],
-)
-async def test_a_step_that_fails_is_reported_with_its_last_output(
-    base: Path, authority: Authority, step: str, words: str
+async def test_base_images_are_pulled_when_needed_with_the_clients_login(
+    base: Path, authority: Authority, registry: Registry
 ) -> None:
-    images = store(base, "a", authority)
-    directory = context(base, f"FROM scratch\nCOPY busybox /bin/busybox\nRUN {step}\n")
-    for _ in range(5):  # on a busy host, buildah sometimes loses these words
-        with pytest.raises(InternalError, match="failed: exit status 1") as failure:
-            await build(images, directory, "localhost/x")
-        if "build again" not in str(failure.value):
-            break
-    assert re.search(words, str(failure.value))
+    one, two = store(base, "a", authority, registry), store(base, "b", authority, registry)
+    directory = context(base, "FROM base\n")
+    client = LocalClient({})
+
+    async def version(**options: Any) -> str:
+        await build_with(two, directory, client, tags=["upon"], **options)
+        return (await two.ensure("upon")).config.labels["version"]
+
+    for number, stored in (("1", "1"), ("2", "1")):
+        await build(one, context(base, f"FROM scratch\nLABEL version={number}\n"), "base")
+        await lines(one.push("base"))
+        assert await version() == stored and client.asked == [registry.address]
+    assert await version(pull=True) == "2"
+    local = await build(two, context(base, "FROM scratch\nLABEL version=local\nCOPY Dockerfile /\n"), "local")
+    for name in ("local", local, local[7:19]):
+        assert await version(pull=True, contexts={"base": f"docker-image://{name}"}) == "local"
 
 
-@pytest.mark.parametrize(
-    "options",
-    ["type=bind,from=first,source=/link,rw", "type=bind,source=link", "type=cache,id=../../../../../../../../../.."],
-)
-async def test_a_step_mounts_nothing_of_the_host(base: Path, authority: Authority, options: str) -> None:
-    """buildah follows links and ids to any directory of the host, and the step could change it as root."""
-    images = store(base, "a", authority)
-    text = f"""FROM scratch AS first
-COPY busybox /bin/busybox
-RUN ["/bin/busybox", "ln", "-s", "/", "/link"]
-FROM first
-RUN --mount={options},target=/host ["/bin/busybox", "ls", "/host"]
-"""
-    directory = context(base, text)
-    (directory / "link").symlink_to("/")
-    with pytest.raises(InternalError, match="the mount at /host leads out of the build"):
-        await build(images, directory, "localhost/x")
-
-
-async def test_instructions_include_no_file_of_the_host(base: Path, authority: Authority) -> None:
-    """buildah runs the C preprocessor as root on files with this extension."""
-    images = store(base, "a", authority)
-    directory = context(base)
-    (directory / "web.in").write_text('FROM scratch\n#include "/etc/passwd"\nENV A=b\n')
-    built = images.build(directory, tags=["localhost/x"], file="web.in", build_args={}, target="", no_cache=False)
-    assert [line for line in await lines(built) if line.startswith("STEP")] == [
-        "STEP 1/2: FROM scratch",
-        "STEP 2/2: ENV A=b",
-    ]
-
-
-async def test_a_step_may_mount_what_belongs_to_its_build(base: Path, authority: Authority) -> None:
-    images = store(base, "a", authority)
-    mounts = ("type=bind,from=first,source=/bin", "type=bind,source=.", "type=cache", "type=tmpfs")
-    steps = "\n".join(f'RUN --mount={mount},target=/x ["/bin/busybox", "ls", "/x"]' for mount in mounts)
-    text = f"FROM scratch AS first\nCOPY busybox /bin/busybox\nVOLUME /data\nFROM first\n{steps}\n"
-    directory = context(base, text)
-    output = await lines(
-        images.build(directory, tags=["localhost/x"], file="", build_args={}, target="", no_cache=False)
+async def test_a_base_image_for_another_platform_leaves_the_nodes_own_variant_alone(
+    base: Path, authority: Authority, registry: Registry
+) -> None:
+    builder, node = store(base, "a", authority, registry), store(base, "b", authority, registry)
+    directory = context(base, "FROM scratch\nARG TARGETARCH\nLABEL for=$TARGETARCH\nCOPY Dockerfile /\n")
+    certificates = base / "a/run/images-configuration/certificates"
+    buildah = ["buildah", "--root", str(base / "m/root"), "--runroot", str(base / "m/run"), "--storage-driver", "vfs"]
+    shell([*buildah, "manifest", "create", "list"])
+    for tag, wanted in (("own", ""), ("foreign", "linux/s390x")):
+        await build_with(builder, directory, tags=[f"base:{tag}"], platform=wanted)
+        await lines(builder.push(f"base:{tag}"))
+        part = f"docker://{registry.address}/base:{tag}"
+        shell([*buildah, "manifest", "add", "--cert-dir", str(certificates), "list", part])
+    shell(
+        [*buildah, "manifest", "push", "--cert-dir", str(certificates), "list", f"docker://{registry.address}/base:1"]
     )
-    assert output.count("busybox") == 2 and "Dockerfile" in output
+
+    own, directory = await node.ensure("base:1"), context(base, "FROM base:1\n")
+    await build_with(node, directory, tags=["upon"], platform="linux/s390x")
+    assert (await node.ensure("upon")).config.labels == {"for": "s390x"}
+    assert (
+        (await node.ensure("base:1")).id
+        == (await node.ensure("base", (await node.resolve("base:1")).digest)).id
+        == own.id
+    )
+    before = registry.count("/v2/")
+    await build_with(node, directory, platform="linux/s390x")
+    assert registry.count("/v2/") == before
+    with pytest.raises(FailedPrecondition, match="no variant for linux/riscv64"):
+        await build_with(node, directory, platform="linux/riscv64")
 
 
 async def test_layers_under_a_container_are_never_removed(base: Path, authority: Authority) -> None:
@@ -342,7 +325,7 @@ async def test_a_name_goes_alone_while_the_image_has_others(base: Path, authorit
     directory = context(base)
     tags = ["localhost/web:1", "localhost/web:2"]
     labels = {"team": "a b"}
-    await lines(images.build(directory, tags=tags, file="", build_args={}, target="", no_cache=False, labels=labels))
+    await build_with(images, directory, tags=tags, labels=labels)
     (listed,) = await images.images()
     found = (await images.inspect(tags[0])).config["Labels"]
     assert isinstance(found, dict) and found.items() >= labels.items()
@@ -535,72 +518,6 @@ async def test_lookups_and_pulls_obey_the_same_configuration(
     assert (await node.ensure("old.example.com/our/web:1", digest)).digest == digest
 
 
-async def test_a_cancelled_build_leaves_no_process_and_no_files(base: Path, authority: Authority) -> None:
-    images = store(base, "a", authority)
-    text = DOCKERFILE.replace('RUN ["/bin/busybox", "mkdir", "/tmp"]', 'RUN ["/bin/busybox", "sleep", "987"]')
-    started = asyncio.Event()
-
-    async def run() -> None:
-        async for line in images.build(
-            context(base, text), tags=["localhost/x"], file="", build_args={}, target="", no_cache=False
-        ):
-            if "sleep" in line:
-                started.set()
-
-    building = asyncio.create_task(run())
-    async with asyncio.timeout(60):
-        await started.wait()
-    building.cancel()
-    await asyncio.gather(building, return_exceptions=True)
-    mine = [line for line in _command_lines() if str(base) in line]
-    assert mine == []
-    assert mounting.mount_points(Path("/proc/self/mountinfo").read_text(), base) == set()
-    assert list((base / "a/state/images-temporary").iterdir()) == []
-
-
-async def test_a_daemon_stops_the_builds_of_the_one_before_it(base: Path, authority: Authority) -> None:
-    """After `swarmd` was killed, its build step continues in an orphaned container."""
-    directory = context(base, 'FROM scratch\nCOPY busybox /sleep\nRUN ["/sleep", "98765"]\n')
-    program = f"""
-import asyncio
-from pathlib import Path
-from agent.images.store import BuildahImages
-
-async def build():
-    images = BuildahImages(Path("{base}/a/state"), Path("{base}/a/run"), Path("{base}/a/certificates"))
-    async for _ in images.build(Path("{directory}"), tags=["x"], file="", build_args={{}}, target="", no_cache=True):
-        pass
-
-asyncio.run(build())
-"""
-
-    def step() -> bool:
-        return any(line.startswith("/sleep 98765") for line in _command_lines())
-
-    daemon = subprocess.Popen([sys.executable, "-c", program])  # noqa: ASYNC220
-    try:
-        await asyncio.to_thread(eventually, step)
-    finally:
-        daemon.kill()
-        daemon.wait()
-    assert step()
-    await store(base, "a", authority).images()
-    await asyncio.to_thread(eventually, lambda: not step())
-    assert list((base / "a/run/builds").iterdir()) == []
-    # buildah survived the daemon too, and exits because its step has exited.
-    await asyncio.to_thread(eventually, lambda: not [line for line in _command_lines() if str(base) in line])
-
-
-def _command_lines() -> list[str]:
-    found = []
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
-        try:
-            found.append(path.read_bytes().replace(b"\0", b" ").decode(errors="replace"))
-        except OSError:
-            continue
-    return found
-
-
 async def test_a_full_disk_says_which(base: Path, authority: Authority) -> None:
     small = base / "small"
     small.mkdir()
@@ -718,10 +635,10 @@ async def test_a_long_here_document_is_built_and_a_long_line_is_refused(base: Pa
     image = await images.ensure("localhost/x")
     assert image.config.user == "33"
     assert (await images.mount("c", image) / "data").read_text() == data
-    longest = "#" * MAX_LINE
+    longest = "#" * 65_535
     await build(images, context(base, f"FROM scratch\n{longest}\nUSER 34\n"), "localhost/x")
     assert (await images.ensure("localhost/x")).config.user == "34"
-    with pytest.raises(InvalidArgument, match="line 2 of the Dockerfile"):
+    with pytest.raises(InvalidArgument, match="Dockerfile:2: "):
         await build(images, context(base, f"FROM scratch\n{longest}#\nUSER 33\n"), "localhost/x")
 
 

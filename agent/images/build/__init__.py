@@ -1,4 +1,15 @@
-"""Builds images with buildah. Start at `builder`.
+"""Builds images from Dockerfiles. Start at `builder`.
 
-May import `storage`, and `agent.runtime` and `agent.network` to restrict `RUN` steps.
+    builder solving       the builds of a node, and the course of one build
+    dockerfile/ graph     a Dockerfile becomes a graph of steps (pure)
+    client transfer/      files, secrets and logins from the client
+    bases sources         base images, and the other trees that steps read
+    execution keys        runs the graph, and decides which steps are cached
+    cache retention       the results of steps and the cache mounts on disk, and when they are removed
+    snapshots             mounts the file tree of a step
+    files/                COPY, ADD and WORKDIR
+    running               RUN, with `run_mounts`, `network` and `containers`
+    exporting             the image (`layers`, `configuration`), or the files for the client
+
+May import `storage` and `registry`, and `agent.runtime` and `agent.network` for `RUN` steps.
 """

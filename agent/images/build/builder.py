@@ -1,229 +1,170 @@
-"""Builds images. The `RUN` steps run in restricted containers (`steps`)."""
+"""The builds of one node: starts them, removes what they leave, and accounts for their cache.
+
+STATE/build-cache/   `cache`
+STATE/build-work/ID  the temporary files and mounts of a running build
+RUN/builds/          the network namespaces of steps
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import re
 import secrets
-import shutil
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Callable
+from contextlib import AsyncExitStack, aclosing
+from functools import cached_property
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from swarm.errors import InvalidArgument, SwarmError
+from swarm.errors import InternalError, InUse, SwarmError
+from swarm.rpc.cancellation import carried_through
+from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
 
-from agent.images import confined
-from agent.images.build.arguments import build_arguments, with_cache_keys, without_cache_keys
-from agent.images.build.instructions import (
-    DOCUMENTS,
-    MAX_BYTES,
-    File,
-    check_lines,
-    for_buildah,
-    is_stale,
-    without_build_id,
-)
-from agent.images.build.steps import Steps
-from agent.images.interface import NO_INPUTS, BuildInputs, ErrorLine, Result
-from agent.images.messages import PULLED, explain_build
-from agent.images.reference import Reference
-from agent.images.storage.buildah import BUILD_TIMEOUT
-from agent.images.storage.directory import Storage, disk_error
-from agent.images.storage.layers import Layers
+from agent.host import mounting
+from agent.host.disk import disk_error, remove_tree
+from agent.host.mounting import OverlayMounter
+from agent.images.build.cache import BuildCache
+from agent.images.build.client import BuildClient
+from agent.images.build.containers import StepContainers
+from agent.images.build.network import BuildNetworks
+from agent.images.build.progress import Progress
+from agent.images.build.retention import CONTEXT, to_remove
+from agent.images.build.transfer.kept import KeptContexts
+from agent.images.interface import CacheRecord
+
+if TYPE_CHECKING:
+    from agent.images.build.bases import BaseStore
+    from agent.images.build.solving import Solver
 
 log = logging.getLogger(__name__)
 
-_TAGGED = "Successfully tagged "  # buildah prints this for all names of the image
-# buildah warns about arguments that it sets itself.
-_SET = re.compile(r'missing "(TARGET|BUILD)(PLATFORM|OS|ARCH|VARIANT)" build argument\..*')
+TIDY_DELAY = 5.0  # seconds after a build; syncing at once would slow down the containers that start next
 
 
-class Builds:
-    """The builds of one node."""
+class Builder:
+    """Call `prepare` before the first use. Steps run in cgroups below `cgroup_parent`, and with `apparmor_profile`, which
+    must be loaded, if it is not empty. `cache_bytes`: see `BuildCache`."""
 
-    def __init__(self, storage: Storage, steps: Steps) -> None:
-        self._storage = storage
-        self._steps = steps
-        self._running = 0
-        self._cleanup_lock = asyncio.Lock()  # no build may start while leftovers of builds are removed
+    def __init__(
+        self,
+        store: BaseStore,
+        state_dir: Path,
+        run_dir: Path,
+        *,
+        cgroup_parent: str,
+        apparmor_profile: str = "",
+        cache_bytes: int = 0,
+    ) -> None:
+        self._store = store
+        self._work = state_dir.resolve() / "build-work"
+        self._namespaces = run_dir / "builds"
+        self.cache = BuildCache(state_dir / "build-cache", max_bytes=cache_bytes)
+        self.contexts = KeptContexts(state_dir / "build-contexts")
+        self._containers = StepContainers(state_dir, cgroup_parent, apparmor_profile)
+        self._networks = BuildNetworks(self._namespaces)
+        self._mounter = OverlayMounter(self._work)
+        self._tidying: asyncio.Task[None] | None = None
+        self._is_due = False
+
+    @cached_property
+    def _solver(self) -> Solver:
+        from agent.images.build.solving import Solver  # most hosts never build
+
+        return Solver(self._store, self.cache, self._containers, self._networks)
+
+    async def prepare(self) -> None:
+        """Removes the processes, mounts, networks and files that the builds of an earlier daemon left."""
+        try:
+            for namespace in self._namespaces.glob("*"):  # the steps of feature level 4 ran in these cgroups
+                await self._containers.kill(f"build-{namespace.name}")
+            for directory in self._work.glob("*"):
+                await self._containers.kill_all(f"build-{directory.name}-")
+                await _remove_workspace(directory)
+            await self._networks.clear()
+        except (SwarmError, OSError) as error:
+            log.warning("cannot clean up after an earlier build: %s", error)
+        await self.cache.open()
+        if not self.cache.is_tidy:
+            self._tidy_soon()
+
+    def _tidy_soon(self) -> None:
+        self._is_due = True
+        if self._tidying is None or self._tidying.done():
+            self._tidying = asyncio.create_task(self._keep_tidy())
+
+    async def _keep_tidy(self) -> None:
+        while self._is_due:
+            await asyncio.sleep(TIDY_DELAY)
+            self._is_due = False
+            await self.tidy()
+
+    async def tidy(self) -> None:
+        """Runs by itself after builds. Keeps the cache and the superseded images within their limits."""
+        try:
+            await self.cache.tidy()
+            await self._store.remove_superseded()
+        except InUse:
+            self._tidy_soon()
+        except (SwarmError, OSError) as error:
+            log.warning("cannot tidy up after builds: %s", error)
 
     async def build(
-        self,
-        context: Path,
-        *,
-        tags: list[str],
-        file: str,
-        build_args: dict[str, str],
-        target: str,
-        no_cache: bool,
-        labels: Mapping[str, str] | None = None,
-        pull: bool = False,
-        hosts: Sequence[str] = (),
-        inputs: BuildInputs = NO_INPUTS,
-    ) -> AsyncIterator[str]:
-        """Builds an image from the instructions in `file`. The last line is the image's id.
+        self, options: BuildOptions, client: BuildClient, network: Path | None = None
+    ) -> AsyncGenerator[BuildOutput, None]:
+        """See `ImageStore`."""
+        progress = Progress()
+        async with aclosing(progress.follow(self._build(options, client, network, progress))) as messages:
+            async for message in messages:
+                yield message
 
-        `file` is relative to the context. If it is empty, the build uses Containerfile or else Dockerfile. Raises
-        InvalidArgument if the file does not exist.
-        """
-        names = [str(self._storage.reference(tag)) for tag in tags]
-        instructions = None if inputs.instructions else find_instructions(context, file)
-        layers, _ = await self._storage.open()
-        # Use Docker's format, because OCI's does not support health checks.
-        words = ["build", "--layers", "--format", "docker", "--identity-label=false"]
-        words += [*self._storage.buildah.policy_options(), *self._base_image_options()]
-        words += [f"--tag={name}" for name in names]
-        arguments, environment = build_arguments(build_args)
-        words += [*arguments, *(["--target", target] if target else [])]
-        words += [option for option, wanted in (("--no-cache", no_cache), ("--pull-always", pull)) if wanted]
-        words += [f"--add-host={host}" for host in hosts]
-        words += [f"--build-context={name}=docker-image://{image}" for name, image in inputs.images.items()]
-        words += [f"--label={key}={value}" for key, value in (labels or {}).items()]
-        with (
-            self._storage.scratch() as scratch,
-            self._storage.buildah.auth_file(await self._storage.logins.file(given=inputs.logins)) as logins,
-            self._storage.buildah.secret_files(inputs.secrets) as secret_options,
-        ):
-            id_file = scratch / "id"
-            if instructions is None:
-                instructions = scratch / "instructions"
-                instructions.write_bytes(inputs.instructions)
-            text, files = await asyncio.to_thread(_rewritten, instructions, build_args)
-            words += _write_documents(files, scratch / DOCUMENTS)
-            # buildah preprocesses files that end in .in, and `#include` could then read any file of the host.
-            copied = scratch / "Containerfile"
-            copied.write_bytes(text.encode(errors="surrogateescape"))
-            words += ["--file", str(copied), "--iidfile", str(id_file)]
-            ignored = instructions.with_name(f"{instructions.name}.dockerignore")
-            if inputs.filtered:
-                ignored = scratch / "ignored"
-                ignored.write_text(own_files(context, file))
-            words += ["--ignorefile", str(ignored)] if ignored.is_file() else []
-            async with self._cleanup_lock:
-                self._running += 1
-            previous, stale = "", False
-            try:
-                async with self._steps.contained(
-                    scratch, context, self._storage.directory, layers.driver, inputs.network
-                ) as containers:
-                    output = self._storage.stream(
-                        [*words, *logins, *secret_options, *containers, str(context)],
-                        f"building {', '.join(names) or context.name}",
-                        BUILD_TIMEOUT,
-                        environment={**environment, **self._storage.buildah.short_names()},
-                        to_error=explain_build,
-                    )
-                    async with aclosing(output) as lines:
-                        async for line in lines:
-                            if not isinstance(line, ErrorLine):
-                                if stale := not no_cache and is_stale(previous, line):
-                                    break
-                                previous = line
-                            other_name = line.startswith(_TAGGED) and line.removeprefix(_TAGGED) not in names
-                            if not other_name and not _SET.fullmatch(line):
-                                yield _shown(line)
-            finally:
-                self._running -= 1
-                await asyncio.shield(self._remove_unfinished(layers))
-            if not stale:
-                yield Result(id_file.read_text().strip())
-                return
-        yield "An ONBUILD step has a bind mount, so the build starts again without the cache"
-        async for line in self.build(
-            context, tags=tags, file=file, build_args=build_args, target=target, no_cache=True,
-            labels=labels, pull=pull, hosts=hosts, inputs=inputs,
-        ):  # fmt: skip
-            yield line
+    async def _build(
+        self, options: BuildOptions, client: BuildClient, network: Path | None, progress: Progress
+    ) -> None:
+        from agent.images.build.snapshots import Workspace
 
-    async def _remove_unfinished(self, layers: Layers) -> None:
-        """Removes working containers and mounts that a killed build left. Does nothing while other builds run."""
-        async with self._cleanup_lock:
-            try:
-                if self._running or not layers.working_containers():
-                    return
-                await self._storage.buildah.run(layers.driver, ["rm", "--all"], "the containers of an unfinished build")
-            except SwarmError as error:
-                log.warning("%s", error)
-
-    def _base_image_options(self) -> list[str]:
-        """Returns the TLS options for pulling base images from the default registry."""
-        name = self._storage.reference("any").registry
-        return (
-            self._storage.buildah.registry_options(Reference(name, "any", "latest", ""))
-            if self._storage.buildah.default_registry
-            else []
-        )
-
-    async def import_archive(self, archive: Path, reference: str, changes: list[str]) -> str:
-        """Creates an image with one layer from a tar file of a root filesystem. Returns the image's id.
-
-        `changes` are build instructions, for example `CMD ["sh"]`.
-        """
-        with self._storage.scratch() as scratch:
-            try:
-                await confined.check_root(archive)
-                _link_or_copy(archive, scratch / "root.tar")
-                instructions = "\n".join(["FROM scratch", "ADD root.tar /", *changes, ""])
-                (scratch / "Containerfile").write_text(instructions)
-            except OSError as error:
-                raise disk_error(error, scratch) from error
-            last = ""
-            lines = self.build(
-                scratch, tags=[reference] if reference else [], file="", build_args={}, target="", no_cache=True
+        layers, _ = await self._store.storage.open()
+        workspace = Workspace(self._work / secrets.token_hex(5), self._mounter if layers.driver == "overlay" else None)
+        resources = AsyncExitStack()
+        resources.callback(self._tidy_soon)
+        resources.push_async_callback(remove_tree, workspace.directory)
+        try:
+            result = await self._solver.solve(
+                options, client, network, workspace=workspace, progress=progress, resources=resources
             )
-            async for line in lines:
-                last = line
-            return last
+        except OSError as error:
+            raise disk_error(error, self._work, InternalError(f"the build cannot continue: {error}")) from error
+        finally:
+            await carried_through(resources.aclose())
+        progress.report(BuildOutput(result=result))
+
+    async def records(self) -> list[CacheRecord]:
+        """See `ImageStore.build_cache`."""
+        layers, _ = await self._store.storage.open()
+        contexts = [
+            CacheRecord(one.name, CONTEXT, "copy of a context", one.size_bytes, one.used_at, one.used_at, one.in_use)
+            for one in await self.contexts.usage()
+        ]
+        return [*await self.cache.records(layers.sizes_by_digest()), *contexts]
+
+    async def prune(
+        self,
+        allowed: Callable[[CacheRecord], bool] = lambda _: True,
+        *,
+        keep_bytes: int = 0,
+        is_enough: Callable[[], bool] = lambda: False,
+    ) -> list[CacheRecord]:
+        """See `ImageStore.prune_build_cache`."""
+        removed = []
+        for record in to_remove(await self.records(), allowed, keep_bytes=keep_bytes):
+            if is_enough():
+                break
+            if await (self.contexts.remove(record.id) if record.type == CONTEXT else self.cache.remove([record.id])):
+                removed.append(record)
+        return removed
 
 
-def _rewritten(instructions: Path, build_args: Mapping[str, str]) -> tuple[str, list[File]]:
-    """The text for buildah, and the files that it needs. Raises InvalidArgument."""
-    if instructions.stat().st_size > MAX_BYTES:
-        raise InvalidArgument(f"the Dockerfile is larger than {MAX_BYTES >> 20} MiB; COPY long texts from files")
-    written = instructions.read_bytes().decode(errors="surrogateescape")
-    text, files = for_buildah(written, secrets.token_hex(8))
-    text = with_cache_keys(text, build_args)
-    check_lines(text, written)
-    return text, files
-
-
-def _write_documents(files: list[File], directory: Path) -> list[str]:
-    """Returns the option that makes the directory a build context, if there are files."""
-    for file in files:
-        path = directory / file.path
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(file.text.encode(errors="surrogateescape"))
-        path.chmod(file.mode)
-    return [f"--build-context={DOCUMENTS}={directory}"] if files else []
-
-
-def _shown(line: str) -> str:
-    """buildah also reports its progress on standard error. That is not error output."""
-    is_error = isinstance(line, ErrorLine) and not line.startswith(("Trying to pull ", *PULLED))
-    return (ErrorLine if is_error else str)(without_build_id(without_cache_keys(line)))
-
-
-def find_instructions(context: Path, file: str) -> Path:
-    candidates = [file] if file else ["Containerfile", "Dockerfile"]
-    for name in candidates:
-        path = (context / name).resolve()
-        if not path.is_relative_to(context.resolve()):
-            raise InvalidArgument(f"the file {name} is outside of the build context; put it inside")
-        if path.is_file():
-            return path
-    raise InvalidArgument(f"the build context has no {' or '.join(candidates)}; name the file with --file")
-
-
-def own_files(context: Path, instructions: str) -> str:
-    """The lines of .dockerignore that name files which clients send only for the build itself."""
-    path = context / ".dockerignore"
-    lines = path.read_text(errors="replace").splitlines() if path.is_file() and not path.is_symlink() else []
-    return "".join(f"{line}\n" for line in lines if line.strip().lstrip("/") in (path.name, instructions))
-
-
-def _link_or_copy(source: Path, target: Path) -> None:
-    try:
-        target.hardlink_to(source)
-    except OSError:
-        shutil.copyfile(source, target)
+async def _remove_workspace(directory: Path) -> None:
+    mountinfo = await asyncio.to_thread(Path("/proc/self/mountinfo").read_text)
+    for point in sorted(mounting.mount_points(mountinfo, directory), reverse=True):
+        await asyncio.to_thread(mounting.unmount, point)
+    await remove_tree(directory)

@@ -7,7 +7,6 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm.builds.limits import MAX_DOCKERFILE_BYTES
 from swarm.errors import InvalidArgument, SwarmError, kind_named
 from swarm.rpc.cancellation import first_failure
 from swarm.v1.builds_pb2 import BuildOptions, BuildResult
@@ -20,7 +19,7 @@ from agent.images.build.containers import StepContainers
 from agent.images.build.dockerfile import parsing, planning
 from agent.images.build.execution import Execution, SourceDigests
 from agent.images.build.exporting import export_files, export_image
-from agent.images.build.files import ignoring, roots
+from agent.images.build.files import dockerfiles, ignoring
 from agent.images.build.keys import steps_of
 from agent.images.build.network import BuildNetworks
 from agent.images.build.progress import Progress
@@ -31,7 +30,6 @@ from agent.images.build.sources import OF_CLIENT, Sources, named_trees
 from agent.images.build.step_settings import step_settings
 from agent.images.reference import Reference
 
-_DEFAULT_FILES = ("Containerfile", "Dockerfile")
 _MAX_PULLS = 4  # of one build at the same time
 
 
@@ -107,24 +105,12 @@ class Solver:
 
 async def _dockerfile(options: BuildOptions, sources: Sources) -> parsing.Dockerfile:
     """Clients send the Dockerfile, unless the context is a URL."""
-    data, file = options.dockerfile, options.file or "Dockerfile"
     place = options.contexts.get(graph.MAIN_CONTEXT, "")
     if place and not place.startswith(OF_CLIENT):
         root = await sources.fetch(graph.Context())
-        if not data:
-            data, file = await asyncio.to_thread(_read_dockerfile, root, options.file)
-        await ignoring.apply_ignore_file(root, file)
-    return await asyncio.to_thread(parsing.parse, data, file)
-
-
-def _read_dockerfile(root: Path, file: str) -> tuple[bytes, str]:
-    candidates = (file,) if file else _DEFAULT_FILES
-    for name in candidates:
-        path = roots.resolve(root, name)
-        if path.is_file():
-            with path.open("rb") as stream:
-                return stream.read(MAX_DOCKERFILE_BYTES + 1), name
-    raise InvalidArgument(f"the build context has no {' or '.join(candidates)}; name the file with --file")
+        await dockerfiles.take_dockerfile(root, options)
+        await ignoring.apply_ignore_file(root, options.file)
+    return await asyncio.to_thread(parsing.parse, options.dockerfile, options.file or "Dockerfile")
 
 
 async def _planned(

@@ -26,7 +26,7 @@ from swarm.host.docker_logins import docker_config, encoded, login_from, read_co
 from swarm.specs.registries import registry_name
 from swarm.v1.types_pb2 import LoginSpec
 
-from agent.images.registry.short_names import user_home
+from agent.images.registry.sources import user_home
 
 log = logging.getLogger(__name__)
 
@@ -79,11 +79,11 @@ class Logins:
         other = auth_of([login] if login else [], name)
         return other if other != refused else ""
 
-    async def file(self, registry: str = "", auth: str = "", given: Iterable[LoginSpec] = ()) -> dict[str, Any]:
-        """The content of a file for buildah with all credentials. Those of the request are `given`, and `auth` for `registry`.
+    async def file(self, registry: str = "", auth: str = "") -> dict[str, Any]:
+        """The content of a file for buildah with all credentials. Those of the request are `auth` for `registry`.
 
         Raises InvalidArgument if `auth` is malformed."""
-        logins = {**await self.of_swarm(), **{registry_name(login.name): login for login in given}}
+        logins = dict(await self.of_swarm())
         if auth:
             username, password = check_auth(auth)
             logins[registry_name(registry)] = LoginSpec(username=username, password=password)

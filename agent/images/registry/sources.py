@@ -17,8 +17,9 @@ from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.specs.references import parse_image_reference
 
 from agent.images.reference import Reference, parse
-from agent.images.registry.short_names import DROP_INS, USER_CONFIGURATION, user_home
 
+USER_CONFIGURATION = Path(".config/containers")
+DROP_INS = "registries.conf.d"
 HOST_CONFIGURATION = Path("/etc/containers")
 _CERTIFICATES = "certs.d"
 
@@ -29,6 +30,14 @@ class Source:
 
     reference: Reference  # the image's name there
     insecure: bool = False  # the server may have any certificate, or none
+
+
+def user_home() -> Path:
+    """Returns the home directory of the daemon's user, or / if neither HOME nor /etc/passwd names one."""
+    try:
+        return Path.home()
+    except RuntimeError:
+        return Path("/")
 
 
 def configuration_files(host: Path = HOST_CONFIGURATION) -> list[Path]:

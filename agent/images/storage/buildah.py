@@ -21,7 +21,6 @@ from typing import Any
 from swarm.errors import (
     DeadlineExceeded,
     InternalError,
-    InvalidArgument,
     ResourceExhausted,
     SwarmError,
 )
@@ -29,18 +28,15 @@ from swarm.host.process import kill_group, missing_program
 from swarm.identity.peers import TlsFiles, write_atomically
 
 from agent.host.disk import check_room, disk_error
-from agent.images.interface import ErrorLine
-from agent.images.messages import explain, progress_of, separated
-from agent.images.reference import PUBLIC_REGISTRY, Reference
-from agent.images.registry import short_names
+from agent.images.messages import explain, progress_of
+from agent.images.reference import Reference
 from agent.images.registry.sources import HOST_CONFIGURATION, certificates_of, configuration_files
 
 RETRY_OPTIONS = ("--retry", "2", "--retry-delay", "500ms")  # few and quick, because callers retry as well
 PULL_TIMEOUT = 1800.0  # seconds for one image
-BUILD_TIMEOUT = 3600.0
 LOGIN_TIMEOUT = 20.0  # to ask a registry whether it accepts a login
 LOCAL_TIMEOUT = 120.0  # for commands that need no registry
-WRITING = ("build", "pull")  # commands that add images; `load` pulls from an archive
+WRITING = ("pull",)  # commands that add images; `load` pulls from an archive
 DISK_CHECK_INTERVAL = 0.1  # seconds between two checks of the disk; a hostile archive can unpack to a GiB in a second
 MAX_LINE = 64 * 1024
 _STDERR_LINES = 12
@@ -116,14 +112,6 @@ class Buildah:
             *("--short-name-alias-conf", str(aliases)),
         ]
 
-    def short_names(self) -> dict[str, str]:
-        """Returns the environment for a build, in which short image names refer to the default registry."""
-        home = self._configuration / "home"
-        with _as_swarm_error(home):
-            texts = self.host_registries()
-            short_names.prepare_home(home, self.default_registry or PUBLIC_REGISTRY, texts, short_names.user_home())
-        return {"HOME": str(home)}
-
     @staticmethod
     def host_registries() -> list[str]:
         """Returns the texts of the host's configuration files for registries."""
@@ -131,35 +119,20 @@ class Buildah:
 
     @contextlib.contextmanager
     def auth_file(self, logins: Mapping[str, Any]) -> Iterator[list[str]]:
-        """Yields the option that passes logins (`Logins.file`) to buildah."""
-        with self._private_file(json.dumps(logins).encode()) as path:
-            yield ["--authfile", str(path)]
+        """Yields the option that passes logins (`Logins.file`) to buildah.
 
-    @contextlib.contextmanager
-    def secret_files(self, secrets: Mapping[str, bytes]) -> Iterator[list[str]]:
-        """Yields the options that pass secrets to a build. Raises InvalidArgument."""
-        with contextlib.ExitStack() as files:
-            words = []
-            for name, content in secrets.items():
-                if not name or "," in name:
-                    raise InvalidArgument(f'"{name}" cannot be the id of a secret')
-                words.append(f"--secret=id={name},src={files.enter_context(self._private_file(content))}")
-            yield words
-
-    @contextlib.contextmanager
-    def _private_file(self, content: bytes) -> Iterator[Path]:
-        """A temporary file in memory. Every user of the host can read command lines, but only root can read this file."""
+        Every user of the host can read command lines, but only root can read this file in memory."""
         path = self._configuration / f"auth-{secrets.token_hex(16)}.json"
         with _as_swarm_error(path):
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            write_atomically(path, content)
+            write_atomically(path, json.dumps(logins).encode())
         try:
-            yield path
+            yield ["--authfile", str(path)]
         finally:
             path.unlink(missing_ok=True)
 
     def forget_logins(self) -> None:
-        """Removes the files with logins and secrets that a killed daemon left."""
+        """Removes the files with logins that a killed daemon left."""
         for path in self._configuration.glob("auth-*"):
             path.unlink(missing_ok=True)
 
@@ -184,19 +157,18 @@ class Buildah:
         *,
         timeout: float,
         only_stdout: bool = False,
-        environment: Mapping[str, str] | None = None,
         to_error: ToError = explain,
         directory: Path | None = None,
     ) -> AsyncGenerator[str, None]:
         """Runs buildah and yields its output line by line. Kills it with its children if the caller stops iterating.
 
-        `environment` is added to ours, and `directory` is the working directory. If buildah fails, `to_error` gets
+        `directory` is the working directory. If buildah fails, `to_error` gets
         `subject` and the last lines of stderr and returns the error to raise.
         """
         arguments = ["buildah", *self._global_options(driver), *words]
         # Each run has its own temporary directory, so that we can clean up after a killed buildah.
         temporary = self.temporary / secrets.token_hex(16)
-        settings = {"TMPDIR": str(temporary), "BUILDAH_ISOLATION": "chroot", "LC_ALL": "C", **(environment or {})}
+        settings = {"TMPDIR": str(temporary), "LC_ALL": "C"}
         with _as_swarm_error(temporary):
             temporary.mkdir(mode=0o700)
         try:
@@ -222,13 +194,12 @@ class Buildah:
 
         async def pump(stream: asyncio.StreamReader, show: bool) -> None:
             async for line in _lines(stream):
-                for part in separated(line) if stream is process.stderr else [line]:
-                    if stream is process.stderr:
-                        stderr_lines.append(part)
-                        del stderr_lines[:-_STDERR_LINES]
-                    shown = ErrorLine(progress_of(part)) if stream is process.stderr else part
-                    if show and shown:
-                        await queue.put(shown)
+                if stream is process.stderr:
+                    stderr_lines.append(line)
+                    del stderr_lines[:-_STDERR_LINES]
+                shown = progress_of(line) if stream is process.stderr else line
+                if show and shown:
+                    await queue.put(shown)
             await queue.put(None)
 
         assert process.stdout is not None and process.stderr is not None
@@ -282,7 +253,7 @@ class Buildah:
 
 
 async def _kill(process: asyncio.subprocess.Process) -> None:
-    """Kills buildah if it still runs, and the background processes that build steps started."""
+    """Kills buildah if it still runs, and the processes that it or a credential helper left in the background."""
     await kill_group(process)
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)

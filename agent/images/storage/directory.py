@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from pathlib import Path
 
@@ -13,10 +13,9 @@ from swarm.errors import InvalidArgument, SwarmError
 from swarm.identity.peers import TlsFiles
 
 from agent.host import disk
-from agent.images.messages import explain
 from agent.images.reference import Reference, parse
 from agent.images.registry.credentials import Logins
-from agent.images.storage.buildah import Buildah, ToError
+from agent.images.storage.buildah import Buildah
 from agent.images.storage.layers import Layers
 from agent.images.storage.marks import GivenNames, Holds
 from agent.images.storage.pruning import PruneLock
@@ -95,8 +94,6 @@ class Storage:
         subject: str,
         timeout: float,
         *,
-        environment: Mapping[str, str] | None = None,
-        to_error: ToError = explain,
         directory: Path | None = None,
     ) -> AsyncGenerator[str, None]:
         """Runs a buildah command and yields its output. No images are pruned meanwhile."""
@@ -106,8 +103,6 @@ class Storage:
             words,
             subject,
             timeout=timeout,
-            environment=environment,
-            to_error=to_error,
             directory=directory,
         )
         async with self.prune_lock.shared(), aclosing(output) as lines:

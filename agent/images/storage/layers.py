@@ -190,16 +190,6 @@ class Layers:
         except (OSError, ValueError, KeyError, TypeError):
             return False
 
-    def working_containers(self) -> bool:
-        """Whether the store has working containers. They belong to running builds or were left by killed ones."""
-        path = self.root / f"{self.driver}-containers" / "containers.json"
-        try:
-            return bool(json.loads(path.read_bytes() or b"[]"))
-        except FileNotFoundError:
-            return False
-        except (OSError, ValueError) as error:
-            raise _unreadable(path, error) from error
-
     def stored(self, records: list[Record] | None = None) -> list[StoredImage]:
         """Returns the images of `records`, or all. buildah may change the store between two calls of `self.records`."""
         records = self.records() if records is None else records

@@ -3,7 +3,7 @@
 * `sources` lists what a COPY reads. `digests` hashes that list, and `copying` writes it, so the two cannot disagree.
 * `writing` creates files, for `copying` and for `unpacking` (archives of ADD). `attributes` reads --chown and --chmod.
 * `remote` downloads, `git` checks out, and `authorization` finds the credentials for both.
-* `ignoring` applies the ignore file to a context that arrived whole.
+* `ignoring` applies the ignore file to a context that arrived whole, and `dockerfiles` finds its Dockerfile.
 
 Images and contexts may contain any links. Each path is therefore resolved inside its own root before it is used (`roots`),
 and no system call follows a link. That is safe because no other process writes to these trees meanwhile.

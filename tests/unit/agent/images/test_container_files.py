@@ -86,7 +86,9 @@ def test_a_committed_image_has_one_layer_more() -> None:
     below = ImageDetails(
         stored, "amd64", "linux", ("sha256:a",), {"Cmd": ["sh"]}, document={"history": [{"created_by": "x"}]}
     )
-    found = image_document(below, [{"Cmd": ["ls", "-l"]}], "sha256:b", author="me", message="", now=NOW)
+    found = image_document(
+        below, joined_config(below.config, {"Cmd": ["ls", "-l"]}), "sha256:b", author="me", message="", now=NOW
+    )
     assert found["rootfs"] == {"type": "layers", "diff_ids": ["sha256:a", "sha256:b"]}
     assert found["history"] == [
         {"created_by": "x"},

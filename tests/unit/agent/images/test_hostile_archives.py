@@ -65,7 +65,7 @@ async def test_an_archive_that_stalls_its_reader_is_given_up(
         elif read == "images":
             await confined.image_names(archive, tmp_path, limits)
         else:
-            await confined.check_root(archive, limits)
+            await confined.root_as_layer(archive, context, limits)
 
 
 @pytest.mark.parametrize(("made", "sentence"), [(large_file, "MiB; exclude unneeded"), (deep, "levels of directories")])

@@ -46,7 +46,6 @@ def test_a_file_for_buildah_that_cannot_be_written_gives_a_clear_error(
     monkeypatch.setattr("agent.images.storage.buildah.HOST_CONFIGURATION", Path("/nowhere"))
     needs: list[Callable[[], object]] = [
         buildah.policy_options,
-        buildah.short_names,
         lambda: buildah.registry_options(DEFAULT),
         lambda: buildah.temporary,
         lambda: ExitStack().enter_context(buildah.auth_file({})),
@@ -56,7 +55,7 @@ def test_a_file_for_buildah_that_cannot_be_written_gives_a_clear_error(
             need()
 
 
-async def test_what_a_build_left_in_the_background_ends_with_it(
+async def test_what_buildah_left_in_the_background_ends_with_it(
     tmp_path: Path, buildah: Buildah, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`RUN start-database & sleep 1; fill-it`: the database went on running on the host, as root, until that was restarted."""

@@ -8,6 +8,7 @@ import gzip
 import io
 import json
 import os
+import subprocess
 import tarfile
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -28,7 +29,6 @@ from swarm.errors import (
 
 from agent.host import mounting
 from agent.images import archives
-from agent.images.build.builder import find_instructions
 from agent.images.messages import NoVariant, explain
 from agent.images.registry.credentials import check_auth
 from agent.images.storage.layers import KEPT, Layers, parse_configuration
@@ -77,7 +77,7 @@ def fill(root: Path, names: list[str]) -> None:
 
 def test_an_image_is_found_by_name_id_and_every_digest(tmp_path: Path) -> None:
     layers = Layers(tmp_path, "overlay")
-    assert layers.records() == [] and layers.stored() == [] and not layers.working_containers()
+    assert layers.records() == [] and layers.stored() == []
     fill(tmp_path, ["reg:5000/web:1"])
     record = layers.by_name("reg:5000/web:1")
     assert record is not None and record.id == IMAGE
@@ -232,7 +232,7 @@ def test_a_store_that_cannot_be_read_gives_a_clear_error(tmp_path: Path, monkeyp
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr(Path, "read_bytes", refused)
-    for look in (layers.records, layers.parents, layers.working_containers):
+    for look in (layers.records, layers.parents):
         with pytest.raises(InternalError, match="cannot be read: Too many open files"):
             look()
 
@@ -376,31 +376,29 @@ def test_a_list_of_lists_of_lists_is_reported(tmp_path: Path) -> None:
 def test_what_is_no_root_filesystem_becomes_no_image(tmp_path: Path, data: bytes, reason: str) -> None:
     (tmp_path / "root").write_bytes(data)
     with pytest.raises(InvalidArgument, match=f"not a root filesystem: {reason}"):
-        archives.check_root(opened(tmp_path / "root"))
+        archives.repack_root(opened(tmp_path / "root"), io.BytesIO())
 
 
 def test_root_filesystems_may_be_compressed(tmp_path: Path) -> None:
     path = tmp_path / "root"
     write_archive(path, {"bin/sh": b"x"})
-    archives.check_root(opened(path))
     plain = path.read_bytes()
-    path.write_bytes(gzip.compress(plain))
-    archives.check_root(opened(path))
-    path.write_bytes(zstd.compress(plain))
-    archives.check_root(opened(path))
+    for data in (plain, gzip.compress(plain), zstd.compress(plain)):
+        layer = io.BytesIO()
+        archives.repack_root(io.BytesIO(data), layer)
+        assert layer.getvalue() == plain
+    with pytest.raises(InvalidArgument, match="truncated or damaged"):
+        archives.repack_root(io.BytesIO(plain[:512]), io.BytesIO())
 
 
-def test_instructions_come_from_inside_the_context(tmp_path: Path) -> None:
-    context = tmp_path / "context"
-    (context / "sub").mkdir(parents=True)
-    (tmp_path / "secret").write_text("FROM scratch")
-    (context / "sub" / "File").write_text("FROM scratch")
-    (context / "link").symlink_to("sub/File")
-    (context / "leak").symlink_to(tmp_path / "secret")
-    assert find_instructions(context, "sub/File") == find_instructions(context, "link") == context / "sub" / "File"
-    for name in ("../secret", str(tmp_path / "secret"), "leak", "sub/../../secret"):
-        with pytest.raises(InvalidArgument, match="outside of the build context"):
-            find_instructions(context, name)
+def test_sparse_files_of_a_root_filesystem_become_plain_ones(tmp_path: Path) -> None:
+    with (tmp_path / "sparse").open("wb") as file:
+        file.seek(100_000)
+        file.write(b"end")
+    packed = subprocess.run(["tar", "-cS", "-C", tmp_path, "sparse"], check=True, capture_output=True).stdout
+    layer = io.BytesIO()
+    archives.repack_root(io.BytesIO(packed), layer)
+    assert bytes(100_000) + b"end" in layer.getvalue()
 
 
 def test_mount_points_below_a_directory() -> None:

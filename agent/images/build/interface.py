@@ -1,0 +1,28 @@
+"""The interface between the agent's services and the builder."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from typing import Protocol
+
+from swarm.v1.builds_pb2 import BuildOptions, BuildOutput
+
+from agent.images.build.client import BuildClient
+from agent.images.build.transfer.kept import KeptContexts
+from agent.images.interface import ImageStore
+
+
+class BuildingStore(ImageStore, Protocol):
+    """An image store that also builds."""
+
+    contexts: KeptContexts
+
+    def solve(
+        self, options: BuildOptions, client: BuildClient, network: Path | None = None
+    ) -> AsyncGenerator[BuildOutput, None]:
+        """Builds an image, and yields its progress, warnings, files and at last its result. Closing cancels the build.
+
+        `network` is the network namespace of the steps, or HOST_NETWORK; None: new ones. It replaces `options.network`.
+        The caller carries out `options.push`."""
+        ...

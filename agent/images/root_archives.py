@@ -1,0 +1,44 @@
+"""`image import`: makes an image with one layer from a tar archive of a root filesystem."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from swarm.errors import InternalError, InvalidArgument
+
+from agent.host.disk import within_room
+from agent.images import confined
+from agent.images.build import platforms
+from agent.images.build.configuration import timestamp
+from agent.images.build.dockerfile.changes import apply_changes
+from agent.images.build.layers import file_digest
+from agent.images.storage.directory import Storage, disk_error
+from agent.images.storage.importing import add_image
+
+
+async def import_root(storage: Storage, archive: Path, reference: str, changes: Sequence[str]) -> str:
+    """Returns the image's id. `changes` are instructions such as `CMD ["sh"]`. Raises SwarmError."""
+    names = [storage.reference(reference)] if reference else []
+    config = await asyncio.to_thread(apply_changes, {}, changes)
+    with storage.scratch() as scratch:
+        try:
+            layer = await within_room(scratch, confined.root_as_layer(archive, scratch))
+            digest = await asyncio.to_thread(file_digest, layer)
+        except OSError as error:
+            raise disk_error(error, scratch) from error
+        created = timestamp(time.time())
+        document = {
+            **platforms.fields_of(platforms.native()),
+            "created": created,
+            "config": config,
+            "history": [{"created": created, "comment": "Imported from -"}],
+            "rootfs": {"type": "layers", "diff_ids": [digest]},
+        }
+        try:
+            return await add_image(storage, json.dumps(document).encode(), {digest: layer}, names)
+        except InternalError as error:
+            raise InvalidArgument(f"the root filesystem cannot be unpacked: {error}") from error
