@@ -192,14 +192,19 @@ async def test_steps_after_one_that_ran_again_run_again(node: Node) -> None:
     assert len((await node.build(text, no_cache=True)).executed) == 6
 
 
-async def test_a_linked_copy_stays_cached_on_another_parent(node: Node) -> None:
-    (node.context / "f").write_text("f")
-    text = "ARG V\nRUN mkdir /d && echo $V >/d/v\nCOPY --link f /d/\nCOPY --link f /d/\nRUN cat /d/v /d/f >/both\n"
+async def test_build_arguments_count_for_the_cache_and_proxies_do_not(node: Node) -> None:
+    text = "ARG V\nRUN echo $V $HTTP_PROXY >/v\n"
     await node.build(text, build_args={"V": "1"})
-    built = await node.build(text, build_args={"V": "2", "HTTP_PROXY": "x"})
-    assert [step.split()[0] for step in built.executed] == ["RUN", "RUN"]
-    assert (await node.files())["both"][2] == b"2\nf"
+    assert len((await node.build(text, build_args={"V": "2", "HTTP_PROXY": "x"})).executed) == 1
     assert (await node.build(text, build_args={"V": "2", "HTTP_PROXY": "y"})).executed == []
+    assert (await node.files())["v"][2] == b"2 x\n"
+
+
+async def test_a_linked_copy_keeps_the_links_and_modes_of_its_destination(node: Node) -> None:
+    (node.context / "f").write_text("f")
+    await node.build("RUN mkdir -m 1777 /real && ln -s real /link\nCOPY --link f /link/\n")
+    files = await node.files()
+    assert sorted(files) == ["link", "real", "real/f"] and files["real"][0] == stat.S_IFDIR | 0o1777
 
 
 def _change(directory: Path, rng: random.Random) -> None:

@@ -98,7 +98,7 @@ async def test_a_container_becomes_an_image(base: Path, authority: Authority, re
     assert grown < 500_000, "the layers below are shared"
     details = await images.inspect("web:2")
     assert details.image.id == image_id and len(details.image.names) == 1
-    assert details.config["Env"][-2:] == ["A=1", "B=2"] and details.config["Hostname"] != "x"
+    assert details.config["Env"][-2:] == ["A=1", "B=2"] and "Hostname" not in details.config
     assert details.config["Healthcheck"] and details.document["comment"] == "first"
     other = await images.mount(OTHER, await images.ensure("web:2"), owner=Owner.STANDALONE)
     assert (other / "new").read_text() == "content" and (other / "bin/busybox").exists()

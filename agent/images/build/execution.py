@@ -148,22 +148,14 @@ class Execution:
             digests = [mounts.get(mount, "") for mount in operation.mounts]
             return keys.step_key(parent.identity, operation, digests, self._runner.settings.in_key), mounts
         digests = [await self._digests.of_copy(self._sources, operation)] if isinstance(operation, graph.Copy) else []
-        return keys.step_key("" if self._is_linked(operation) else parent.identity, operation, digests), {}
-
-    def _is_linked(self, operation: graph.Operation) -> bool:
-        """Whether the result is independent of the parent. As in Docker, --chown prevents that: it may need /etc/passwd."""
-        return (
-            isinstance(operation, graph.Copy) and operation.link and not operation.owner and self._workspace.is_layered
-        )
+        return keys.step_key(parent.identity, operation, digests), {}
 
     async def _execute(
         self, step: graph.Step, parent: Snapshot, entry: Entry, mounts: Mapping[graph.Mount, str], report: StepReport
     ) -> None:
         operation = step.operation
         async with AsyncExitStack() as stack:
-            root = entry.files
-            if not self._is_linked(operation):
-                root = await stack.enter_async_context(self._workspace.writing(parent.directories, entry.files))
+            root = await stack.enter_async_context(self._workspace.writing(parent.directories, entry.files))
             if isinstance(operation, graph.Copy):
                 await copying.copy(operation, await _roots(self._sources, keys.inputs(step), stack), root)
             elif isinstance(operation, graph.MakeDirectory):

@@ -160,7 +160,7 @@ class Copy:
     mode: str = ""  # of --chmod: octal or symbolic
     excludes: tuple[str, ...] = ()
     parents: bool = False
-    link: bool = False  # the files are copied into an empty tree, which is then laid over the parent
+    link: bool = False  # an ordinary copy, as with the classic image store of Docker
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,6 @@ from agent.host import mounting
 from agent.host.disk import remove_tree
 from agent.host.mounting import OverlayMounter
 from agent.images.build.cache import Entry
-from agent.images.build.keys import digest_of
 from agent.images.storage.rootfs import PLAIN, VOLATILE, copy_tree
 
 MAX_LAYERS = 127  # about as many as fit into the options of a container's mount; Docker has a similar limit
@@ -73,11 +72,8 @@ class Workspace:
 
     def after(self, parent: Snapshot, entry: Entry) -> Snapshot:
         """The snapshot that results from a step on `parent`."""
-        # COPY --link can put one entry on different parents, and twice on the same stack, which the kernel refuses.
-        directories = tuple(dict.fromkeys((entry.files, *parent.directories))) if self.is_layered else (entry.files,)
-        return Snapshot(
-            digest_of(parent.identity, entry.id), directories, parent.base, parent.layers + 1, parent, entry
-        )
+        directories = (entry.files, *parent.directories) if self.is_layered else (entry.files,)
+        return Snapshot(entry.id, directories, parent.base, parent.layers + 1, parent, entry)
 
     @contextlib.asynccontextmanager
     async def writing(self, directories: Sequence[Path], result: Path | None = None) -> AsyncIterator[Path]:

@@ -25,9 +25,7 @@ _PIECE = 16 << 20  # between two checkpoints
 
 
 async def copy(operation: Copy, sources: Sequence[Path], target: Path) -> None:
-    """`sources` has the root of each of the operation's sources. Raises SwarmError; `target` is then half written.
-
-    For `--link`, the caller passes an empty target."""
+    """`sources` has the root of each of the operation's sources. Raises SwarmError; `target` is then half written."""
     with file_errors([target, *sources]):
         copier = await in_thread(lambda _: _Copier(operation, str(target)))
         for selection, root in zip(operation.sources, sources, strict=True):

@@ -172,7 +172,7 @@ async def test_what_is_no_archive_is_refused(tmp_path: Path) -> None:
     ("context", "sentence"),
     [
         (gzip.compress(tar_of(("run", bytes(range(256)) * 64)), 0)[:-9000], "truncated"),
-        (tar_of(("run", b"x"), more={"path": "a\0b"}), "null byte"),
+        (tar_of(("run", b"x"), more={"path": "a\0b"}), "unsafe entry"),
         (tar_of(("run", b"x"), more={"mtime": "1e400"}), "out of range"),
     ],
 )
