@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
 from dataclasses import dataclass
@@ -30,6 +31,7 @@ from agent.images.registry.credentials import auth_of
 from agent.services import archives
 
 ARCHIVE = "archive:"
+_LONG_DIGEST = re.compile(r"sha256:([0-9a-f]{12})[0-9a-f]{52}")
 
 
 @dataclass(frozen=True)
@@ -96,9 +98,8 @@ class Builds:
             login = await client.login(registry)
             async for message in self.push(tag, auth_of([login] if login else [], registry)):
                 digest = message.digest
-                await conversation.send(
-                    BuildOutput(step=StepProgress(number=number, output=f"{message.line}\n".encode()))
-                )
+                line = message.line if digest else _LONG_DIGEST.sub(r"\1", message.line)
+                await conversation.send(BuildOutput(step=StepProgress(number=number, output=f"{line}\n".encode())))
         except SwarmError as error:
             failed = StepProgress(number=number, state=StepProgress.STATE_FAILED, error=str(error))
             await conversation.send(BuildOutput(step=failed))

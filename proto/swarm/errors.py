@@ -230,9 +230,11 @@ _UNKNOWN_METHOD = "does not offer this call"
 
 
 def is_unknown_method(error: SwarmError) -> bool:
-    """Whether a streaming call may have failed because the server is too old to have it. A manager that relays the call
-    can lose that reason, if it arrives while the manager sends the first message."""
-    return _UNKNOWN_METHOD in str(error) or _CLOSED_WHILE_SENDING in str(error)
+    """Whether a streaming call may have failed because a server is too old to have it.
+
+    An old manager denies everybody the relayed calls that it does not know. A new one can lose the node's reason, if that
+    arrives while the manager sends the first message."""
+    return any(words in str(error) for words in (_UNKNOWN_METHOD, _CLOSED_WHILE_SENDING, " may not call /"))
 
 
 def from_rpc(error: grpc.RpcError, peer: str = "") -> SwarmError:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import itertools
 import os
 import sys
@@ -149,8 +148,7 @@ def _directory(root: Path, dockerfile: str) -> Directory:
 
 def _key(directory: Directory | None, dockerfile: str) -> str:
     """Each Dockerfile of a directory gets its own copy on the node, because it uses other files."""
-    parts = (os.uname().nodename, str(os.getuid()), str(directory.root.resolve()), dockerfile) if directory else ()
-    return hashlib.sha256(os.fsencode("\0".join(parts))).hexdigest()
+    return as_text(f"{os.uname().nodename}:{directory.root.resolve()}:{dockerfile}") if directory else "empty"
 
 
 def _login(registry: str) -> LoginSpec | None:

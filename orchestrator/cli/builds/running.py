@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING
 
-from swarm.errors import SwarmError, Unavailable
+from swarm.errors import PermissionDenied, SwarmError, Unavailable
 from swarm.v1.builds_pb2 import BuildOutput, BuildResult
 
 from orchestrator.cli.builds.inputs import ImageBuild, prepared
@@ -52,7 +52,9 @@ def build_image(
                     export(files, build.output)
                 for _ in files:
                     pass
-        except NodeTooOld:
+        except NodeTooOld as error:
+            if not client.may_change():  # a viewer gets the same response
+                raise PermissionDenied(str(error)) from error
             from orchestrator.cli.builds.older_nodes import build_from_archive
 
             return build_from_archive(client, images, options, offer, show)

@@ -43,7 +43,9 @@ class BuildFlags:
     ] = None
     build_context: Annotated[
         Words,
-        typer.Option("--build-context", metavar="NAME=SOURCE", help="Further directory, URL or docker-image://IMAGE"),
+        typer.Option(
+            "--build-context", metavar="NAME=SOURCE", help="Further directory, URL or image for FROM and COPY"
+        ),
     ] = None
     iidfile: Annotated[str, typer.Option("--iidfile", metavar="FILE", help="Write the image's id to this file")] = ""
     label: Annotated[Words, typer.Option("--label", metavar="KEY=VALUE", help="Label of the image")] = None

@@ -139,6 +139,12 @@ def test_only_options_that_the_node_would_ignore_are_refused(
         assert (options.pull, list(options.secrets), dict(options.images)) == (True, ["a"], {"base": "alpine"})
 
 
+def test_an_old_manager_denies_the_call_that_it_does_not_know(script: Script, swarmctl: Run, directory: Path) -> None:
+    script.answers["Solve"] = [PermissionDenied("the role swarm-admin of 'ann' may not call /swarm.v1.BuildHost/Solve")]
+    script.answers["Build"] = [DONE]
+    assert swarmctl("image", "build", str(directory)).out == "sha256:abc\n"
+
+
 def test_a_reader_that_stops_leaves_no_packer_behind(directory: Path) -> None:
     (directory / "large").write_bytes(b"x" * (4 << 20))
     chunks = packed(Directory(directory, Ignored([])), {})
