@@ -24,9 +24,11 @@ from swarm.errors import InvalidArgument
 
 Entry = tuple[str, os.stat_result]  # a path and its lstat
 
+MAX_PATTERN_LENGTH = 4096
 _MAX_LINKS = 40  # followed in one path, as in Linux
 _MATCHER_BYTES = 32 << 20  # RE2 allocates only what it needs
-_TOKEN = re.compile(r"\*\*/?|\[(?:\\.|[^\\\]\[]|\[(?=[\]-]))+\]|\\.|.", re.DOTALL)
+# Without a bound for brackets, many unclosed ones would take quadratic time.
+_TOKEN = re.compile(r"\*\*/?|\[(?:\\.|[^\\\]]){1,255}+\]|\\.|.", re.DOTALL)
 _CLASS_TOKEN = re.compile(r"\\.|.", re.DOTALL)
 _BELOW = "(?:/.*)?"
 
@@ -78,6 +80,8 @@ class PatternList:
         cleaned = [_clean_pattern(pattern) for pattern in patterns if pattern.strip()]
         if "!" in cleaned:
             raise InvalidArgument(f"the pattern '!' of {origin} is incomplete; add the path to keep")
+        if any(len(pattern) > MAX_PATTERN_LENGTH for pattern in cleaned):
+            raise InvalidArgument(f"a pattern of {origin} is longer than the limit of {MAX_PATTERN_LENGTH} characters")
         self._positive = [not pattern.startswith("!") for pattern in cleaned]
         self._matching = _matcher(cleaned, lambda pattern: _expression(pattern.removeprefix("!")) + _BELOW, origin)
         self._reaching = _matcher(cleaned, lambda pattern: _parents_expression(pattern.removeprefix("!")), origin)

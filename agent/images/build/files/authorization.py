@@ -32,7 +32,7 @@ async def for_git(url: str, client: BuildClient) -> str:
 
 
 def origin(url: str) -> str:
-    """The scheme, host and port. Credentials go only there."""
+    """The scheme, host and port."""
     parts = urlsplit(url)
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
 

@@ -22,6 +22,7 @@ from tests.support.trees import random_path, random_pattern, random_tree, write_
         (["d", "!d/keep"], "d/keep", False), (["!d/keep", "d"], "d/keep", True), (["d", "! d/keep"], "d/keep", False),
         (["a?c"], "abc", True), (["a?c"], "a/c", False), (["a[0-9]"], "a5", True), (["a[^0-9]"], "a5", False),
         (["a[!0-9]"], "a5", True), (["a[!0-9]"], "ab", False), (["a[[]"], "a[", True), (["a[0"], "a[0", True),
+        (["[[a]"], "a", True), (["[[][[]...a]]"], "[[...a]]", True),
         (["a.c"], "abc", False), (["d/*/f"], "d/e/f", True), (["d/*/f"], "d/e/e/f", False), (["a+(b)"], "a+(b)", True),
         (["./d"], "d", True), (["*"], "anything/below", True), ([r"\*"], "a", False), ([r"\*"], "*", True),
         (["**.key"], "sub/server.key", True), (["**/key"], "monkey", False), (["sub//token"], "sub/token", True),
@@ -46,6 +47,11 @@ def test_a_malformed_pattern_is_named(pattern: str) -> None:
     with pytest.raises(InvalidArgument) as raised:
         Ignored(["fine", pattern])
     assert f"the pattern {pattern!r} of the ignore file" in str(raised.value)
+
+
+def test_huge_patterns_are_refused() -> None:
+    with pytest.raises(InvalidArgument, match="limit of 4096 characters"):
+        Ignored(["[" * 5000])
 
 
 def test_patterns_with_many_stars_are_answered() -> None:
