@@ -57,8 +57,14 @@ async def _run(options: Options) -> None:
     profile = await load_profile()
     tls = TlsFiles(options.certificates)
     images = BuildahImages(
-        options.state, options.run, tls, cgroup_parent=options.cgroup_parent, apparmor_profile=profile
+        options.state,
+        options.run,
+        tls,
+        cgroup_parent=options.cgroup_parent,
+        apparmor_profile=profile,
+        build_cache_bytes=options.build_cache_bytes,
     )
+    await images.recover_builds()
     daemon = Daemon(
         options,
         OciRuntime(options.state, options.run, options.cgroup_parent, apparmor_profile=profile),

@@ -92,6 +92,7 @@ class BuildahImages:
             cache_bytes=build_cache_bytes,
         )
         self.solve, self.contexts, self.tidy = self._builder.build, self._builder.contexts, self._builder.tidy
+        self.recover_builds = self._builder.recover
         self.build_cache, self.prune_build_cache = self._builder.records, self._builder.prune
         self.storage = Storage(state_dir, run_dir, self._tls, default_registry, self._builder.prepare)
         self._buildah = self.storage.buildah

@@ -13,6 +13,7 @@ from swarm.errors import InvalidArgument
 from swarm.http.listener import check_reach
 from swarm.names import AGENT_METRICS_PORT, MANAGER_METRICS_PORT, NODE_SOCKET, RUN_DIRECTORY, STATE_DIRECTORY
 from swarm.specs.devices import offered
+from swarm.specs.quantities import byte_count
 from swarm.v1 import types_pb2 as types
 from swarm.version import VERSION
 
@@ -41,6 +42,7 @@ class Options:
     docker_tls: Path | None = None  # key and certificate for it; None: the node's own
     image_high_threshold: int = 85  # percent of the disk; 100: never remove images automatically
     image_low_threshold: int = 80
+    build_cache_bytes: int = 0  # 0: a share of the disk
 
     @property
     def node_socket(self) -> Path:
@@ -96,6 +98,10 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         help="removal stops when the disk is no fuller than this (%(default)s)",
     )  # fmt: skip
     parser.add_argument(
+        "--build-cache-size", type=_size, default=0, metavar="BYTES",
+        help="size limit of the build cache, such as 20g (a tenth of the disk, at least 2g)",
+    )  # fmt: skip
+    parser.add_argument(
         "--docker-socket", default=DOCKER_SOCKET, metavar="PATH",
         help="socket for Docker's API, or off (%(default)s)",
     )  # fmt: skip
@@ -145,6 +151,7 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         chosen.docker_tls.absolute() if chosen.docker_tls is not None else None,
         chosen.image_gc_high_threshold,
         chosen.image_gc_low_threshold,
+        chosen.build_cache_size,
     )
 
 
@@ -152,6 +159,13 @@ def _percentage(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= 100:
         raise argparse.ArgumentTypeError(f"{text!r} is not a percentage from 1 to 100")
     return int(text)
+
+
+def _size(text: str) -> int:
+    try:
+        return max(1, byte_count(text, "the size"))
+    except InvalidArgument as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
 
 
 def _address(text: str) -> str:

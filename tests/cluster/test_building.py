@@ -477,9 +477,9 @@ asyncio.run(build_with(images, base / "context"))
         daemon.kill()
         daemon.wait()
     assert step()
-    await node.images.images()
-    await node.images.tidy()
+    await node.images.recover_builds()
     assert not step()
+    await node.images.tidy()
     await asyncio.to_thread(eventually, lambda: not node.leftovers())
     assert (await node.build("")).executed == [], "the finished steps are still cached"
 

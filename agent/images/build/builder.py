@@ -72,6 +72,14 @@ class Builder:
 
         return Solver(self._store, self.cache, self._containers, self._networks)
 
+    async def recover(self) -> None:
+        """Cleans up at once if an earlier daemon was killed during a build. Otherwise the store opens at its first use."""
+        try:
+            if any(self._work.glob("*")):
+                await self._store.storage.open()
+        except SwarmError as error:
+            log.warning("cannot clean up after an earlier build: %s", error)
+
     async def prepare(self) -> None:
         """Removes the processes, mounts, networks and files that the builds of an earlier daemon left."""
         try:

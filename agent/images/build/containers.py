@@ -73,7 +73,7 @@ class StepContainers:
             await report.status(warning)
         (memory / "config.json").write_text(json.dumps(spec.document))
         log, started = memory / "log", memory / "pid"
-        words = [runtime, "--root", memory / "state", "--log", log, "run"]
+        words: list[str | Path] = [runtime, "--root", memory / "state", "--log", log, "run"]
         words += ["--bundle", memory, "--pid-file", started, settings.id]
         with removed_afterwards(settings.rootfs, [mount["destination"] for mount in spec.document["mounts"]]):
             try:
