@@ -228,6 +228,10 @@ class ImageStore(Protocol):
 
     def push(self, reference: str, auth: str = "") -> AsyncIterator[str]: ...
 
+    async def push_index(self, reference: str, digests: Sequence[str], auth: str = "") -> str:
+        """Pushes an index of images that are in the reference's repository already. Returns its digest."""
+        ...
+
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         """Returns the images that have a name. With `nameless` also those without, unless others are built on them, and
         all with their labels."""
@@ -280,7 +284,7 @@ class ImageStore(Protocol):
         """Those of the layers that are not stored here, each once."""
         ...
 
-    async def add(self, config: bytes, archives: Mapping[str, Path], names: Sequence[str]) -> str:
+    async def add(self, config: bytes, archives: Mapping[str, Path]) -> str:
         """Adds an image from its configuration and the archives of its missing layers. Returns its id. Raises NotFound."""
         ...
 

@@ -47,6 +47,7 @@ from agent.images.storage import lookup, pruning
 from agent.images.storage.buildah import LOGIN_TIMEOUT, PULL_TIMEOUT, RETRY_OPTIONS
 from agent.images.storage.directory import Storage, disk_error
 from agent.images.storage.importing import add_image
+from agent.images.storage.indexes import push_index
 from agent.images.storage.layer_archives import configuration
 from agent.images.storage.layers import KEPT, Layers, Record
 from agent.images.storage.pruning import replaceable, unneeded
@@ -343,6 +344,10 @@ class BuildahImages:
         finally:
             digest_file.unlink(missing_ok=True)
 
+    async def push_index(self, reference: str, digests: Sequence[str], auth: str = "") -> str:
+        """See `ImageStore`."""
+        return await push_index(self.storage, reference, digests, auth)
+
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         """See `ImageStore`."""
         layers, _ = await self.storage.open()
@@ -547,10 +552,10 @@ class BuildahImages:
         stored = layers.sizes_by_digest()
         return [diff_id for diff_id in dict.fromkeys(diff_ids) if diff_id not in stored]
 
-    async def add(self, config: bytes, archives: Mapping[str, Path], names: Sequence[str]) -> str:
+    async def add(self, config: bytes, archives: Mapping[str, Path]) -> str:
         """See `ImageStore`."""
         async with self.storage.prune_lock.shared():
-            return await add_image(self.storage, config, archives, [self.storage.reference(name) for name in names])
+            return await add_image(self.storage, config, archives)
 
     async def save(self, references: list[str], archive: Path) -> None:
         """Writes the images to one archive in Docker's format."""

@@ -6,40 +6,32 @@ The layers wait in a scratch directory until all have arrived and match their di
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Collection
 from hashlib import sha256
 from pathlib import Path
 
 from swarm.errors import InvalidArgument, ResourceExhausted
 from swarm.rpc.cancellation import carried_through
+from swarm.rpc.frames import decompressed
 from swarm.rpc.streams import first_of
-from swarm.specs.image_uploads import PART_BYTES, parse_configuration
-from swarm.specs.references import parse_image_reference
+from swarm.specs.image_uploads import parse_configuration
 from swarm.v1.image_uploads_pb2 import UploadRequest
 
 from agent.host.disk import check_room, disk_error, scratch
 from agent.images.interface import ImageStore
 from agent.services.archives import MAX_ARCHIVE_BYTES, drain_on_error
 
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
-
 
 async def receive_image(
     requests: AsyncIterator[UploadRequest], images: ImageStore, uploads: Path, max_bytes: int = MAX_ARCHIVE_BYTES
-) -> tuple[str, list[str]]:
-    """Returns the image's id and names. Raises InvalidArgument, ResourceExhausted, and NotFound if a layer is missing."""
-    header = (await first_of(requests, "header")).header
+) -> str:
+    """Returns the image's id. Raises InvalidArgument, ResourceExhausted, and NotFound if a layer is missing."""
+    config = (await first_of(requests, "config")).config
     async with drain_on_error(requests), scratch(uploads) as directory:
-        if any(parse_image_reference(name).digest for name in header.names):
-            raise InvalidArgument("an uploaded image is named NAME or NAME:TAG, without a digest")
-        layers = _LayerFiles(directory, parse_configuration(header.config).diff_ids, max_bytes)
+        layers = _LayerFiles(directory, parse_configuration(config).diff_ids, max_bytes)
         async for request in requests:
             await carried_through(asyncio.to_thread(layers.append, request.layer))
-        return await images.add(header.config, layers.verified(), list(header.names)), list(header.names)
+        return await images.add(config, layers.verified())
 
 
 class _LayerFiles:
@@ -54,7 +46,7 @@ class _LayerFiles:
     def append(self, part: UploadRequest.LayerPart) -> None:
         if part.diff_id not in self._checksums:
             raise InvalidArgument(f"the image has no layer {part.diff_id[:80]!r}")
-        data = _decompressed(part.frame)
+        data = decompressed(part.frame)
         self._bytes += len(data)
         if self._bytes > self._max_bytes:
             raise ResourceExhausted(f"the new layers are larger than the {self._max_bytes >> 20} MiB that are allowed")
@@ -74,14 +66,3 @@ class _LayerFiles:
                     f"the layer {diff_id[7:19]} does not match its digest, so the image is damaged; build or save it again"
                 )
         return self._files
-
-
-def _decompressed(frame: bytes) -> bytes:
-    decompressor = zstd.ZstdDecompressor()
-    try:
-        data: bytes = decompressor.decompress(frame, PART_BYTES + 1)
-    except zstd.ZstdError as error:
-        raise InvalidArgument(f"a part of a layer is damaged: {error}") from error
-    if len(data) > PART_BYTES or not decompressor.eof or decompressor.unused_data:
-        raise InvalidArgument(f"a part of a layer must be one zstd frame with at most {PART_BYTES >> 20} MiB")
-    return data

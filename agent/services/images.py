@@ -20,7 +20,7 @@ from swarm.v1 import build_cache_pb2 as cache
 from swarm.v1 import node_pb2 as node
 from swarm.v1.builds_pb2 import BuildInput, BuildOutput
 from swarm.v1.control_pb2 import CheckLoginResponse
-from swarm.v1.image_uploads_pb2 import FindLayersRequest, FindLayersResponse, UploadRequest
+from swarm.v1.image_uploads_pb2 import FindLayersRequest, FindLayersResponse, PushIndexRequest, UploadRequest
 from swarm.v1.node_pb2_grpc import ImagesServicer
 from swarm.v1.types_pb2 import LoginSpec
 
@@ -121,6 +121,11 @@ class ImagesService(ImagesServicer):
         async for message in self._pushed(request.reference, request.registry_auth):
             yield message
 
+    async def PushIndex(self, request: PushIndexRequest, context: Any) -> node.ImageProgress:
+        digest = await self._images.push_index(request.reference, request.digests, request.registry_auth)
+        self._emit("push", request.reference, request.reference)
+        return node.ImageProgress(reference=request.reference, digest=digest)
+
     async def List(self, request: node.ListImagesRequest, context: Any) -> node.ListImagesResponse:
         found = await self._images.images(nameless=request.nameless)
         return node.ListImagesResponse(images=[self._counted(image) for image in found])
@@ -218,9 +223,8 @@ class ImagesService(ImagesServicer):
     async def Upload(self, requests: AsyncIterator[UploadRequest], context: Any) -> AsyncIterator[node.ImageProgress]:
         from agent.services.image_uploads import receive_image  # loads zstd, which few nodes need
 
-        image_id, names = await receive_image(requests, self._images, self._uploads)
-        for name in names or [image_id]:
-            self._emit("load", image_id, name)
+        image_id = await receive_image(requests, self._images, self._uploads)
+        self._emit("load", image_id, image_id)
         yield node.ImageProgress(image_id=image_id)
 
     async def Save(self, request: node.SaveImageRequest, context: Any) -> AsyncIterator[node.ImageChunk]:

@@ -150,7 +150,7 @@ GROUPS: dict[str, Group] = {
         {
             "build": Entry(".image.build:build", "Build an image from a directory"),
             "pull": Entry(".image.images:pull", "Pull images from a registry"),
-            "push": Entry(".image.images:push", "Push images to a registry"),
+            "push": Entry(".image.push:push", "Push images to the swarm, or to a registry"),
             "ls": Entry(".image.images:ls", "List the images of a host"),
             "inspect": Entry(".image.images:inspect", "Show details of a host's images"),
             "tag": Entry(".image.images:tag", "Add a tag to an image"),

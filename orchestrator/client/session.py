@@ -126,6 +126,11 @@ class Session:
         return bool(self._endpoints.daemons) or not self._endpoints.control
 
     @property
+    def is_local(self) -> bool:
+        """Whether the node daemon that the command calls runs on this machine."""
+        return any(not daemon.name.startswith("ssh://") for daemon in self._endpoints.daemons)
+
+    @property
     def has_managers(self) -> bool:
         return bool(self._endpoints.control)
 

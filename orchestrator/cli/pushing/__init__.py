@@ -2,7 +2,7 @@
 
     archive    reads the images of an archive from `docker save`
     docker     gets that archive from the user's Docker
-    hosts      which node gets which platform's image
+    choosing   which of its images and platforms are sent
     upload     sends one image to one node
 
 It needs no privileges and nothing that only Linux has. It imports no commands.

@@ -24,7 +24,8 @@ from hashlib import sha256
 from typing import IO, Any
 
 from swarm.errors import InvalidArgument
-from swarm.specs.image_uploads import MAX_CONFIG_BYTES, PART_BYTES, ImageConfiguration, parse_configuration
+from swarm.rpc.frames import PIECE_BYTES
+from swarm.specs.image_uploads import MAX_CONFIG_BYTES, ImageConfiguration, parse_configuration
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -94,7 +95,7 @@ class Archive:
             decompress = _decompressor(stream.read(16))
             stream.seek(0)
             plain = decompress(stream) if decompress else stream
-            while part := plain.read(PART_BYTES):
+            while part := plain.read(PIECE_BYTES):
                 yield part
         except (*_DAMAGED, KeyError) as error:
             raise _unreadable(self.subject, f"its layer {diff_id[7:19]} is damaged") from error
@@ -142,7 +143,7 @@ def open_archive(stream: IO[bytes], subject: str) -> Iterator[Archive]:
 
         def copied(source: IO[bytes]) -> IO[bytes]:
             copy = stack.enter_context(tempfile.TemporaryFile())
-            shutil.copyfileobj(source, copy, PART_BYTES)
+            shutil.copyfileobj(source, copy, PIECE_BYTES)
             copy.seek(0)
             return copy
 

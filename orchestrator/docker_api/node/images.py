@@ -13,6 +13,7 @@ from swarm.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmErr
 from swarm.http.messages import Document
 from swarm.specs.platforms import check_image_platform, is_platform
 from swarm.v1 import node_pb2 as node
+from swarm.v1.image_catalog_pb2 import ImageSource, PublishImageRequest
 
 from orchestrator.docker.credentials import credentials_for_image
 from orchestrator.docker.images import (
@@ -160,7 +161,32 @@ async def push(call: Call) -> Document:
     wanted = [each for each in names if not tag or each == f"{name}:{tag}"]
     if not wanted:
         raise NotFound(f"An image does not exist locally with the tag: {name}")
+    # Users cannot push a name of one word to Docker Hub, so it can only mean the swarm.
+    if "/" not in name and not registry and (await state_of(call.node)).node_id:
+        return await streamed(_published(call, name, wanted))
     return await streamed(_pushed(call, name, wanted))
+
+
+async def _published(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes, None]:
+    yield line_of({"status": f"The push refers to the swarm's own repository [{repository}]"})
+    for name in names:
+        try:
+            found = await call.node.images.Inspect(node.InspectImageRequest(reference=name))
+            source = ImageSource(node=found.node_id, image_id=found.image.id)
+            published = await call.managers.control.PublishImage(PublishImageRequest(names=[name], sources=[source]))
+        except SwarmError as error:
+            yield failure(str(error))
+            return
+        for warning in published.warnings:
+            yield line_of({"status": f"Warning: {warning}"})
+        for line in _push_result(name, published.image.id):
+            yield line
+
+
+def _push_result(name: str, digest: str) -> Iterator[bytes]:
+    tag = name.rpartition(":")[2]
+    yield line_of({"status": f"{tag}: digest: {digest} size: 0"})
+    yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": digest, "Size": 0}})
 
 
 async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerator[bytes, None]:
@@ -175,9 +201,8 @@ async def _pushed(call: Call, repository: str, names: list[str]) -> AsyncGenerat
         except SwarmError as error:
             yield failure(str(error))
             return
-        tag = name.rpartition(":")[2]
-        yield line_of({"status": f"{tag}: digest: {last.digest} size: 0"})
-        yield line_of({"progressDetail": {}, "aux": {"Tag": tag, "Digest": last.digest, "Size": 0}})
+        for line in _push_result(name, last.digest):
+            yield line
 
 
 # ------------------------------------------------------------------------------------------------------------------- archives

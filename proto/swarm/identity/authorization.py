@@ -57,6 +57,7 @@ _IMAGE_CALLS = (
     "Build",
     "Pull",
     "Push",
+    "PushIndex",
     "List",
     "Inspect",
     "Tag",

@@ -10,7 +10,6 @@ from swarm.errors import InvalidArgument
 from swarm.specs.platforms import architecture_of
 from swarm.v1.types_pb2 import Platform
 
-PART_BYTES = 1 << 20  # of a layer in one message, before compression
 MAX_CONFIG_BYTES = 3 << 20
 MAX_LAYERS = 500  # overlayfs mounts no more
 

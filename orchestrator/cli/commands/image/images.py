@@ -1,4 +1,4 @@
-"""`swarmctl image pull | push | ls | inspect | tag | rm | prune | import | load | save`: manages the images of one host.
+"""`swarmctl image pull | ls | inspect | tag | rm | prune | import | load | save`: manages the images of one host.
 
 The commands call the node daemon of this host. Names without a registry are also published to the swarm.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO
@@ -47,27 +47,16 @@ Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print the result onl
 
 def pull(context: typer.Context, images: Images, creds: Credentials = None, quiet: Quiet = False) -> None:
     """Pull images from a registry."""
-    _transfer(context, lambda stub: stub.Pull, images, creds, quiet)
-
-
-def push(context: typer.Context, images: Images, creds: Credentials = None, quiet: Quiet = False) -> None:
-    """Push images to a registry."""
-    _transfer(context, lambda stub: stub.Push, images, creds, quiet)
-
-
-def _transfer(
-    context: typer.Context, method: Callable[[Any], Any], images: list[str], creds: str | None, quiet: bool
-) -> None:
     client = session(context)
     caller = client.images()
     creds = with_password(creds)
 
-    def transfer_one(reference: str) -> None:
+    def pull_one(reference: str) -> None:
         request = node.ImageRequest(reference=reference, registry_auth=registry_auth(client, reference, creds))
-        last = show(caller.stream(method, lambda: request, timeout=TRANSFER_TIMEOUT), quiet)
+        last = show(caller.stream(lambda stub: stub.Pull, lambda: request, timeout=TRANSFER_TIMEOUT), quiet)
         output.line(pinned(last.reference or reference, last.digest))
 
-    for_each(images, transfer_one)
+    for_each(images, pull_one)
 
 
 def pinned(reference: str, digest: str) -> str:

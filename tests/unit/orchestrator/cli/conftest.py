@@ -104,16 +104,14 @@ class Served:
             control_pb2_grpc.add_ControlServicer_to_server(servicer, server.server)
             lock = _servicer(control_pb2_grpc.ManagerLockServicer, self.script, set())
             control_pb2_grpc.add_ManagerLockServicer_to_server(lock, server.server)
+            node_pb2_grpc.add_BuildHostServicer_to_server(self._images(), server.server)
             server.listen_unix(self.control_socket)
             servers.append(server)
         if self._with[1]:
             server = RpcServer()
             local = _servicer(node_pb2_grpc.LocalNodeServicer, self.script, set())
             node_pb2_grpc.add_LocalNodeServicer_to_server(local, server.server)
-            streams = {"Build", "Pull", "Push", "Import", "Load", "Save"}
-            images = _servicer(node_pb2_grpc.ImagesServicer, self.script, streams, {"Build", "Import", "Load"})
-            images.Solve = self._solve
-            node_pb2_grpc.add_ImagesServicer_to_server(images, server.server)
+            node_pb2_grpc.add_ImagesServicer_to_server(self._images(), server.server)
             server.listen_unix(self.directory / "swarmd.sock")
             servers.append(server)
         for server in servers:
@@ -122,6 +120,12 @@ class Served:
         await self._stop.wait()
         for server in servers:
             await server.stop(0)
+
+    def _images(self) -> Any:
+        uploads = {"Build", "Import", "Load", "Upload"}
+        images = _servicer(node_pb2_grpc.ImagesServicer, self.script, {*uploads, "Pull", "Push", "Save"}, uploads)
+        images.Solve = self._solve
+        return images
 
     async def _solve(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
         """The answer is a stream for the options, or a `Builds` that serves the call. Without one, the node is an old one."""

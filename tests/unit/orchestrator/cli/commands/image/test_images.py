@@ -43,6 +43,7 @@ def test_pull_push_rm(script: Script, swarmctl: Run) -> None:
     script.answers["Pull"] = script.answers["Push"] = [node.ImageProgress(line="copying"), DONE]
     assert swarmctl("image", "pull", "--creds", "u:p", "web").out == "r:5000/web:latest@sha256:def\n"
     assert base64.b64decode(script.only("Pull").registry_auth) == b"u:p"
+    script.answers["GetState"] = node.LocalState(node_id="m1", default_registry="r:5000")
     assert swarmctl("image", "push", "-q", "web").err == ""
     script.answers["Remove"] = [NotFound('image "a" not found'), node.RemoveImageResponse(image_id="sha256:b")]
     result = swarmctl("image", "rm", "a", "b")
@@ -121,6 +122,7 @@ def test_a_login_is_sent_to_its_registry_only(
     does not say what such names mean."""
     script.answers["GetState"] = node.LocalState(default_registry=default)
     script.answers["Pull"] = script.answers["Push"] = [DONE]
+    script.answers["GetCluster"] = control.GetClusterResponse()
     assert logged_in("image", "pull", reference).code == logged_in("image", "push", reference).code == 0
     for method in ("Pull", "Push"):
         assert base64.b64decode(script.only(method).registry_auth).decode() == login

@@ -1,0 +1,160 @@
+"""`swarmctl image push`: decides whether an image goes to the swarm or to a registry."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.specs.references import parse_image_reference, swarm_name
+from swarm.specs.registries import PUBLIC_REGISTRY
+from swarm.v1 import node_pb2 as node
+
+from orchestrator.cli.commands.image.images import Credentials, Images, Quiet, opened, pinned, with_password
+from orchestrator.cli.container_host import ContainerHost
+from orchestrator.cli.formatting import output
+from orchestrator.cli.images import TRANSFER_TIMEOUT, registry_auth, show
+from orchestrator.cli.invocation import for_each, listed, one_of, session
+from orchestrator.cli.lazy import takes
+from orchestrator.cli.publishing import can_publish
+from orchestrator.client.session import Session
+
+
+@dataclass
+class PushFlags:
+    source: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="docker|node",
+            help="Push to the swarm from there (default: Docker, then this host's node)",
+        ),
+    ] = None
+    archive: Annotated[
+        str | None,
+        typer.Option("--input", "-i", metavar="FILE|-", help="Push to the swarm from an archive of `docker save`"),
+    ] = None
+    node: Annotated[str, typer.Option("--node", metavar="NODE", help="Push the image that this node has")] = ""
+    platform: Annotated[
+        list[str] | None,
+        typer.Option("--platform", metavar="OS/ARCH,…", help="Only these platforms (default: those of the nodes)"),
+    ] = None
+    creds: Credentials = None
+    quiet: Quiet = False
+
+    def __post_init__(self) -> None:
+        if self.source is not None:
+            one_of({"docker": None, "node": None}, self.source, "--from")
+        if (self.archive and (self.source or self.node)) or (self.source == "docker" and self.node):
+            raise InvalidArgument("--from, --input and --node name different sources of the image; give one")
+        if self.creds is not None and self.swarm_flag:
+            raise InvalidArgument(f"--creds is for registries, and {self.swarm_flag} pushes to the swarm; give one")
+
+    @property
+    def swarm_flag(self) -> str:
+        """A given flag that only a push to the swarm has."""
+        given = {"--from": self.source, "--input": self.archive, "--platform": self.platform}
+        return next((flag for flag, value in given.items() if value), "")
+
+
+@takes(PushFlags)
+def push(context: typer.Context, images: Images, *, options: PushFlags) -> None:
+    """Push images to the swarm, or to a registry.
+
+    A name without a registry goes to the swarm itself, unless that has a default registry. Only missing layers are sent.
+    """
+    client = session(context)
+    options.creds = with_password(options.creds)
+    with ExitStack() as stack:
+        for_swarm = {reference for reference in images if _is_for_swarm(client, reference, options)}
+        to_swarm = _swarm_pusher(client, options, stack) if for_swarm else None
+
+        def push_one(reference: str) -> None:
+            if to_swarm is not None and reference in for_swarm:
+                output.line(f"{swarm_name(reference)}@{to_swarm(swarm_name(reference))}")
+            else:
+                _to_registry(client, reference, options)
+
+        for_each(images, push_one)
+
+
+def _is_for_swarm(client: Session, reference: str, options: PushFlags) -> bool:
+    """Raises InvalidArgument or FailedPrecondition if the image can go to neither place."""
+    name = swarm_name(reference)
+    if not name:
+        if options.swarm_flag:
+            raise InvalidArgument(
+                f"{options.swarm_flag} pushes to the swarm, but {reference} names a registry; "
+                "tag the image without it, or use `docker push`"
+            )
+        return False
+    if options.creds is not None:
+        return False
+    # The node knows the default registry too, so a push there works while the managers are down.
+    registries = [
+        each.default_registry for each in client.states() if each.node_id and each.HasField("default_registry")
+    ]
+    if any(registries) or not can_publish(client):
+        is_worker_without_registry = registries == [""] and not client.has_managers
+        if options.swarm_flag or (is_worker_without_registry and "/" not in name):
+            raise _cannot_publish(client)
+        return False
+    if "/" in name and not options.swarm_flag and _has_hub_login(client, reference):
+        output.note(f"{reference} goes to Docker Hub, because there is a login; `--from docker` pushes it to the swarm")
+        return False
+    if parse_image_reference(reference).digest:
+        raise InvalidArgument(f"{reference} has a digest; push it as NAME or NAME:TAG")
+    return True
+
+
+def _cannot_publish(client: Session) -> FailedPrecondition:
+    if not client.has_managers:
+        return FailedPrecondition(
+            "only managers accept images for the swarm; push there, with --node NODE for an image of this host"
+        )
+    return FailedPrecondition(
+        "this swarm keeps no images of its own, because it has a default registry or a manager of an earlier version; "
+        "`swarmctl image load` puts an image on a node, and `swarmctl image push` from there into a registry"
+    )
+
+
+def _has_hub_login(client: Session, reference: str) -> bool:
+    """Whether the user or the swarm is logged in to Docker Hub, where names such as `ann/web` then belong."""
+    from swarm.errors import SwarmError
+    from swarm.v1.types_pb2 import Login
+
+    from orchestrator.cli.user_credentials import own_login
+
+    try:
+        if own_login(PUBLIC_REGISTRY) is not None:
+            return True
+    except SwarmError as error:
+        output.note(f"Warning: {error}")
+    pages = listed(client.control(), lambda stub: stub.ListObjects, kind="login")
+    logins = (Login.FromString(each.value) for page in pages for each in page.objects)
+    return any(login.spec.name == PUBLIC_REGISTRY for login in logins)
+
+
+def _swarm_pusher(client: Session, options: PushFlags, stack: ExitStack) -> Callable[[str], str]:
+    from orchestrator.cli.image_hosts import parse_platform, split_platforms
+    from orchestrator.cli.pushing.archive import open_archive
+    from orchestrator.cli.pushing.to_swarm import SwarmPush
+
+    pushing = SwarmPush(client, [*map(parse_platform, split_platforms(options.platform or ()))], options.quiet)
+    if options.archive:
+        subject = "the input" if options.archive == "-" else options.archive
+        archive = stack.enter_context(open_archive(stack.enter_context(opened(options.archive)), subject))
+        return lambda name: pushing.from_archive(name, archive)
+    if options.node or options.source == "node":
+        return lambda name: pushing.from_node(name, options.node)
+    return pushing.from_docker if options.source else pushing.from_anywhere
+
+
+def _to_registry(client: Session, reference: str, options: PushFlags) -> None:
+    caller = ContainerHost(client, options.node).images if options.node else client.images()
+    request = node.ImageRequest(reference=reference, registry_auth=registry_auth(client, reference, options.creds))
+    last = show(caller.stream(lambda stub: stub.Push, lambda: request, timeout=TRANSFER_TIMEOUT), options.quiet)
+    output.line(pinned(last.reference or reference, last.digest))

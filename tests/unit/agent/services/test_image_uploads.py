@@ -1,0 +1,91 @@
+"""What a node accepts of an upload. `tests/cluster/test_image_pushes.py` has the real store."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+from backports import zstd
+from swarm.errors import InvalidArgument, ResourceExhausted
+from swarm.v1.image_uploads_pb2 import UploadRequest
+
+from agent.services.image_uploads import receive_image
+from tests.support.image_archives import SmallImage, digest
+
+LAYER = b"first second"
+IMAGE = SmallImage([b"stored already", LAYER])
+
+
+class Store:
+    def __init__(self) -> None:
+        self.added: dict[str, bytes] | None = None
+
+    async def add(self, config: bytes, archives: Mapping[str, Path]) -> str:
+        self.added = {diff_id: path.read_bytes() for diff_id, path in archives.items()}
+        return digest(config)
+
+
+def part(data: bytes, diff_id: str = digest(LAYER)) -> UploadRequest:
+    return UploadRequest(layer={"diff_id": diff_id, "frame": zstd.compress(data)})
+
+
+async def sent(*parts: UploadRequest, config: bytes = IMAGE.config) -> AsyncIterator[UploadRequest]:
+    for request in (UploadRequest(config=config), *parts):
+        yield request
+
+
+async def test_the_store_gets_the_layers_that_were_sent(tmp_path: Path) -> None:
+    store: Any = Store()
+    assert await receive_image(sent(part(b"first "), part(b"second")), store, tmp_path) == IMAGE.id
+    assert store.added == {digest(LAYER): LAYER}
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("parts", "error", "sentence"),
+    [
+        ([part(b"first ")], InvalidArgument, "does not match its digest"),
+        ([part(b"x", "sha256:../../x")], InvalidArgument, "has no layer"),
+        ([part(bytes(2 << 20))], InvalidArgument, "at most 1 MiB"),
+        ([UploadRequest(layer={"diff_id": digest(LAYER), "frame": b"plain text"})], InvalidArgument, "is damaged"),
+        ([part(bytes(1 << 20))] * 3, ResourceExhausted, "larger than the 2 MiB"),
+    ],
+)
+async def test_a_bad_layer_never_reaches_the_store(
+    tmp_path: Path, parts: list[UploadRequest], error: type[Exception], sentence: str
+) -> None:
+    store: Any = Store()
+    with pytest.raises(error, match=sentence):
+        await receive_image(sent(*parts), store, tmp_path, max_bytes=2 << 20)
+    assert store.added is None and not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    "config", [b"", b"[]", b'{"rootfs": {"diff_ids": ["../x"]}}', b'{"rootfs": {}, "os": 1}', SmallImage([b""] * 501).config],
+    ids=range(5),
+)  # fmt: skip
+async def test_a_bad_configuration_is_refused(tmp_path: Path, config: bytes) -> None:
+    store: Any = Store()
+    with pytest.raises(InvalidArgument, match=r"configuration is damaged|at most 500"):
+        await receive_image(sent(config=config), store, tmp_path)
+
+
+async def test_an_interrupted_upload_leaves_nothing(tmp_path: Path) -> None:
+    store: Any = Store()
+    halfway = asyncio.Event()
+
+    async def stalled() -> AsyncIterator[UploadRequest]:
+        async for request in sent(part(b"first ")):
+            yield request
+        halfway.set()
+        await asyncio.Event().wait()
+
+    receiving = asyncio.create_task(receive_image(stalled(), store, tmp_path))
+    await halfway.wait()
+    assert list(tmp_path.glob("*/*"))
+    receiving.cancel()
+    await asyncio.gather(receiving, return_exceptions=True)
+    assert store.added is None and not list(tmp_path.iterdir())
