@@ -13,6 +13,7 @@ from swarm.v1 import control_pb2, types_pb2
 from orchestrator.api import views
 from orchestrator.api.calls import Calls, Context, require_written
 from orchestrator.api.hidden import shown
+from orchestrator.api.images import saving
 from orchestrator.api.volumes import backups
 from orchestrator.identity import rotation, unlock_key
 from orchestrator.identity.authority import Subject, join_token
@@ -24,6 +25,7 @@ from orchestrator.identity.certificates import (
 )
 from orchestrator.identity.membership import join_host_port, manager_addresses, require_cluster, split_advertised
 from orchestrator.identity.signing import new_authority, sign
+from orchestrator.images import catalog
 from orchestrator.store import Change, Snapshot, Update, copy_of
 from orchestrator.validation.clusters import check_cluster_spec
 
@@ -160,6 +162,13 @@ class ClusterCalls(Calls):
         check_may_save_snapshot(require_cluster(await self._read()), current_peer())
         async for data in self.save_snapshot():
             yield control_pb2.SnapshotChunk(data=data)
+        snapshot = self.store.snapshot()
+        archive = saving.ImageArchive(snapshot, self.agent_channel)
+        if request.images:
+            async for data in archive.chunks():
+                yield control_pb2.SnapshotChunk(images=data)
+        if names := sorted({catalog.used_as(snapshot, image) for image in saving.used_images(snapshot)}):
+            yield control_pb2.SnapshotChunk(own_images=names, left_out=archive.left_out)
 
 
 def _tokens(snapshot: Snapshot, enrolment_port: int) -> control_pb2.GetJoinTokensResponse:

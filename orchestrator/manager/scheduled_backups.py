@@ -8,19 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import shutil
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 
 from swarm.clock import Clock, timestamp
-from swarm.errors import Conflict, SwarmError
+from swarm.errors import Conflict, ResourceExhausted, SwarmError
 from swarm.host.restic import DATA_TIMEOUT, Restic
+from swarm.names import SNAPSHOT_IMAGES_SUFFIX
 from swarm.v1.control_pb2 import Backup
 from swarm.v1.node_pb2_grpc import NodeVolumesStub
 from swarm.v1.types_pb2 import NODE_STATE_READY, BackupPlan, BackupStatus, Cluster, Contents, Volume
 from swarm.volume_versions import of_latest
 
+from orchestrator.api.images.saving import ImageArchive
 from orchestrator.api.nodes.agents import AgentChannel, call_agent
 from orchestrator.controllers.volumes.backups import Subject, due_at, obstacle, repository, secret_id, subjects
 from orchestrator.scheduler.volumes.contents import awaited_node, has_unknown_backups
@@ -29,6 +32,7 @@ from orchestrator.store import Change, Snapshot, Store, Transactions, Update, co
 log = logging.getLogger(__name__)
 
 PERIOD = 2.0  # seconds between two checks of the plans
+RESERVE_BYTES = 512 << 20  # that a copy of the images leaves free, because the Raft log is on the same disk
 CHECK_TIMEOUT = 20.0  # seconds to list a repository's backups; tasks may wait for it
 
 
@@ -64,7 +68,7 @@ class ScheduledBackups:
     async def _attempt(self, snapshot: Snapshot, subject: Subject) -> None:
         made, problem, plan = None, "", subject.spec.backups
         try:
-            made = await self._back_up(snapshot, subject)
+            made, problem = await self._back_up(snapshot, subject)
         except (SwarmError, OSError) as error:
             problem = str(error)
             if isinstance(error, Conflict) and isinstance(subject, Volume):
@@ -122,20 +126,43 @@ class ScheduledBackups:
             return None
         return listed.backups[-1] if listed.backups else None
 
-    async def _back_up(self, snapshot: Snapshot, subject: Subject) -> Backup:
+    async def _back_up(self, snapshot: Snapshot, subject: Subject) -> tuple[Backup, str]:
+        """Returns the backup, and why it lacks images if it does."""
         request = repository(snapshot, subject.spec.backups, subject.spec.name if isinstance(subject, Volume) else "")
         request.has_backups = subject.backup.stored_in == request.plan.target
         if isinstance(subject, Volume):
-            return await call_agent(
+            made: Backup = await call_agent(
                 snapshot.nodes[subject.home.node_id],
                 lambda node: NodeVolumesStub(self.agent_channel(node)).BackUp(request, timeout=DATA_TIMEOUT),
             )
+            return made, ""
         restic = Restic(request)
         await restic.prepare()
         async with self.saved() as path:
-            made = await restic.back_up(path, self.clock.wall())
-        await restic.remove_old()
-        return made
+            at, images = self.clock.wall(), Path(f"{path}{SNAPSHOT_IMAGES_SUFFIX}")
+            problem = await self._save_images(images) if request.plan.images else ""
+            made = await restic.back_up(path, at, beside=[images.name] if images.exists() else [])
+        if not problem:  # else an old backup may have the only copy of an image
+            await restic.remove_old()
+        return made, problem
+
+    async def _save_images(self, path: Path) -> str:
+        """Returns why images are missing, if some are. The state is worth a backup without them."""
+        archive = ImageArchive(self.store.snapshot(), self.agent_channel)
+        try:
+            async for chunk in archive.chunks():
+                await asyncio.to_thread(_append, path, chunk)
+        except (SwarmError, OSError) as error:
+            path.unlink(missing_ok=True)
+            return f"its images were not saved: {error}"
+        return archive.left_out[0] if archive.left_out else ""
+
+
+def _append(path: Path, chunk: bytes) -> None:
+    if shutil.disk_usage(path.parent).free < RESERVE_BYTES:
+        raise ResourceExhausted("the leader's disk has no room for a copy of them")
+    with path.open("ab") as file:
+        file.write(chunk)
 
 
 def _record_latest(status: BackupStatus, latest: Backup | None, plan: BackupPlan) -> None:

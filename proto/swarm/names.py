@@ -38,6 +38,8 @@ PREDEFINED_NETWORKS = (HOST_NETWORK, NO_NETWORK)  # specs name them, but they ar
 
 NODE_METADATA_KEY = "swarm-node-bin"  # of calls that managers forward: the name or id of the node
 
+SNAPSHOT_IMAGES_SUFFIX = ".images"  # after the name of a snapshot: the file with the swarm's own images
+
 NODE_LEFT = "the node left the swarm"  # status message of a node that is down because it left
 DISK_FULL = "disk-full"  # kind of the `HostProblem` that keeps new tasks away from a node
 

@@ -66,10 +66,11 @@ class Restic:
         else:
             await self._run("init")
 
-    async def back_up(self, path: Path, at: float, tags: Sequence[str] = ()) -> Backup:
+    async def back_up(self, path: Path, at: float, tags: Sequence[str] = (), beside: Sequence[str] = ()) -> Backup:
         """Stores a file or directory under its last name. Its parent is a scratch directory.
 
-        `at`: the moment that it shows, in seconds since the epoch. `tags` have no commas."""
+        `at`: the moment that it shows, in seconds since the epoch. `tags` have no commas. `beside`: the names
+        of more files in the scratch directory."""
         time = f"--time={datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M:%S}"
         words = (
             "backup",
@@ -78,6 +79,7 @@ class Restic:
             time,
             *(f"--tag={tag}" for tag in tags),
             path.name,
+            *beside,
             *await _note_links(path),
         )
         done = await self._run(*words, check=False, cwd=path.parent, timeout=DATA_TIMEOUT)

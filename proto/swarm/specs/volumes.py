@@ -46,6 +46,8 @@ def check_volume_spec(spec: types.VolumeSpec, prefix: str = "") -> None:
             raise refuse(f"{prefix}backups", "declare the volume: swarmctl volume create --backup-to TARGET NAME")
         if not binds(spec):
             raise refuse("backups", f"a volume with options or the label {FRESH_LABEL}=true has no data of its own")
+        if spec.backups.images:
+            raise refuse("backups.images", "only the backups of the swarm's state can include images")
         check_plan(spec.backups)
 
 

@@ -178,6 +178,12 @@ def leave(
 
 @dataclass
 class UpdateFlags(BackupFlags, ClusterFlags):
+    backup_images: Annotated[
+        bool | None,
+        typer.Option(
+            "--backup-images/--no-backup-images", help="Backups include the swarm's own images that are in use"
+        ),
+    ] = None
     autolock: Annotated[
         str | None,
         typer.Option("--autolock", metavar="true|false", help="Whether managers that restart wait for the unlock key"),
@@ -186,6 +192,12 @@ class UpdateFlags(BackupFlags, ClusterFlags):
     def apply(self, spec: types.ClusterSpec) -> None:
         super().apply(spec)
         self.set_backups(spec)
+        if self.backup_images and not spec.backups.target:
+            raise InvalidArgument("--backup-images needs a place for backups; name one with --backup-to")
+        if self.backup_images is not None and spec.backups.target:
+            spec.backups.images = self.backup_images
+        elif self.backup_to and spec.backups.target and not spec.backups.images and not spec.default_registry:
+            output.note("These backups lack the images that only nodes have; --backup-images includes them.")
         if self.autolock is not None:
             if self.autolock not in ("true", "false"):
                 raise InvalidArgument(f"--autolock {self.autolock!r}: write true or false")

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, BinaryIO
 
 import typer
-from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument, ManagerLocked
+from swarm.errors import AlreadyExists, FailedPrecondition, InternalError, InvalidArgument, ManagerLocked, SwarmError
 from swarm.host.process import run
 from swarm.host.python import python
+from swarm.names import SNAPSHOT_IMAGES_SUFFIX, some_of
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli.formatting import output, words
-from orchestrator.cli.invocation import session
+from orchestrator.cli.invocation import Managers, session
 from orchestrator.cli.swarm_settings import Advertise, Listen, ask_for_key
+from orchestrator.client.session import Session
 
 TRANSFER_TIMEOUT = 600.0  # seconds
+IMAGES_TIMEOUT = 24 * 3600.0
 app = typer.Typer(
     help="The whole state of a swarm in a file",
     no_args_is_help=True,
@@ -30,33 +35,71 @@ File = Annotated[Path, typer.Argument(metavar="FILE", help="A snapshot on this h
 
 
 @app.command()
-def save(context: typer.Context, file: Annotated[Path, typer.Argument(metavar="FILE", help="A new file")]) -> None:
+def save(
+    context: typer.Context,
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A new file")],
+    images: Annotated[
+        bool, typer.Option("--images", help="Also save the swarm's own images that services use, as FILE.images")
+    ] = False,
+) -> None:
     """Save the state of the swarm. The file contains the swarm's secrets and the key of its CA: keep it safe."""
-    if file.exists():
-        raise AlreadyExists(f"{file} exists; choose another name")
-    partial = file.with_name(f".{file.name}.partial")
+    for path in (file, _images_of(file)) if images else (file,):
+        if path.exists():
+            raise AlreadyExists(f"{path} exists; choose another name")
     managers = session(context).control()
     try:
-        with open(partial, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as stream:
-
-            def request() -> control.SaveSnapshotRequest:
-                # After a lost connection, another manager sends its snapshot from the beginning.
-                stream.seek(0)
-                stream.truncate()
-                return control.SaveSnapshotRequest()
-
-            for chunk in managers.stream(lambda stub: stub.SaveSnapshot, request, timeout=TRANSFER_TIMEOUT):
-                stream.write(chunk.data)
-            stream.flush()
-            os.fsync(stream.fileno())
-        contents = read(partial)
-        partial.rename(file)
+        with _partial(file) as state, _partial(_images_of(file)) as archive:
+            last = _receive(managers, state, archive, images=images)
+            contents, archive_bytes = read(Path(state.name)), archive.tell()
+            if archive_bytes:
+                Path(archive.name).rename(_images_of(file))
+            Path(state.name).rename(file)
     except OSError as error:
         raise InvalidArgument(f"{file} cannot be written: {error.strerror}") from error
-    finally:
-        partial.unlink(missing_ok=True)
     counts = f"{words.plural(contents['services'], 'service')}, {words.plural(contents['nodes'], 'node')}"
     output.line(f"Saved {file}: entry {contents['index']}, {counts}; checked.")
+    if archive_bytes:
+        output.line(f"Saved {_images_of(file)}: {words.size(archive_bytes)} of images; keep it beside the snapshot.")
+    if last.left_out:
+        raise FailedPrecondition("\n".join(last.left_out))
+    if images and not last.own_images:
+        output.note("No service uses an image of the swarm's own, so there are no images to save.")
+    if last.own_images and not images:
+        output.note(
+            f"Warning: only nodes have the images {some_of(last.own_images)}, and the snapshot lacks them; "
+            "--images saves them too"
+        )
+
+
+def _receive(managers: Managers, state: BinaryIO, archive: BinaryIO, *, images: bool) -> control.SnapshotChunk:
+    """Writes both files to the disk. Returns the last message."""
+
+    def request() -> control.SaveSnapshotRequest:
+        # After a lost connection, another manager sends its snapshot from the beginning.
+        for stream in (state, archive):
+            stream.seek(0)
+            stream.truncate()
+        return control.SaveSnapshotRequest(images=images)
+
+    chunk, timeout = control.SnapshotChunk(), IMAGES_TIMEOUT if images else TRANSFER_TIMEOUT
+    for chunk in managers.stream(lambda stub: stub.SaveSnapshot, request, timeout=timeout):
+        state.write(chunk.data)
+        archive.write(chunk.images)
+    for stream in (state, archive):
+        stream.flush()
+        os.fsync(stream.fileno())
+    return chunk
+
+
+@contextmanager
+def _partial(file: Path) -> Iterator[BinaryIO]:
+    """A private file beside `file`. It is removed unless the caller has renamed it."""
+    partial = file.with_name(f".{file.name}.partial")
+    try:
+        with open(partial, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as stream:
+            yield stream
+    finally:
+        partial.unlink(missing_ok=True)
 
 
 @app.command()
@@ -86,6 +129,11 @@ def restore(
     context: typer.Context,
     file: File,
     force: Annotated[bool, typer.Option("--force", "-f", help="On a manager: discard its current state")] = False,
+    *,
+    images: Annotated[
+        Path | None,
+        typer.Option("--images", metavar="ARCHIVE", help="The saved images (default: FILE.images, if it exists)"),
+    ] = None,
     advertise_addr: Advertise = "",
     listen_addr: Listen = "",
 ) -> None:
@@ -93,10 +141,13 @@ def restore(
 
     This host becomes its only manager. Its workers find it at the address of one of the managers that they know.
     """
-    caller = session(context).local()
+    client = session(context)
+    caller = client.local()
     state = caller.call(lambda stub: stub.GetState, node.GetStateRequest())
     if state.node_id and not force:
         raise FailedPrecondition("this host is part of a swarm, whose state would be replaced; use --force to do that")
+    if images is not None or _images_of(file).exists():
+        _load_images(client, images or _images_of(file))  # first, so that the first tasks find them
     request = node.RestoreRequest(
         path=str(file.absolute()), advertise_address=advertise_addr, listen_address=listen_addr
     )
@@ -114,6 +165,26 @@ def restore(
         "again. Remove these nodes with `swarmctl node rm`, then replace all certificates and tokens with "
         "`swarmctl swarm ca --rotate`."
     )
+
+
+def _images_of(file: Path) -> Path:
+    return Path(f"{file}{SNAPSHOT_IMAGES_SUFFIX}")
+
+
+def _load_images(client: Session, file: Path) -> None:
+    """The images keep their ids. The snapshot has their names, and the leader finds them on this node."""
+    from orchestrator.cli.commands.image.images import opened
+    from orchestrator.cli.pushing.archive import open_archive
+    from orchestrator.cli.pushing.upload import upload
+
+    try:
+        with opened(str(file)) as stream, open_archive(stream, str(file)) as archive:
+            saved, here = archive.images(), client.images()
+            for image in saved:
+                upload(here, archive, image, quiet=True)
+    except SwarmError as error:
+        raise type(error)(f"{error}\nNothing was restored. To restore without images, move {file} away.") from error
+    output.line(f"Loaded {words.plural(len(saved), 'image')} from {file}.")
 
 
 def read(file: Path) -> dict[str, Any]:

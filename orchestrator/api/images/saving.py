@@ -1,0 +1,160 @@
+"""Saves the swarm's own images that services and their revisions use, as one archive in the format of `docker save`.
+
+The manager fetches each layer once from a node that holds it, checks its digest and passes it on. If the node fails, another
+holder sends the rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import tarfile
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import aclosing
+from hashlib import sha256
+
+import grpc
+from swarm.errors import FailedPrecondition, SwarmError, Unavailable, from_rpc
+from swarm.rpc.cancellation import raise_if_cancelled
+from swarm.specs.image_uploads import parse_configuration
+from swarm.specs.platforms import show_platform
+from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse
+from swarm.v1.image_peers_pb2_grpc import ImagePeersStub
+from swarm.v1.types_pb2 import Image, Node
+
+from orchestrator.api.nodes.agents import AgentChannel
+from orchestrator.images import catalog
+from orchestrator.store import Snapshot
+from orchestrator.store.tables import node_name
+
+IDLE_TIMEOUT = 60.0  # seconds for a holder to send its next message
+
+
+def used_images(snapshot: Snapshot) -> list[Image]:
+    used = (image for image in catalog.table(snapshot) if catalog.revisions_of(snapshot, image))
+    return sorted(used, key=lambda image: image.id)
+
+
+def label(snapshot: Snapshot, image: Image) -> str:
+    """Its name in a service, and its digest if that name now means another image."""
+    name = catalog.used_as(snapshot, image)
+    return name if any(each.name == name for each in image.names) else f"{name}@{image.id[:19]}"
+
+
+class ImageArchive:
+    """The archive for one state of the swarm. `left_out` has a sentence for each image that no node could send."""
+
+    def __init__(self, snapshot: Snapshot, agent_channel: AgentChannel) -> None:
+        self._snapshot, self._agent_channel = snapshot, agent_channel
+        self._variants = [(image, variant) for image in used_images(snapshot) for variant in image.variants]
+        self.left_out: list[str] = []
+
+    async def chunks(self) -> AsyncIterator[bytes]:
+        """Yields nothing if no image can be saved. Raises FailedPrecondition if a layer cannot be completed."""
+        listed: list[dict[str, object]] = []
+        written: set[str] = set()
+        for image, variant in self._variants:
+            subject = f"image {label(self._snapshot, image)} ({show_platform(variant.platform)})"
+            try:
+                holders, config, sizes = await self._describe(variant.image_id)
+            except SwarmError as error:
+                self.left_out.append(f"{subject} was not saved: {error}")
+                continue
+            if variant.image_id not in written:
+                yield _file(_path(variant.image_id), config)
+            for diff_id in (each for each in sizes if each not in written):
+                yield _header(_path(diff_id), sizes[diff_id])
+                async for piece in self._layer(holders, variant.image_id, diff_id, sizes[diff_id], subject):
+                    yield piece
+                yield _padding(sizes[diff_id])
+            written |= {variant.image_id, *sizes}
+            listed.append(_entry(image, variant.image_id, config))
+        if listed:
+            yield _file("manifest.json", json.dumps(listed).encode()) + bytes(2 * tarfile.BLOCKSIZE)
+
+    async def _describe(self, image_id: str) -> tuple[Sequence[Node], bytes, dict[str, int]]:
+        """The holders, beginning with one that responds; the configuration; and the size of each layer."""
+        holders, reason = catalog.holders_of(self._snapshot, image_id), "no node that holds it is ready"
+        for place, node in enumerate(holders):
+            try:
+                async with aclosing(self._fetch(node, image_id, ())) as responses:
+                    first = await anext(responses, FetchImageResponse())
+                config = next(
+                    (each for each in first.documents if f"sha256:{sha256(each).hexdigest()}" == image_id), b""
+                )
+                sizes = {each: first.layer_sizes.get(each, -1) for each in parse_configuration(config).diff_ids}
+                if min(sizes.values(), default=0) < 0:
+                    raise FailedPrecondition("it lacks a layer")
+                return holders[place:], config, sizes
+            except SwarmError as error:
+                reason = f'node "{node_name(node)}": {error}'
+        raise FailedPrecondition(reason)
+
+    async def _layer(
+        self, holders: Sequence[Node], image_id: str, diff_id: str, size: int, subject: str
+    ) -> AsyncIterator[bytes]:
+        from swarm.rpc.frames import decompressed
+
+        checksum, passed, reason = sha256(), 0, ""
+        for node in holders:
+            received = 0
+            try:
+                async with aclosing(self._fetch(node, image_id, [diff_id])) as responses:
+                    async for frame in (response.piece async for response in responses if response.piece):
+                        piece = await asyncio.to_thread(decompressed, frame)
+                        new, received = piece[passed - received :], received + len(piece)
+                        if received > size:
+                            break
+                        checksum.update(new)
+                        passed += len(new)
+                        yield new
+                if passed == size and f"sha256:{checksum.hexdigest()}" == diff_id:
+                    return
+                reason = f'node "{node_name(node)}" sent other content than its digest says'
+            except SwarmError as error:
+                reason = f'node "{node_name(node)}": {error}'
+        raise FailedPrecondition(f"the layer {diff_id[7:19]} of {subject} cannot be saved: {reason}")
+
+    async def _fetch(
+        self, node: Node, image_id: str, layers: Sequence[str]
+    ) -> AsyncGenerator[FetchImageResponse, None]:
+        requests = (FetchImageRequest(digest=image_id), FetchImageRequest(layers=layers))
+        call = ImagePeersStub(self._agent_channel(node)).Fetch(iter(requests))
+        try:
+            while True:
+                async with asyncio.timeout(IDLE_TIMEOUT):
+                    response = await call.read()
+                if not isinstance(response, FetchImageResponse):
+                    return
+                yield response
+        except grpc.aio.AioRpcError as error:
+            raise_if_cancelled()
+            raise from_rpc(error, "its agent") from error
+        except (TimeoutError, asyncio.CancelledError):  # or the channel was closed
+            raise_if_cancelled()
+            raise Unavailable("it stopped responding") from None
+        finally:
+            call.cancel()
+
+
+def _entry(image: Image, image_id: str, config: bytes) -> dict[str, object]:
+    layers = [_path(diff_id) for diff_id in parse_configuration(config).diff_ids]
+    return {"Config": _path(image_id), "RepoTags": [each.name for each in image.names], "Layers": layers}
+
+
+def _path(digest: str) -> str:
+    return f"blobs/{digest.replace(':', '/')}"
+
+
+def _file(path: str, content: bytes) -> bytes:
+    return _header(path, len(content)) + content + _padding(len(content))
+
+
+def _header(path: str, size: int) -> bytes:
+    member = tarfile.TarInfo(path)
+    member.size = size
+    return member.tobuf()
+
+
+def _padding(size: int) -> bytes:
+    return bytes(-size % tarfile.BLOCKSIZE)
