@@ -3,6 +3,7 @@
     inputs        what the user wants to build, and the files, secrets and agents that this names
     flags         parses the values of the flags
     running       runs the build
+    platforms     runs one build for each platform of a mixed swarm
     progress      shows its steps
     exports       writes the result's files for `--output`
     older_nodes   sends the context as an archive to a node without `Solve`

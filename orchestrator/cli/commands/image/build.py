@@ -17,12 +17,14 @@ from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.cli.builds import flags
 from orchestrator.cli.builds.inputs import STDIN, Export, ImageBuild
+from orchestrator.cli.builds.platforms import build_parts, plan_parts
 from orchestrator.cli.builds.running import build_image
 from orchestrator.cli.formatting import output
+from orchestrator.cli.image_hosts import split_platforms
 from orchestrator.cli.images import Push, has_own_registry
 from orchestrator.cli.invocation import session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.publishing import publish_new
+from orchestrator.cli.publishing import can_publish, publish_new
 
 _PROGRESS = ("auto", "plain", "quiet")
 Words = list[str] | None
@@ -62,7 +64,10 @@ class BuildFlags:
             "--output", "-o", metavar="type=local|tar,dest=PATH", help="Write the result's files instead of an image"
         ),
     ] = ""
-    platform: Annotated[Words, typer.Option("--platform", metavar="OS/ARCH", help="Platform of the image")] = None
+    platform: Annotated[
+        Words,
+        typer.Option("--platform", metavar="OS/ARCH,…", help="Platforms of the image (default: those of the nodes)"),
+    ] = None
     progress: Annotated[str, typer.Option("--progress", metavar="|".join(_PROGRESS), help="Progress output")] = "auto"
     pull: Annotated[bool, typer.Option("--pull", help="Ask registries for newer base images")] = False
     push: Push = None
@@ -93,15 +98,17 @@ def build(
 ) -> None:
     """Build an image from a Dockerfile."""
     wanted = _wanted(source, options)
-    if "," in wanted.options.platform:
-        raise InvalidArgument("--platform takes one platform")
     client = session(context)
     if options.push is None:
         wanted.options.push = bool(options.tag) and has_own_registry(client)
-    is_quiet = options.quiet or options.progress == "quiet"
-    result = build_image(client, wanted, progress="quiet" if is_quiet else options.progress)
-    if options.push is None and not wanted.options.push:
-        publish_new(client, wanted.options.tags, result.image_id, quiet=is_quiet)
+    publishes = options.push is None and bool(options.tag) and not wanted.options.push and can_publish(client)
+    progress = "quiet" if options.quiet else options.progress
+    if parts := plan_parts(client, wanted, publish=publishes):
+        _report(build_parts(client, wanted, parts, progress), options.iidfile)
+        return
+    result = build_image(client, wanted, progress=progress)
+    if publishes:
+        publish_new(client, wanted.options.tags, result.image_id, quiet=progress == "quiet")
     if wanted.output is None:
         _report(result.image_id or result.reference, options.iidfile)
 
@@ -132,7 +139,7 @@ def _wanted(source: str, given: BuildFlags) -> ImageBuild:
         build_args=dict(word.split("=", 1) for word in environment(given.build_arg or (), os.environ, "--build-arg")),
         labels=labels(given.label or (), "--label"),
         target=given.target,
-        platform=",".join(given.platform or ()),
+        platform=",".join(split_platforms(given.platform or ())),
         no_cache=given.no_cache,
         no_cache_stages=[stage for text in given.no_cache_filter or () for stage in text.split(",") if stage],
         pull=given.pull,

@@ -1,4 +1,4 @@
-"""Builds the image of a service's `build` key."""
+"""Turns a service's `build` key into the inputs of a build."""
 
 from __future__ import annotations
 
@@ -7,24 +7,16 @@ from pathlib import Path
 
 from swarm.builds.limits import MAX_SECRET_BYTES
 from swarm.builds.urls import is_url
-from swarm.errors import InvalidArgument, NotFound
-from swarm.v1.builds_pb2 import BuildOptions, BuildResult
+from swarm.errors import NotFound
+from swarm.v1.builds_pb2 import BuildOptions
 
 from orchestrator.cli.builds.flags import network_mode
 from orchestrator.cli.builds.inputs import ImageBuild, read_limited
-from orchestrator.cli.builds.running import build_image
-from orchestrator.client.session import Session
 from orchestrator.stacks.model import Build
 
 
-def build_service_image(made: Session, build: Build, *, push: bool, quiet: bool) -> BuildResult:
+def image_build(build: Build, *, push: bool) -> ImageBuild:
     """Raises SwarmError."""
-    if len(build.platforms) > 1:
-        raise InvalidArgument(f"{build.image} can be built for one platform only")
-    return build_image(made, _wanted(build, push), progress="quiet" if quiet else "auto")
-
-
-def _wanted(build: Build, push: bool) -> ImageBuild:
     options = BuildOptions(
         tags=[build.image, *build.tags],
         build_args=build.arguments,

@@ -71,7 +71,7 @@ def deploy(context: typer.Context, name: StackName, *, options: DeployFlags) -> 
     if checked := check_with_managers(managers, stack, first):
         _refuse([FailedPrecondition(problem) for problem in checked.problems], "Nothing was deployed.")
     show_warnings(first.warnings)
-    built = build_images(made, stack.builds, quiet=options.quiet) if stack.builds and not options.no_build else {}
+    built = build_images(made, stack, quiet=options.quiet) if stack.builds and not options.no_build else {}
     resolving = {spec.name: note_build(spec, built, options.resolve_image) for spec in stack.services}
     images = {spec.name: spec.task.container.image for spec in stack.services if options.with_registry_auth}
     logins = {name: service_login(managers, image) for name, image in images.items()}

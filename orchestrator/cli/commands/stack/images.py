@@ -2,31 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from swarm.errors import NotFound
 from swarm.specs.references import parse_image_reference
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import types_pb2 as types
 
-from orchestrator.cli.commands.stack.building import build_service_image
+from orchestrator.cli.builds.platforms import build_parts, plan_parts
+from orchestrator.cli.builds.running import build_image
+from orchestrator.cli.commands.stack.building import image_build
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images import has_own_registry
 from orchestrator.cli.invocation import Managers
 from orchestrator.cli.progress.flags import RESOLVE_TIMEOUT
 from orchestrator.cli.publishing import can_publish, publish
 from orchestrator.client.session import Session
-from orchestrator.stacks.model import Build, Present, Stack
+from orchestrator.stacks.model import Present, Stack
 from orchestrator.stacks.plan import BUILT
 
 
-def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapping[str, str]:
+def build_images(made: Session, stack: Stack, *, quiet: bool) -> Mapping[str, str]:
     """Builds images and pushes them to their registry or publishes them to the swarm. Returns the id of each image that
     stays on its host, and "" for the others."""
     own_registry = has_own_registry(made)
     built: dict[str, str] = {}
     publishes = not own_registry and can_publish(made)
-    for build in builds:
+    for build in stack.builds:
         push = own_registry or bool(parse_image_reference(build.image).domain)
         if not push and not publishes:
             output.note(
@@ -34,8 +36,17 @@ def build_images(made: Session, builds: Iterable[Build], *, quiet: bool) -> Mapp
                 "own (`swarmctl swarm update --default-registry`)"
             )
         output.line(f"Building {build.image}")
-        id_ = build_service_image(made, build, push=push, quiet=quiet).image_id
-        names = build.image, *build.tags
+        wanted, names, progress = (
+            image_build(build, push=push),
+            (build.image, *build.tags),
+            "quiet" if quiet else "auto",
+        )
+        placements = [spec.task.placement for spec in stack.services if spec.task.container.image in names]
+        if parts := plan_parts(made, wanted, publish=publishes and not push, placements=placements):
+            build_parts(made, wanted, parts, progress)
+            built |= dict.fromkeys(names, "")
+            continue
+        id_ = build_image(made, wanted, progress=progress).image_id
         is_shared = push or (publishes and publish(made, names, id_))
         built |= dict.fromkeys(names, "" if is_shared else id_)
     return built

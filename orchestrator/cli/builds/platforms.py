@@ -1,0 +1,169 @@
+"""Builds an image for several platforms at once, each part on a node of that platform, and joins the parts under one name."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+from swarm.errors import FailedPrecondition, InvalidArgument, SwarmError
+from swarm.specs.platforms import show_platform
+from swarm.specs.references import parse_image_reference, swarm_name
+from swarm.v1.builds_pb2 import BuildOptions
+from swarm.v1.image_uploads_pb2 import ImageHost, PushIndexRequest
+from swarm.v1.node_pb2 import ImageRequest
+from swarm.v1.types_pb2 import Placement
+
+from orchestrator.cli.builds.inputs import STDIN, ImageBuild
+from orchestrator.cli.builds.running import build_image
+from orchestrator.cli.container_host import ContainerHost
+from orchestrator.cli.formatting import output
+from orchestrator.cli.image_hosts import (
+    hosts_running,
+    image_hosts,
+    parse_platform,
+    ready_host,
+    split_platforms,
+    tag_on_nodes,
+)
+from orchestrator.cli.images import TRANSFER_TIMEOUT, registry_auth, show
+from orchestrator.cli.publishing import publish_sources
+
+if TYPE_CHECKING:
+    from swarm.v1.node_pb2_grpc import ImagesStub
+
+    from orchestrator.client.caller import Caller
+    from orchestrator.client.session import Session
+
+
+@dataclass(frozen=True)
+class Part:
+    platform: str  # as the user wrote it
+    host: ImageHost
+
+
+def plan_parts(
+    client: Session, build: ImageBuild, *, publish: bool, placements: Sequence[Placement] = ()
+) -> list[Part]:
+    """The parts of the image; none if the usual node builds it alone. Raises InvalidArgument, FailedPrecondition.
+
+    `publish`: names without a registry become the swarm's own. `placements`: of the services that use it."""
+    wanted = split_platforms([build.options.platform])
+    publish = publish and any(map(swarm_name, build.options.tags))
+    if len(wanted) > 1 and not (publish or build.options.push):
+        raise InvalidArgument(
+            f"an image for {', '.join(wanted)} needs a name under which the swarm or a registry keeps it; "
+            "give it one and push it, or build one platform at a time"
+        )
+    if not publish and not (wanted and build.options.push):
+        return []
+    try:
+        hosts = image_hosts(client, placements, prefer_here=False)
+    except SwarmError:
+        if publish or len(wanted) > 1:
+            raise
+        return []  # a host without managers, or with older ones, still builds for a registry
+    if not publish and len(wanted) == 1 and not hosts_running(parse_platform(wanted[0]), hosts):
+        return []  # the Dockerfile may cross-compile
+    parts, warnings = choose_parts(wanted, image_hosts(client, placements) if len(hosts) > 1 else hosts)
+    for warning in warnings:
+        output.note(f"Warning: {warning}")
+    if len(parts) > 1 and build.context == STDIN:
+        raise InvalidArgument("standard input can be the context of one platform only; choose it with --platform")
+    return parts
+
+
+def choose_parts(wanted: Sequence[str], hosts: Sequence[ImageHost]) -> tuple[list[Part], list[str]]:
+    """The parts, and warnings. Without `wanted`, one part for each platform that is needed. Pure.
+
+    A platform whose nodes are all down fails the build only if it was asked for, or is the only one."""
+    if wanted:
+        if len({show_platform(parse_platform(text)) for text in wanted}) < len(wanted):
+            raise InvalidArgument(f"{', '.join(wanted)}: an image has one part for each architecture; name each once")
+        try:
+            parts = [Part(text, ready_host(parse_platform(text), hosts)) for text in wanted]
+        except FailedPrecondition as error:
+            raise FailedPrecondition(f"the image cannot be built for {', '.join(wanted)}: {error}") from None
+        return parts if len(hosts) > 1 or len(parts) > 1 else [], []
+    needed = [host for host in hosts if host.needed]
+    if len(hosts) < 2 or not needed:
+        return [], []
+    if not any(host.node_id for host in needed):
+        return choose_parts([show_platform(host.platform) for host in needed], needed)
+    warnings = [
+        f"no {show_platform(host.platform)} node is ready to build, so the image lacks that platform; build again later"
+        for host in needed
+        if not host.node_id
+    ]
+    return [Part(show_platform(host.platform), host) for host in needed if host.node_id], warnings
+
+
+def build_parts(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> str:
+    """Builds the parts, then publishes or pushes them as one image. Returns its digest, or the id of a single part.
+
+    If one part fails, the others are cancelled, and no name moves."""
+    tags, quiet = list(build.options.tags), progress == "quiet"
+    for tag in tags:
+        if parse_image_reference(tag).digest:
+            raise InvalidArgument(f"{tag} has a digest; a new image is named NAME or NAME:TAG")
+    sources = list(zip((part.host.node_id for part in parts), _build_all(client, build, parts, progress), strict=True))
+    tag_on_nodes(client, tags, sources)
+    if not build.options.push:
+        names = [name for name in map(swarm_name, tags) if name]
+        digest = publish_sources(client, names, sources)
+        if not quiet:
+            output.note(f"Published to the swarm: {', '.join(names)} ({', '.join(part.platform for part in parts)})")
+        return digest
+    if len(parts) > 1:
+        digests = [_push_index(client, tag, parts, sources, quiet) for tag in tags]
+        return digests[0]
+    ((node_id, image_id),) = sources
+    for tag in tags:
+        _push(client, node_id, tag, quiet)
+    return image_id
+
+
+def _build_all(client: Session, build: ImageBuild, parts: Sequence[Part], progress: str) -> list[str]:
+    """Returns the ids of the images, which have no names yet."""
+    from concurrent.futures import ThreadPoolExecutor, as_completed
+
+    def build_one(part: Part, images: Caller[ImagesStub]) -> str:
+        options = BuildOptions()
+        options.CopyFrom(build.options)
+        options.platform, options.push, options.tags[:] = part.platform, False, []
+        where = f"{part.platform} on {part.host.node_name}"
+        try:
+            one = replace(build, options=options)
+            return build_image(client, one, progress=progress, images=images, label=f"[{where}]").image_id
+        except SwarmError as error:
+            raise type(error)(f"{where}: {error}") from error
+
+    nodes = [ContainerHost(client, part.host.node_id).images for part in parts]
+    with ThreadPoolExecutor(len(parts)) as pool, ExitStack() as cancelling:
+        for images in nodes:
+            cancelling.callback(images.close)
+        builds = [pool.submit(build_one, part, images) for part, images in zip(parts, nodes, strict=True)]
+        for done in as_completed(builds):
+            done.result()
+    return [each.result() for each in builds]
+
+
+def _push_index(
+    client: Session, tag: str, parts: Sequence[Part], sources: Sequence[tuple[str, str]], quiet: bool
+) -> str:
+    """Pushes each part as TAG-ARCHITECTURE, and their index as TAG. Returns the digest of the index."""
+    index = PushIndexRequest(reference=tag, registry_auth=registry_auth(client, tag, None))
+    tagged = tag if parse_image_reference(tag).tag else f"{tag}:latest"
+    for part, (node_id, image_id) in zip(parts, sources, strict=True):
+        name = f"{tagged}-{parse_platform(part.platform).architecture}"
+        tag_on_nodes(client, [name], [(node_id, image_id)])
+        index.digests.append(_push(client, node_id, name, quiet))
+    images = ContainerHost(client, parts[0].host.node_id).images
+    return images.call(lambda stub: stub.PushIndex, index, timeout=TRANSFER_TIMEOUT).digest
+
+
+def _push(client: Session, node_id: str, name: str, quiet: bool) -> str:
+    request = ImageRequest(reference=name, registry_auth=registry_auth(client, name, None))
+    images = ContainerHost(client, node_id).images
+    return show(images.stream(lambda stub: stub.Push, lambda: request, timeout=TRANSFER_TIMEOUT), quiet).digest
