@@ -153,10 +153,12 @@ def _key(directory: Directory | None, dockerfile: str) -> str:
 
 def _login(registry: str) -> LoginSpec | None:
     """Many images need no credentials. So if they cannot be read, the build continues."""
+    from swarm.specs.registries import registry_name
+
     from orchestrator.cli.user_credentials import own_login
 
     try:
-        return own_login(registry)
+        return own_login(registry_name(registry))
     except SwarmError as error:
         output.note(f"Warning: {error}")
         return None

@@ -37,8 +37,10 @@ class Directory:
 def stamp(found: os.stat_result, now_ns: int) -> bytes:
     """Changes with every write, because programs cannot set the ctime. Empty if the last write is too recent to be sure."""
     tick = _TICK_NS if found.st_ctime_ns % _SECOND else _COARSE_TICK_NS
-    if found.st_ctime_ns > now_ns - tick:
-        return b""
+    return b"" if found.st_ctime_ns > now_ns - tick else _identity(found)
+
+
+def _identity(found: os.stat_result) -> bytes:
     return _STAMP.pack(found.st_dev, found.st_ino, found.st_ctime_ns)
 
 
@@ -66,7 +68,7 @@ def read_files(root: Path, listed: Sequence[FileEntry], positions: Iterable[int]
     for position in positions:
         if position >= len(listed) or not stat.S_ISREG(listed[position].mode):
             raise InvalidArgument("the node asked for a file that is not in the build context")
-        for part in _parts(prefix + listed[position].path, position):
+        for part in _parts(prefix + listed[position].path, position, listed[position].stamp):
             contents.parts.append(part)
             size += len(part.data) + _OVERHEAD
             if size >= MESSAGE_BYTES:
@@ -76,18 +78,20 @@ def read_files(root: Path, listed: Sequence[FileEntry], positions: Iterable[int]
         yield contents
 
 
-def _parts(path: bytes, position: int) -> Iterator[FileContents.Part]:
+def _parts(path: bytes, position: int, listed_stamp: bytes) -> Iterator[FileContents.Part]:
     try:
         file = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)  # it may be a link or a pipe by now
     except FileNotFoundError:
         yield FileContents.Part(file=position, gone=True)
         return
     try:
-        left = os.fstat(file).st_size  # a log may grow faster than it is sent
+        found = os.fstat(file)
+        left = found.st_size  # a log may grow faster than it is sent
+        changed = _identity(found) != listed_stamp  # its directory may have been swapped, and may be swapped back
         while True:
             data = os.read(file, min(left, MESSAGE_BYTES))
             left = left - len(data) if data else 0
-            yield FileContents.Part(file=position, data=data, last=not left)
+            yield FileContents.Part(file=position, data=data, last=not left, changed=changed)
             if not left:
                 return
     except OSError as error:

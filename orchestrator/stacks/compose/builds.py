@@ -89,7 +89,7 @@ def _build(key: str, project: Project, environment: Mapping[str, str], problems:
         labels=node.get("labels") or {},
         contexts={name: _context(source, project) for name, source in (node.get("additional_contexts") or {}).items()},
         secrets=_secrets(node, project, environment, problems),
-        ssh=node.get("ssh") or {},
+        ssh={name: path or "" for name, path in (node.get("ssh") or {}).items()},
         network=node.get("network") or "",
         hosts=tuple(line.replace("=", ":", 1) for line in node.get("extra_hosts") or ()),
         shm_size_bytes=byte_count(node.get("shm_size") or "0", "shm_size"),

@@ -217,7 +217,7 @@ BUILD = Record({
         ),
         lambda node: node.get("target") or node.get("source"),
     ),
-    "ssh": Pairs(item=File()),
+    "ssh": Pairs(bare=None, item=File()),
     "network": Text(),
     "extra_hosts": Hosts(),
     "shm_size": _size(),

@@ -109,7 +109,7 @@ class Mirror:
                 self._written[position] = size
                 continue
             self.wanted.remove(position)
-            if size != entry.size or not entry.stamp:
+            if size != entry.size or not entry.stamp or part.changed:
                 forget_content(entry)
 
     def _append(self, entry: FileEntry, data: bytes, *, first: bool, last: bool) -> None:

@@ -59,11 +59,11 @@ class BuildFlags:
         Words, typer.Option("--no-cache-filter", metavar="STAGE", help="Do not use the build cache for this stage")
     ] = None
     output: Annotated[
-        str,
+        Words,
         typer.Option(
             "--output", "-o", metavar="type=local|tar,dest=PATH", help="Write the result's files instead of an image"
         ),
-    ] = ""
+    ] = None
     platform: Annotated[
         Words,
         typer.Option("--platform", metavar="OS/ARCH,…", help="Platforms of the image (default: those of the nodes)"),
@@ -165,7 +165,9 @@ def _wanted(source: str, given: BuildFlags) -> ImageBuild:
 def _export(given: BuildFlags) -> Export | None:
     if not given.output:
         return None
-    export = flags.export(given.output)
+    if len(given.output) > 1:
+        raise InvalidArgument("--output can be given only once")
+    export = flags.export(given.output[0])
     if given.tag or given.iidfile:
         raise InvalidArgument("--output writes files and makes no image; leave out --tag and --iidfile")
     if export.destination == "-" and sys.stdout.isatty():

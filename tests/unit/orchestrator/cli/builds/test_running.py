@@ -155,6 +155,7 @@ def test_flags_become_options(build: Run, builder: Builder, project: Path) -> No
         ("--build-context a .", "is not NAME=DIRECTORY"),
         ("--build-context a=oci-layout://b .", "must be a directory"),
         ("-o type=oci,dest=a .", "neither type=local"),
+        ("-o one -o two .", "only once"),
         ("-o out -t web .", "makes no image"),
         ("--add-host db:nowhere .", "--add-host"),
         ("--ulimit files=1 .", "is not a limit"),

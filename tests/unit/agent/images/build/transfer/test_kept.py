@@ -59,13 +59,14 @@ async def test_a_file_without_a_stamp_or_with_another_size_is_read_again(tmp_pat
     assert await sent(kept, entry) == await sent(kept, entry) == [0]
 
 
-async def test_a_file_that_went_during_the_transfer_is_missing_and_read_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("part", [Part(gone=True), Part(data=b"y", last=True, changed=True)])
+async def test_a_file_that_went_or_changed_during_the_transfer_is_read_again(tmp_path: Path, part: Part) -> None:
     kept = KeptContexts(tmp_path)
     async with kept.reserve("key") as mirror:
         begin(mirror, file(b"a"))
-        mirror.write(FileContents(parts=[Part(file=0, gone=True)]))
+        mirror.write(FileContents(parts=[part]))
         mirror.finish()
-        assert not list(mirror.root.iterdir())
+        assert (mirror.root / "a").exists() is not part.gone
     assert await sent(kept, file(b"a")) == [0]
 
 
