@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from typing import Literal
 
@@ -57,7 +58,7 @@ def _command(state: State, instruction: Instruction) -> tuple[list[str], list[Mo
         script = documents[0].content
         if script.startswith("#!"):
             file = Text(file_name(documents[0].name), script.encode(), 0o755)
-            return [f"{_SCRIPTS}/{file.name}"], [BindMount(_SCRIPTS, file)]
+            return state.in_shell(shlex.quote(f"{_SCRIPTS}/{file.name}")), [BindMount(_SCRIPTS, file)]
     if len(script.encode()) > _MAX_ARGUMENT_BYTES:
         return state.in_shell(f". {_SCRIPTS}/script"), [BindMount(_SCRIPTS, Text("script", script.encode()))]
     return state.in_shell(script), []

@@ -36,7 +36,7 @@ def test_the_shell_gets_the_command_as_written(written: str, script: str) -> Non
 
 def test_a_script_that_names_its_interpreter_is_mounted() -> None:
     run = last(Run, "RUN <<EOF\n#!/usr/bin/env python3\nprint()\nEOF")
-    assert run.arguments == ("/dev/pipes/EOF",)
+    assert run.arguments == ("/bin/sh", "-c", "/dev/pipes/EOF")
     assert run.mounts == (BindMount("/dev/pipes", Text("EOF", b"#!/usr/bin/env python3\nprint()\n", 0o755)),)
 
 
