@@ -13,10 +13,14 @@ from agent.runtime.spec.users import path_in_root
 
 @contextlib.contextmanager
 def removed_afterwards(root: Path, targets: Iterable[str]) -> Iterator[None]:
-    """Removes the mount points that are missing now, and their parents, if they are empty at the end of the block.
+    """Creates the parents of missing mount points. Removes both if they are empty at the end of the block.
 
     No process of the step may run by then."""
     missing = {path for target in targets for path in _missing(root, target)}
+    for parent in sorted(missing & {path.parent for path in missing}):  # crun would make them sticky
+        with contextlib.suppress(OSError):  # the runtime reports a target that cannot exist
+            parent.mkdir()
+            parent.chmod(0o755)
     yield
     for path in sorted(missing, reverse=True):
         # The step may have replaced a parent with a link that leads out of the root.

@@ -276,6 +276,11 @@ CASES = {
     "bare-root": Case("""
         FROM scratch
         COPY --from=base:1 /bin /bin
+        # Docker leaves these three mount points behind.
+        WORKDIR /dev
+        WORKDIR /proc
+        WORKDIR /sys
+        WORKDIR /
         RUN echo $HOME $PATH > /seen
         """),
     "files-of-the-runtime": Case("RUN touch /dev/shm/gone /dev/gone /run/kept /tmp/kept && cat /etc/hosts > /dev/null"),

@@ -32,7 +32,9 @@ from tests.support import docker26
 from tests.support.lab import SWARMCTL
 
 # Our history is that of later versions, which changed these parts.
-_CHANGED_SINCE = re.compile(r"(?<=^RUN) \|.*?(?= /bin/sh)|(?<=^ARG).*|(?<=^EXPOSE).*|(?<=^HEALTHCHECK).*| --(chown|chmod)=\S+")
+_CHANGED_SINCE = re.compile(
+    r"(?<=^RUN) \|.*?(?= /bin/sh)|(?<=^ARG).*|(?<=^EXPOSE).*|(?<=^HEALTHCHECK).*| --(chown|chmod)=\S+"
+)
 
 
 class Node:

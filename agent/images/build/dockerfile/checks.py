@@ -67,13 +67,13 @@ def _skipped(text: str) -> set[str]:
 
 
 def _file_findings(dockerfile: Dockerfile) -> Iterator[Finding]:
-    for location in dockerfile.empty_continuations:
-        yield Finding(location, "NoEmptyContinuation", "remove the empty line inside the instruction")
     instructions = [each for stage in dockerfile.stages for each in (stage.start, *stage.instructions)]
     lower = 2 * sum(_keyword(each).islower() for each in instructions) > len(instructions)
     for each in instructions:
         if _keyword(each) != (wanted := each.name.lower() if lower else each.name):
             yield Finding(each.location, "ConsistentInstructionCasing", f"write {wanted}, like the other instructions")
+        if each.location in dockerfile.empty_continuations:
+            yield Finding(each.location, "NoEmptyContinuation", "remove the empty line inside the instruction")
         if each.name == "MAINTAINER":
             yield Finding(each.location, "MaintainerDeprecated", "use LABEL org.opencontainers.image.authors=NAME")
     names = {""}

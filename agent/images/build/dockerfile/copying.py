@@ -26,7 +26,7 @@ def plan_copy(state: State, instruction: Instruction, scope: Scope) -> tuple[Cop
         raise InvalidArgument(f"{instruction.name} needs a destination after its here-document")
     paths = [state.expand.word(source) for source in sources if source not in documents]
     owner, mode, checksum = (state.expand.word(instruction.flag(name)) for name in ("chown", "chmod", "checksum"))
-    mode_change(mode)
+    mode_change(mode if len(mode) < 200 else quoted(mode))  # no mode is that long
     if checksum and (len(paths) != 1 or not urls.is_url(paths[0])):
         raise InvalidArgument("--checksum needs exactly one source, which is a URL or a Git repository")
     selections = [_selection(path, checksum, instruction, scope) for path in paths]

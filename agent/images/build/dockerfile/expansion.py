@@ -125,6 +125,7 @@ class _Scanner:
         parts = re.findall(r"\\.|.", pattern, re.DOTALL)
         if operator[0] == "/":
             replacement = self.until("}")
+            budget.spend(0, items=4 * len(value) if operator == "//" else 0)  # each character may match
             return _joined(_replaced(value, _compiled(parts, greedy=True), replacement, operator == "//"), budget)
         direction = 1 if operator[0] == "#" else -1  # a suffix is a prefix of the reversed text
         found = _compiled(parts[::direction], greedy=len(operator) == 2).match(value[::direction])

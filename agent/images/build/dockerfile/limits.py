@@ -7,6 +7,7 @@ from swarm.errors import InvalidArgument
 MAX_LINE_BYTES = 65_535  # as in Docker
 MAX_INSTRUCTIONS = 5_000  # in the file, and again among the ONBUILD triggers of a build
 MAX_STEPS = 1_000  # RUN, COPY, ADD and WORKDIR of the needed stages
+MAX_SOURCES = 1_000  # of one COPY or ADD, and mounts of one RUN
 MAX_NESTING = 32  # of ${A:-${B:-…}}
 MAX_PATTERN_LENGTH = 256  # in ${A#PATTERN} and the like
 MAX_EXPANDED_LENGTH = 1 << 20  # characters of one value or here-document

@@ -12,7 +12,7 @@ from typing import Literal
 from swarm.errors import InvalidArgument
 
 from agent.images.build.dockerfile.instruction import Instruction, located, quoted
-from agent.images.build.dockerfile.limits import MAX_INSTRUCTIONS
+from agent.images.build.dockerfile.limits import MAX_INSTRUCTIONS, MAX_SOURCES
 from agent.images.build.dockerfile.reading import Reader, check_text, decode
 from agent.images.build.graph import Location
 
@@ -66,7 +66,7 @@ class Dockerfile:
     directives: Mapping[str, tuple[str, Location]]
     arguments: tuple[Instruction, ...]  # the ARGs before the first FROM
     stages: tuple[Stage, ...]
-    empty_continuations: tuple[Location, ...]
+    empty_continuations: frozenset[Location]
     check_comments: Mapping[int, str]  # by the line of their instruction
 
 
@@ -96,7 +96,7 @@ def parse(data: bytes, file: str) -> Dockerfile:
         reader.directives,
         tuple(arguments),
         tuple(Stage(start, tuple(rest)) for start, *rest in stages),
-        tuple(reader.empty_continuations),
+        frozenset(reader.empty_continuations),
         reader.check_comments,
     )
 
@@ -149,6 +149,10 @@ def _instruction(text: str, location: Location, reader: Reader) -> Instruction:
     arguments = _arguments(name, rest, reader.escape) if listed is None else listed
     if len(arguments) < {"ADD": 2, "COPY": 2, "CMD": 0, "ENTRYPOINT": 0}.get(name, 1):
         raise _usage(name)
+    if (len(arguments) - 1 if name in ("ADD", "COPY") else len(flags.get("mount", ()))) > MAX_SOURCES:
+        raise InvalidArgument(
+            f"{name} has more than the limit of {MAX_SOURCES:,} sources or mounts; name their directory"
+        )
     return Instruction(name, location, text, flags, tuple(arguments), listed is not None, documents)
 
 

@@ -57,7 +57,7 @@ class Reader:
         self.escape, location = self.directives.get("escape", ("\\", None))
         if self.escape not in ("\\", "`"):
             raise InvalidArgument(f"{location}: the escape character must be \\ or `, not {quoted(self.escape)}")
-        self.empty_continuations: list[Location] = []
+        self.empty_continuations: set[Location] = set()  # the instructions that have one
         self.check_comments: dict[int, str] = {}  # `# check=skip=…`, by the line of the instruction that follows
 
     def _directives(self) -> dict[str, tuple[str, Location]]:
@@ -82,7 +82,7 @@ class Reader:
             line = self._lines[self._next]
             self._next += 1
             if not line.strip() and pieces and self._next < len(self._lines):
-                self.empty_continuations.append(Location(self._file, self._next))
+                self.empty_continuations.add(Location(self._file, start))
             if not line.strip() or line.lstrip().startswith("#"):
                 if (found := _DIRECTIVE.fullmatch(line.strip())) and found[1] == "check":
                     check = found[2]

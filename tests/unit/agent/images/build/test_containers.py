@@ -32,8 +32,8 @@ def test_mount_points_are_removed_only_inside_the_root(tmp_path: Path) -> None:
     for directory in (root / "had", outside / "secrets"):
         directory.mkdir(parents=True)
     with removed_afterwards(root, ["/had", "/run/secrets", "/etc/hosts"]):
+        (root / "run").rmdir()
         (root / "run").symlink_to(outside)
-        (root / "etc").mkdir()
         (root / "etc/hosts").touch()
     assert sorted(path.name for path in root.iterdir()) == ["had", "run"] and (outside / "secrets").is_dir()
 
