@@ -148,8 +148,19 @@ def chosen(
         }
         return has_reference(patterns, references) and matches(filters, fits, image.labels)
 
+    def with_matching_names(image: node.ImageInfo) -> node.ImageInfo:
+        """Scripts remove all that `docker images NAME` shows, so it must not show the image's other names."""
+        shown = node.ImageInfo()
+        shown.CopyFrom(image)
+        shown.names[:] = [
+            name
+            for name in image.names
+            if has_reference(patterns, _references(node.ImageInfo(names=[name], digest=image.digest), default_registry))
+        ]
+        return shown
+
     with parsing("filters"):
-        return [image for image in newest if is_wanted(image)]
+        return [with_matching_names(image) for image in newest if is_wanted(image)]
 
 
 def _references(image: node.ImageInfo, default_registry: str) -> set[str]:

@@ -63,6 +63,13 @@ def test_filters() -> None:
     assert ids(since=["web"]) == ["b"]
 
 
+def test_a_filter_by_name_hides_the_other_names_of_an_image() -> None:
+    image = node.ImageInfo(id=WEB.id, names=["r:5000/web:1", "r:5000/web:2", "r:5000/other:1"])
+    for pattern, shown in (("web", ["web:1", "web:2"]), ("*:1", ["web:1", "other:1"])):
+        (found,) = chosen([image], {"reference": [pattern]}, "r:5000", 100.0)
+        assert listed(found, "r:5000", (1, 45))["RepoTags"] == shown
+
+
 def test_an_inspected_image_and_its_history() -> None:
     steps = [
         {"created": "1970-01-01T00:00:03Z", "created_by": "ADD /"},
