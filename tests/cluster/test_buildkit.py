@@ -269,6 +269,14 @@ def test_the_newest_buildx_and_compose_build_on_a_node(newest: Docker, tmp_path:
     shown = newest("build", "--progress", "plain", "-", exit_code=1, stdin=failing)
     assert "before the end" in shown and "exit code 7" in shown
 
+    with tarfile.open(tmp_path / "context.tar", "w") as archive:
+        archive.add(context / "kept", "kept")
+        archive.add(tmp_path / "Elsewhere", "Dockerfile")
+    sent = (tmp_path / "context.tar").read_text()
+    assert "kept" in newest(
+        "build", "--progress", "plain", "--no-cache", "--secret", "id=token,src=token", "-", stdin=sent
+    )
+
     (context / "Dockerfile").write_text("FROM web AS other\nLABEL name=second\nFROM web\nLABEL name=first\n")
     (tmp_path / "compose.yaml").write_text(COMPOSE)
     newest("compose", "build")

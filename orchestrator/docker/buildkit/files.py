@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import posixpath
+import re
 import stat
 from collections.abc import Iterable
 from tarfile import TarInfo
@@ -23,7 +24,7 @@ _SECOND = 10**9  # ns
 def followed(patterns: Iterable[bytes]) -> list[str]:
     """The patterns of `ListFiles` as the paths that a client follows. None stands for all files."""
     paths = {posixpath.normpath(f"/{os.fsdecode(pattern)}").lstrip("/") for pattern in patterns}
-    return [] if "" in paths else sorted(paths)
+    return [] if "" in paths else sorted(re.sub("^!", "[!]", path) for path in paths)  # a leading ! would exclude
 
 
 def entry_of(file: Stat) -> FileEntry | None:

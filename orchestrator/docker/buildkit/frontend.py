@@ -77,7 +77,8 @@ def host_platform() -> str:
 
 def export_of(request: SolveRequest) -> Export:
     """Raises FailedPrecondition for results that this host cannot make."""
-    if request.SourcePolicy or request.SourcePolicySession:
+    # With a remote context, buildx offers a policy even if there is none.
+    if request.SourcePolicy or (request.SourcePolicySession and "context" not in request.FrontendAttrs):
         raise FailedPrecondition("this host cannot enforce a source policy; build without it")
     for cache in request.Cache.Exports:
         if cache.Type != "inline":

@@ -43,11 +43,11 @@ class BuildProgress:
         update.warnings.add(vertex=self._id(0), level=1, short=text.encode())
         return update
 
-    def abandon(self) -> StatusResponse:
+    def abandon(self, error: str) -> StatusResponse:
         """Completes the steps that still ran when the build failed."""
         update = StatusResponse()
         for number in list(self._running):
-            update.MergeFrom(self.step(StepProgress(number=number, state=StepProgress.STATE_CANCELLED)))
+            update.MergeFrom(self.step(StepProgress(number=number, state=StepProgress.STATE_FAILED, error=error)))
         return update
 
     def _id(self, number: int) -> str:

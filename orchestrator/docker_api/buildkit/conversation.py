@@ -25,7 +25,7 @@ _NO_SUCH_CALL = "does not offer this call"
 class Channel:
     """One request of the node."""
 
-    def __init__(self, request: BuildOutput, unsent: asyncio.Queue[BuildInput]) -> None:
+    def __init__(self, request: BuildOutput, unsent: asyncio.Queue[BuildInput | None]) -> None:
         self.request, self.kind = request, request.WhichOneof("part")
         self.received: asyncio.Queue[BuildOutput] = asyncio.Queue()
         self._unsent = unsent
@@ -40,13 +40,13 @@ Serve = Callable[[Channel], Awaitable[None]]  # sends the response with its `end
 
 async def converse(node: Node, options: BuildOptions, serve: Serve) -> AsyncGenerator[BuildOutput, None]:
     """Yields steps, warnings, files and at last the result. Closing it cancels the build. Raises SwarmError."""
-    unsent: asyncio.Queue[BuildInput] = asyncio.Queue(MAX_UNSENT)
+    unsent: asyncio.Queue[BuildInput | None] = asyncio.Queue(MAX_UNSENT)
     channels: dict[int, tuple[Channel, asyncio.Task[None]]] = {}
 
     async def inputs() -> AsyncIterator[BuildInput]:
         yield BuildInput(options=options)
-        while True:
-            yield await unsent.get()
+        while (message := await unsent.get()) is not None:
+            yield message
 
     try:
         async with aclosing(cast("AsyncGenerator[BuildOutput, None]", node.images.Solve(inputs()))) as outputs:
@@ -73,6 +73,8 @@ async def converse(node: Node, options: BuildOptions, serve: Serve) -> AsyncGene
         raise
     finally:
         await cancelled(*(task for _, task in channels.values()))
+        if unsent.empty():  # gRPC keeps waiting for the next input if the node ended the call
+            unsent.put_nowait(None)
 
 
 async def _served(serve: Serve, channel: Channel) -> None:

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import AsyncIterator, Sequence
 from typing import IO, Any
 
+import grpc
 from swarm.buildkit.session_pb2 import BytesMessage, Packet, Stat
 from swarm.errors import FailedPrecondition, ResourceExhausted
 from swarm.rpc.cancellation import cancelled
@@ -90,5 +91,7 @@ async def _offer(call: Any, spool: IO[bytes], members: Sequence[Member]) -> None
 async def _write(call: Any, message: Packet | BytesMessage) -> None:
     try:
         await call.write(message)
-    except asyncio.InvalidStateError:  # the client has ended the call
-        raise FailedPrecondition(f"the client cannot write the build's result: {await call.details()}") from None
+    except (asyncio.InvalidStateError, grpc.aio.AioRpcError) as error:  # gRPC loses the client's own message
+        raise FailedPrecondition(
+            "the client cannot write the result; check the free space and rights at --output"
+        ) from error

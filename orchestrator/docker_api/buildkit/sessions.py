@@ -19,6 +19,7 @@ from swarm.buildkit.upload_pb2_grpc import UploadStub
 from swarm.errors import FailedPrecondition, Unavailable, from_rpc
 from swarm.host.docker_logins import IDENTITY_TOKEN
 from swarm.http.messages import Stream
+from swarm.rpc.cancellation import cancelled
 from swarm.specs.registries import PUBLIC_REGISTRY
 from swarm.v1.types_pb2 import LoginSpec
 
@@ -74,10 +75,18 @@ class Session:
 
     async def agent(self, name: str, requests: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
         """One connection to an SSH agent. Yields its responses. Raises SwarmError."""
-        messages = (ssh.BytesMessage(data=data) async for data in requests)
-        with _ending(SSHStub(self._channel).ForwardAgent(messages, metadata=(("buildkit.ssh.id", name),))) as call:
-            async for message in call:
-                yield message.data
+
+        async def pass_on(call: Any) -> None:
+            async for data in requests:
+                await call.write(ssh.BytesMessage(data=data))
+
+        with _ending(SSHStub(self._channel).ForwardAgent(metadata=(("buildkit.ssh.id", name),))) as call:
+            passing = asyncio.create_task(pass_on(call))
+            try:
+                async for message in call:
+                    yield message.data
+            finally:
+                await cancelled(passing)
 
     async def login(self, registry: str) -> LoginSpec | None:
         """The user's credentials for a registry. None if there are none, or if the client withholds them."""

@@ -62,8 +62,8 @@ async def build(
         async with aclosing(archive()) as parts:
             if (first := await anext(parts, None)) is not None:  # a failed build must not replace an earlier result
                 await (await sessions.get(request.Session)).export(export.kind, _chained(first, parts))
-    except SwarmError:
-        await emit(progress.abandon())
+    except SwarmError as error:
+        await emit(progress.abandon(str(error)))
         raise
     return image
 

@@ -78,7 +78,7 @@ def test_a_directory_keeps_its_copy_when_only_session_and_tag_change() -> None:
 
 
 def test_patterns_become_paths_to_follow() -> None:
-    assert files.followed([b"/src/./a/*.py", b"b/", b"../c"]) == ["b", "c", "src/a/*.py"]
+    assert files.followed([b"/src/./a/*.py", b"b/", b"../c", b"!d"]) == ["[!]d", "b", "c", "src/a/*.py"]
     assert files.followed([b"a", b"."]) == files.followed([b"/"]) == []
 
 
@@ -97,13 +97,15 @@ def test_steps_run_side_by_side() -> None:
         progress.step(StepProgress(number=1, title="slow")),
         progress.step(StepProgress(number=2, title="known", state=StepProgress.STATE_CACHED)),
         progress.step(StepProgress(number=1, output=b"said", stderr=True)),
-        progress.abandon(),
+        progress.step(StepProgress(number=3, title="other", state=StepProgress.STATE_CANCELLED)),
+        progress.abandon("cut off"),
     ]
     steps = [step for update in updates for step in update.vertexes]
     assert [(step.name, step.cached, step.HasField("completed"), step.error) for step in steps] == [
         ("slow", False, False, ""),
         ("known", True, True, ""),
-        ("slow", False, True, "context canceled"),
+        ("other", False, True, "context canceled"),
+        ("slow", False, True, "cut off"),
     ]
     assert [(log.vertex, log.stream, log.msg) for log in updates[2].logs] == [(steps[0].digest, 2, b"said")]
 

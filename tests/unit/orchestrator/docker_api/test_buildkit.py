@@ -64,6 +64,7 @@ class Images:
 
         options = (await anext(inputs)).options
         self.builds.append(options)
+        self.inputs = inputs
         if options.contexts[""].startswith("client:"):
             yield BuildOutput(channel=1, list_files=ListFiles(patterns=self.patterns))
             entries = [entry for part in await response() for entry in part.files.entries]
@@ -198,6 +199,8 @@ async def test_a_failed_step_shows_its_output_and_fails_the_build(images: Images
     assert failed.value.code() == grpc.StatusCode.UNKNOWN, "clients then exit with 1"
     last = [step for update in asking.updates for step in update.vertexes][-1]
     assert (last.name, last.error) == ("[2/2] RUN x", FAILURE)
+    async with asyncio.timeout(30):
+        assert [message async for message in images.inputs] == [], "nothing waits for further input"
 
 
 async def test_a_build_ends_when_its_client_goes(images: Images, tmp_path: Path) -> None:
