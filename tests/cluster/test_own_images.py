@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 from swarm.errors import InUse
 
+from agent.images.reference import parse
+from agent.images.storage.importing import add_image
 from agent.images.store import BuildahImages
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.registry import Authority
@@ -100,9 +102,16 @@ def test_dockers_clients_build_on_a_follower_and_deploy(bare_lab: TestLab, tmp_p
     docker("stack", "deploy", "-c", tmp_path / "stack.yaml", "site")
     assert task_ids(lab, "site_web") == before
 
-    docker26.Client(f"unix://{lab.host('w1').docker_socket}", tmp_path / "docker")("build", "-t", "mine", context)
+    on_worker = docker26.Client(f"unix://{lab.host('w1').docker_socket}", tmp_path / "docker")
+    (context / "compose.yaml").write_text("services: {mine: {build: ., image: mine}}")
+    on_worker("compose", "build", cwd=project(context, "three"))
     done = lab.run("service", "create", "--detach", "--replicas", "0", "--name", "mine", "mine")
     assert "swarmctl image push --node NODE mine" in done.stderr
+    docker("load", stdin=on_worker.run("save", "mine").stdout)
+    docker("service", "create", "--detach", "--replicas", "0", "--name", "loaded", "mine")
+    docker("compose", "build", cwd=project(context, "four"))
+    docker("service", "create", "--detach", "--replicas", "0", "--name", "composed", "mine")
+    assert {"loaded", "composed"} < {name for image in used_images(lab) for name in image["services"][:1]}
 
     assert "is used by the service site_web" in lab.refused("image", "rm", "site")[1]
     lab.remove_services()
@@ -141,7 +150,7 @@ async def add(images: BuildahImages, directory: Path, content: str, *names: str)
         tar.addfile(tarfile.TarInfo(content), io.BytesIO())
     diff_id = f"sha256:{sha256(archive.read_bytes()).hexdigest()}"
     config = {"os": "linux", "architecture": "amd64", "rootfs": {"type": "layers", "diff_ids": [diff_id]}}
-    return await images.add(json.dumps(config).encode(), {diff_id: archive}, names)
+    return await add_image(images.storage, json.dumps(config).encode(), {diff_id: archive}, [*map(parse, names)])
 
 
 async def test_no_clean_up_removes_a_held_image_even_right_after_a_restart(base: Path, authority: Authority) -> None:
