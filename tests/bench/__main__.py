@@ -4,6 +4,7 @@
 `./dev bench --failover [--trials N]` measures how long a lost leader costs writes: see `tests.bench.failover`.
 `./dev bench --scale [--hosts N --tasks M]` measures large swarms with simulated hosts: see `tests.bench.scale`.
 `./dev bench --scale --join [--hosts N]` measures how long hosts take to join: see `tests.bench.scale.joins`.
+`./dev bench --images [--megabytes N]` measures how fast an image spreads: see `tests.bench.images`.
 `./dev bench --dashboard SERVICES` measures whether the web page stays smooth: see `tests.bench.dashboard`."""
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
-from tests.bench import builds, dashboard, engine, failover, raft, stack, volumes
+from tests.bench import builds, dashboard, engine, failover, images, raft, stack, volumes
 from tests.bench.docker_swarm import DockerSwarm
 from tests.bench.ours import Ours, usable
 from tests.bench.scale import table as scale
@@ -58,7 +59,12 @@ def main() -> None:
     parser.add_argument("--volumes", type=Path, metavar="DIRECTORY", help="only copies of a volume on this disk")
     parser.add_argument("--gigabytes", type=int, default=10, help="with --volumes")
     parser.add_argument("--files", type=int, default=300_000, help="with --volumes")
+    parser.add_argument("--images", action="store_true", help="only a large image, from peers and from a registry")
+    parser.add_argument("--megabytes", type=int, default=500, help="with --images")
     options = parser.parse_args()
+    if options.images:
+        images.main(options.megabytes, options.runs)
+        return
     if options.volumes:
         volumes.main(options.volumes, options.gigabytes, options.files)
         return

@@ -1,0 +1,78 @@
+"""On real hosts, an outside image reaches new nodes while its registry is stopped and hosts die."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from agent.images.storage.layers import Layers
+from orchestrator.lab import hosts
+from orchestrator.lab.quickstart import BUSYBOX
+from tests.support.lab import TestLab, eventually, temporary_lab
+
+REGISTRY = "127.0.0.1:5000"  # only inside the manager's namespace
+DOCKERFILE = """FROM scratch
+COPY busybox /bin/busybox
+COPY Dockerfile /
+STOPSIGNAL SIGKILL
+CMD ["/bin/busybox", "sleep", "1000"]
+"""
+
+
+@pytest.fixture
+def small_lab() -> Iterator[TestLab]:
+    with temporary_lab(1, 2, with_registry=False) as lab:
+        yield lab
+
+
+def create_service(lab: TestLab, directory: Path) -> None:
+    """It has no tasks yet, and its registry is stopped. Only the manager has its image, from a pull."""
+    (directory / "Dockerfile").write_text(DOCKERFILE)
+    shutil.copy(BUSYBOX, directory / "busybox")
+    storage = f"storage: {{filesystem: {{rootdirectory: {directory / 'data'}}}}}"
+    (directory / "registry.yml").write_text(f"version: 0.1\n{storage}\nhttp: {{addr: '{REGISTRY}'}}\n")
+    log, image = directory / "registry.log", f"{REGISTRY}/web"
+    command = ["docker-registry", "serve", str(directory / "registry.yml")]
+    registry = hosts.spawn(command, namespace=lab.host("m1").namespace_path, log=log)
+    try:
+        eventually(lambda: "listening on" in log.read_text())
+        lab.swarmctl("image", "build", "--push", "-t", image, str(directory), node="m1")
+        lab.swarmctl("image", "rm", image, node="m1")
+        lab.swarmctl("image", "pull", image, node="m1")
+        lab.swarmctl("service", "create", "-d", "--name=web", "--mode=global", "--constraint=node.labels.web==1", image)
+    finally:
+        registry.kill()
+        registry.wait()
+
+
+def test_tasks_start_without_their_registry_although_a_receiver_and_a_holder_die(
+    small_lab: TestLab, tmp_path: Path
+) -> None:
+    lab = small_lab
+    create_service(lab, tmp_path)
+    lab.swarmctl("node", "update", "--label-add", "web=1", "w1")
+    lab.wait_running("web", 1)
+    assert len(lab.tasks("web")) == 1
+
+    # The newest holder is asked first. With a pipe in place of this file, it hangs after the first layer.
+    layers = Layers(lab.host("w1").state_directory / "images", "overlay")
+    last = layers.tar_split(layers.records()[0].layer)
+    last.unlink()
+    os.mkfifo(last)
+    temporary = lab.host("w2").state_directory / "images-temporary"
+    lab.swarmctl("node", "update", "--label-add", "web=1", "w2")
+    (first,) = eventually(lambda: list(temporary.glob("*/*")))
+    lab.kill_daemon("w2")
+    lab.start_daemon("w2")
+    eventually(lambda: not first.exists())
+    eventually(lambda: list(temporary.glob("*/*")), timeout=60)
+    lab.kill("w1")
+
+    task = eventually(lambda: [each for each in lab.running("web") if each.node == "w2"], timeout=60)[0]
+    assert lab.inside(task.id, "/bin/busybox", "cat", "/Dockerfile") == DOCKERFILE
+    assert not list(temporary.iterdir())
+    assert "came from node m1" in lab.host("w2").log.read_text()
