@@ -189,7 +189,8 @@ class Daemon:
     def _containers_of(self, image: StoredImage) -> int:
         """The number of tasks and standalone containers that use the image."""
         member = self.membership.member
-        tasks = member.tasks.using_image(image.digest) if member is not None and image.digest else 0
+        digests = {image.digest, image.id} - {""}  # services pin the swarm's own images by their id
+        tasks = sum(map(member.tasks.using_image, digests)) if member is not None else 0
         return tasks + sum(one.view.image_id == image.id for one in self._engine.all(Owner.STANDALONE))
 
     async def _volume_users(self, names: Sequence[str]) -> VolumeUsers:

@@ -60,6 +60,7 @@ class _Image:
     holders: dict[str, set[str]] = field(default_factory=dict)  # with the nodes that each has failed; newest last
     pulls: dict[str, _Pull] = field(default_factory=dict)
     peers: dict[str, str] = field(default_factory=dict)  # of each receiver
+    askers: set[str] = field(default_factory=set)
 
 
 def period_for(nodes: int) -> float:
@@ -100,11 +101,10 @@ class Tracker:
             return Advice()
         last_resort = own or request.pull != Request.PULL_UNSPECIFIED
         excluded = {node_id, *request.failed_peers}
-        holders = [
-            holder
-            for holder, failed in reversed(image.holders.items())
-            if holder not in excluded and (last_resort or len(failed) < MAX_COMPLAINTS) and self._can_send(holder)
-        ]
+        untried = [holder for holder in reversed(image.holders) if holder not in excluded and self._can_send(holder)]
+        holders = [holder for holder in untried if len(image.holders[holder]) < MAX_COMPLAINTS]
+        if last_resort and not holders:
+            holders = untried
         active = [each for each in image.pulls.values() if now < min(each.until, each.stalled_since + STALL_TIMEOUT)]
         # A node that waited under the previous leader waits on, until the others have reported to this one.
         settled = not request.repeated or now >= self._began + SETTLING_PERIODS * period
@@ -135,8 +135,10 @@ class Tracker:
             if len(failed := image.holders.get(holder, set())) < MAX_COMPLAINTS:
                 failed.add(node_id)
         if request.peer_id and not request.outcome and self._can_send(request.peer_id):
-            image.holders.setdefault(request.peer_id, set())
+            if node_id not in image.askers:  # the previous leader named this holder; a liar invents at most one
+                image.holders.setdefault(request.peer_id, set())
             self._begin_transfer(key, node_id, request.peer_id, until)
+        image.askers.add(node_id)
         if request.outcome or request.pull not in (Request.PULL_RUNNING, Request.PULL_STALLED):
             image.pulls.pop(node_id, None)
             return

@@ -64,32 +64,25 @@ def main() -> None:
     options = parser.parse_args()
     if options.images:
         images.main(options.megabytes, options.runs)
-        return
-    if options.volumes:
+    elif options.volumes:
         volumes.main(options.volumes, options.gigabytes, options.files)
-        return
-    if options.dashboard:
+    elif options.dashboard:
         dashboard.main(options.dashboard)
-        return
-    if options.stack:
+    elif options.stack:
         stack.main()
-        return
-    if options.scale:
-        if options.join:
-            scale.join(options.hosts, options.managers)
-        else:
-            scale.main(options.hosts, options.tasks, options.managers)
-        return
-    if options.failover:
+    elif options.scale and options.join:
+        scale.join(options.hosts, options.managers)
+    elif options.scale:
+        scale.main(options.hosts, options.tasks, options.managers)
+    elif options.failover:
         failover.main(options.trials)
-        return
-    if options.raft:
+    elif options.raft:
         raft.main(options.runs)
-        return
-    if not options.builds:
-        compare(options)
-    if options.builds or (options.vs_docker and not options.engine and not options.same_client):
-        compare_builds(options)
+    else:
+        if not options.builds:
+            compare(options)
+        if options.builds or (options.vs_docker and not options.engine and not options.same_client):
+            compare_builds(options)
 
 
 def compare_builds(options: argparse.Namespace) -> None:

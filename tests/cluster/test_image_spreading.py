@@ -1,8 +1,9 @@
-"""On real hosts, an outside image reaches new nodes while its registry is stopped and hosts die."""
+"""Images go from node to node on real hosts: for administrators, and while the registry is stopped and hosts die."""
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from agent.images.storage.layers import Layers
 from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
+from tests.cluster.test_own_images import isolate
 from tests.support.lab import TestLab, eventually, temporary_lab
 
 REGISTRY = "127.0.0.1:5000"  # only inside the manager's namespace
@@ -23,10 +25,23 @@ CMD ["/bin/busybox", "sleep", "1000"]
 """
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def small_lab() -> Iterator[TestLab]:
     with temporary_lab(1, 2, with_registry=False) as lab:
+        isolate(lab, "m1", "w1", "w2")
         yield lab
+
+
+def test_workers_get_the_swarms_images_for_administrators_only(small_lab: TestLab, tmp_path: Path) -> None:
+    lab = small_lab
+    (tmp_path / "Dockerfile").write_text(DOCKERFILE.replace("1000", "999"))
+    shutil.copy(BUSYBOX, tmp_path / "busybox")
+    lab.swarmctl("image", "build", "-t", "own", str(tmp_path), node="m1")
+    assert "swarmctl image pull own --node w1" in lab.refused("image", "pull", "own", node="w1")[1]
+    assert lab.swarmctl("run", "--rm", "--node", "w1", "own", "/bin/busybox", "echo", "hello") == "hello\n"
+    (tmp_path / "Dockerfile").write_text('FROM own\nRUN ["/bin/busybox", "true"]\n')
+    lab.swarmctl("image", "build", "--node", "w2", "--no-push", "-t", "upon", str(tmp_path))
+    lab.swarmctl("system", "prune", "--all", "--force")
 
 
 def create_service(lab: TestLab, directory: Path) -> None:
@@ -75,4 +90,4 @@ def test_tasks_start_without_their_registry_although_a_receiver_and_a_holder_die
     task = eventually(lambda: [each for each in lab.running("web") if each.node == "w2"], timeout=60)[0]
     assert lab.inside(task.id, "/bin/busybox", "cat", "/Dockerfile") == DOCKERFILE
     assert not list(temporary.iterdir())
-    assert "came from node m1" in lab.host("w2").log.read_text()
+    assert re.search(rf"{REGISTRY}/web\S* came from node m1", lab.host("w2").log.read_text())

@@ -137,6 +137,22 @@ def test_a_lying_worker_blocks_nobody(claim):
     assert max(swarm.took.values()) < PULL + 6 * TRANSFER
 
 
+def test_a_worker_cannot_hide_the_holder_among_invented_ones():
+    swarm = Swarm(120)
+    swarm.stored = {"n0"}
+    swarm.world.publish("web:1", ["n0"], amd64=DIGEST)
+    swarm.world.add_task("n1", DIGEST)
+
+    async def lie():
+        while True:
+            for name in swarm.names[2:]:
+                await swarm.leader.locate("n1", Request(digest=DIGEST, peer_id=name))
+            await asyncio.sleep(0.5)
+
+    swarm.run(["n2"], lie(), own=True)
+    assert "n2" in swarm.stored
+
+
 def test_an_image_of_the_swarm_spreads_from_a_slow_holder_and_never_from_a_registry():
     swarm = Swarm(200)
     swarm.stored, swarm.peers = {"n0"}, {"n0": "slow"}
