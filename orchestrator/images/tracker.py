@@ -137,7 +137,8 @@ class Tracker:
         if request.peer_id and not request.outcome and self._can_send(request.peer_id):
             if node_id not in image.askers:  # the previous leader named this holder; a liar invents at most one
                 image.holders.setdefault(request.peer_id, set())
-            self._begin_transfer(key, node_id, request.peer_id, until)
+            if not request.unpacking:
+                self._begin_transfer(key, node_id, request.peer_id, until)
         image.askers.add(node_id)
         if request.outcome or request.pull not in (Request.PULL_RUNNING, Request.PULL_STALLED):
             image.pulls.pop(node_id, None)

@@ -14,6 +14,7 @@ from agent.images.storage.layers import Layers
 from orchestrator.lab import hosts
 from orchestrator.lab.quickstart import BUSYBOX
 from tests.cluster.test_own_images import isolate
+from tests.support import commands
 from tests.support.lab import TestLab, eventually, temporary_lab
 
 REGISTRY = "127.0.0.1:5000"  # only inside the manager's namespace
@@ -34,14 +35,17 @@ def small_lab() -> Iterator[TestLab]:
 
 def test_workers_get_the_swarms_images_for_administrators_only(small_lab: TestLab, tmp_path: Path) -> None:
     lab = small_lab
-    (tmp_path / "Dockerfile").write_text(DOCKERFILE.replace("1000", "999"))
+    (tmp_path / "Dockerfile").write_text("FROM scratch\nCOPY busybox /\n")
     shutil.copy(BUSYBOX, tmp_path / "busybox")
     lab.swarmctl("image", "build", "-t", "own", str(tmp_path), node="m1")
     assert "swarmctl image pull own --node w1" in lab.refused("image", "pull", "own", node="w1")[1]
-    assert lab.swarmctl("run", "--rm", "--node", "w1", "own", "/bin/busybox", "echo", "hello") == "hello\n"
-    (tmp_path / "Dockerfile").write_text('FROM own\nRUN ["/bin/busybox", "true"]\n')
-    lab.swarmctl("image", "build", "--node", "w2", "--no-push", "-t", "upon", str(tmp_path))
-    lab.swarmctl("system", "prune", "--all", "--force")
+
+    (tmp_path / "Dockerfile").write_text('FROM own\nRUN ["/busybox", "true"]\n')
+    laptop = lab.outside(tmp_path / "laptop", "m1")  # its builds go to a worker
+    done = commands.swarmctl(("image", "build", "--no-push", "-t", "upon", str(tmp_path)), laptop, "", 90)
+    assert done.returncode == 0, done.stderr
+    (other,) = (name for name in ("w1", "w2") if "upon" not in lab.swarmctl("image", "ls", node=name))
+    assert lab.swarmctl("run", "--rm", "--node", other, "own", "/busybox", "echo", "hello") == "hello\n"
 
 
 def create_service(lab: TestLab, directory: Path) -> None:
@@ -75,7 +79,8 @@ def test_tasks_start_without_their_registry_although_a_receiver_and_a_holder_die
 
     # The newest holder is asked first. With a pipe in place of this file, it hangs after the first layer.
     layers = Layers(lab.host("w1").state_directory / "images", "overlay")
-    last = layers.tar_split(layers.records()[0].layer)
+    (web,) = (record for record in layers.records() if any(REGISTRY in name for name in record.names))
+    last = layers.tar_split(web.layer)
     last.unlink()
     os.mkfifo(last)
     temporary = lab.host("w2").state_directory / "images-temporary"

@@ -44,7 +44,7 @@ class Sources(Protocol):
     async def locate(self, request: Request, wait: float) -> ImageAdvice: ...
 
     def report(self, request: Request) -> None:
-        """Sends the outcome in the background."""
+        """Sends the state in the background."""
         ...
 
     async def adopt(self, own: OwnImage) -> bool:
@@ -54,7 +54,11 @@ class Sources(Protocol):
     async def pull(self, on_stall: OnStall) -> None: ...
 
     async def fetch(self, peer: ImagePeer, *, patient: bool) -> None:
-        """Raises TooSlow only unless `patient`, and RegistryOnly."""
+        """Downloads the image. Raises RegistryOnly, and TooSlow unless `patient`."""
+        ...
+
+    async def unpack(self) -> None:
+        """Adds the downloaded image to the store."""
         ...
 
 
@@ -131,7 +135,7 @@ class Acquisition:
             raise PermissionDenied(f"{self._subject}: {advice.refusal}")
         if advice.HasField("peer") and not self._registry_only:
             self._peer, self._state.peer_id = advice.peer, advice.peer.node_id
-            self._fetching = asyncio.create_task(self._sources.fetch(advice.peer, patient=self._patient))
+            self._fetching = asyncio.create_task(self._fetch(advice.peer))
         elif advice.pull and not self._own:
             self._pull()
         elif (advice.exhausted or advice.pull) and not self._work():
@@ -161,6 +165,13 @@ class Acquisition:
             self._state.pull = Request.PULL_RUNNING
             self._pulling = asyncio.create_task(self._sources.pull(on_stall))
 
+    async def _fetch(self, peer: ImagePeer) -> None:
+        await self._sources.fetch(peer, patient=self._patient)
+        self._state.unpacking = True
+        self._sources.report(self._state)
+        await self._sources.unpack()
+        log.info("%s came from node %s", self._subject, peer.name)
+
     def _pull_ended(self, task: asyncio.Task[None]) -> bool:
         """Returns whether it succeeded. Raises its error if peers cannot or must not help."""
         self._pulling = None
@@ -176,7 +187,7 @@ class Acquisition:
 
     def _fetch_ended(self, task: asyncio.Task[None]) -> bool:
         """Returns whether it succeeded."""
-        self._fetching, self._state.peer_id = None, ""
+        self._fetching, self._state.peer_id, self._state.unpacking = None, "", False
         try:
             task.result()
         except RegistryOnly as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import os
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -31,8 +30,6 @@ from agent.images.storage.layer_archives import configuration
 
 if TYPE_CHECKING:
     from agent.images.peers.receiving import Download
-
-log = logging.getLogger(__name__)
 
 # Pings wait behind the data on a slow link, and the transfer has its own timeouts.
 _PEER_OPTIONS = {"grpc.keepalive_time_ms": 60_000, "grpc.keepalive_timeout_ms": 60_000}
@@ -124,6 +121,7 @@ class _Sources:
         )
         self._own: OwnImage | None = None
         self._download: Download | None = None
+        self._documents: tuple[bytes, ...] = ()
         self.report = peers.report
 
     async def locate(self, request: LocateImageRequest, wait: float) -> ImageAdvice:
@@ -148,10 +146,13 @@ class _Sources:
     async def fetch(self, peer: ImagePeer, *, patient: bool) -> None:
         download = self._download = self._download or await self._begin_download()
         async with open_channel(peer.address, self._peers.tls.read(), peer.node_id, _PEER_OPTIONS) as channel:
-            *documents, config = (await download.run(channel, patient=patient)).documents
+            self._documents = (await download.run(channel, patient=patient)).documents
+
+    async def unpack(self) -> None:
+        assert self._download is not None
+        *documents, config = self._documents
         # A killed buildah would leave layers behind that belong to no image.
-        await carried_through(add_image(self._storage, config, download.archives, [self._wanted], documents))
-        log.info("image %s came from node %s", self._wanted, peer.name)
+        await carried_through(add_image(self._storage, config, self._download.archives, [self._wanted], documents))
 
     async def _begin_download(self) -> Download:
         from agent.images.peers.receiving import Download  # loads zstd

@@ -113,7 +113,7 @@ def restricts_images(host: Path = HOST_CONFIGURATION) -> bool:
     """Whether the host's policy requires signatures or rejects some images. Only a pull from a registry can apply it."""
     places = (user_home() / USER_CONFIGURATION / "policy.json", host / "policy.json")
     try:
-        policy = next((json.loads(path.read_bytes()) for path in places if path.exists()), {})
+        policy: Any = next((json.loads(path.read_bytes()) for path in places if path.exists()), {})
         rules = [policy.get("default", []), *policy.get("transports", {}).get("docker", {}).values()]
         return any(rule["type"] != "insecureAcceptAnything" for each in rules for rule in each)
     except (OSError, ValueError, KeyError, TypeError, AttributeError):

@@ -88,7 +88,7 @@ class TrackerService(ImageTrackerServicer):
         del request.failed_peers[:-MAX_COMPLAINTS]
         response = self._respond(node_id, request)
         busy = request.peer_id or request.pull in (request.PULL_RUNNING, request.PULL_STALLED)
-        if request.outcome or request.failed_peers or request.pull == request.PULL_FAILED:
+        if request.outcome or request.unpacking or request.failed_peers or request.pull == request.PULL_FAILED:
             self._wake()
         if request.repeated and not (busy or request.outcome or _is_news(response)):
             return await self._wait(node_id, request, response.period)
@@ -143,7 +143,7 @@ class TrackerService(ImageTrackerServicer):
     def _wake(self) -> None:
         """Answers the waiting nodes that now have something to do. It gives up on an image after a few that have not."""
         for queue in self._waiting.values():
-            misses = []
+            misses: list[asyncio.Future[messages.ImageAdvice]] = []
             for news, (node_id, request) in queue.items():
                 if len(misses) == MAX_MISSES:
                     break

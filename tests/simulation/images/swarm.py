@@ -18,6 +18,7 @@ from tests.support.image_world import World
 DIGEST = f"sha256:{'1' * 64}"
 PULL = 20.0  # seconds for a download from the registry
 TRANSFER = 5.0  # seconds for one from a peer
+UNPACKING = 1.0
 ELECTION = 2.0
 
 
@@ -157,4 +158,7 @@ class _Host:
             raise Unavailable("its layer does not match the digest")
         if swarm.peers.get(holder) == "slow" and not patient:
             raise TooSlow("it is too slow")
-        swarm.stored.add(self._name)
+
+    async def unpack(self):
+        await asyncio.sleep(UNPACKING)
+        self._swarm.stored.add(self._name)

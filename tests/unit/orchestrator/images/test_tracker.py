@@ -52,6 +52,14 @@ def test_one_node_cannot_take_all_uploads_of_a_holder():
     assert [ask(tracker, node, 0, keys[3]).peer_id for node in "ab"] == ["holder", ""]
 
 
+def test_a_holder_is_free_while_its_receivers_unpack():
+    tracker = Tracker(lambda _: True)
+    tracker.add_holders(KEY, ["holder"], 0)
+    assert [ask(tracker, node, 0).peer_id for node in "abcd"] == ["holder", "holder", "holder", ""]
+    assert ask(tracker, "a", 1, peer_id="holder", unpacking=True) == Advice()
+    assert ask(tracker, "d", 1).peer_id == "holder"
+
+
 def test_holders_are_forgotten_when_nobody_asks():
     tracker = Tracker(lambda _: True)
     tracker.add_holders(KEY, ["holder"], 0)
