@@ -32,11 +32,12 @@ from swarm.errors import (
 from swarm.v1.builds_pb2 import BuildOptions, StepProgress
 
 from agent.host import mounting
+from agent.images.build import builder
 from agent.images.build.snapshots import MAX_LAYERS
 from agent.images.interface import HOST_NETWORK
 from agent.images.storage import pruning
 from agent.images.store import BuildahImages
-from agent.runtime import cgroups
+from agent.runtime import cgroups, host
 from tests.cluster.test_images import base  # noqa: F401 – a fixture
 from tests.support.building import Built, LocalClient, build_with, options_for
 from tests.support.lab import eventually
@@ -314,6 +315,17 @@ async def test_a_step_has_the_restrictions_of_a_task_and_the_options_of_the_buil
         await node.run('["dd", "if=/dev/zero", "of=/dev/null", "bs=64M", "count=1"]', memory_bytes=16 << 20)
 
 
+async def test_steps_also_run_with_runc(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host, "choose_runtime", lambda *_: host.program("runc"))
+    text = (
+        "USER 7\nRUN --mount=type=secret,id=s,uid=7 --mount=target=/c cat /run/secrets/s >/dev/stdout && ! touch /c/x\n"
+    )
+    assert "sesame" in (await node.build(text, client=LocalClient({"": node.context}, {"s": b"sesame"}))).output
+    assert await node.files() == {}
+    with pytest.raises(InvalidArgument, match=r"the command is not in the image: .*nosuch"):
+        await node.run('["nosuch"]')
+
+
 async def test_a_step_gets_the_network_that_it_asks_for(node: Node) -> None:
     own = Path("/proc/self/ns/net").readlink().name
     assert (await node.run("--network=none ls /sys/class/net")).split() == ["lo"]
@@ -525,6 +537,17 @@ async def test_the_cache_is_counted_pruned_and_evicted(node: Node) -> None:
     evicted = await node.images.evict(lambda: False)
     assert len(evicted.cache) == 1 and evicted.images == ()
     assert list((node.directory / "state/build-cache").iterdir()) == []
+
+
+async def test_the_cache_shrinks_to_its_limit_after_a_build(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(builder, "TIDY_DELAY", 0)
+    node.restart(build_cache_bytes=150_000)
+    for number in range(3):
+        (node.context / "f").write_bytes(bytes([number]) * 100_000)
+        await node.build("FROM scratch\nCOPY f /\n", "", output=BuildOptions.OUTPUT_NONE)
+    directory = node.directory / "state/build-cache"
+    await asyncio.to_thread(eventually, lambda: [(one / "synced").exists() for one in directory.iterdir()] == [True])
+    assert [path.read_bytes()[0] for path in directory.glob("*/files/f")] == [2]
 
 
 async def test_images_that_lost_their_tag_do_not_pile_up(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

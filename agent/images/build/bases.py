@@ -45,7 +45,7 @@ class BaseImages:
     """Resolves the images of one build, and reserves them for `user`.
 
     `pull` asks the registry also for stored images, except for those of `named` that were built here: they are the other
-    services of a stack. `variants` remembers the digests of images for other platforms, which are stored without their tag.
+    services of a stack. `variants` remembers the ids of images for other platforms, which are stored without their tag.
     """
 
     def __init__(
@@ -116,8 +116,8 @@ class BaseImages:
         except SwarmError as error:
             raise kind_named(error.kind)(f"{error}{_advice(layers, image, name, error)}") from error
         record = lookup.by_reference(layers, wanted)
-        if record is not None and record.digest:
-            self._variants[str(name), image.platform] = wanted.digest or record.digest
+        if record is not None and (wanted != name or not platforms.matches(image.platform, layers.document(record.id))):
+            self._variants[str(name), image.platform] = f"sha256:{record.id}"
         return record
 
     async def _variant(self, name: str, platform: str, auth: str) -> str:

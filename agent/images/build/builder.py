@@ -64,7 +64,7 @@ class Builder:
         self._networks = BuildNetworks(self._namespaces)
         self._mounter = OverlayMounter(self._work)
         self._tidying: asyncio.Task[None] | None = None
-        self._is_due = False
+        self._timer: asyncio.TimerHandle | None = None
 
     @cached_property
     def _solver(self) -> Solver:
@@ -96,15 +96,16 @@ class Builder:
             self._tidy_soon()
 
     def _tidy_soon(self) -> None:
-        self._is_due = True
-        if self._tidying is None or self._tidying.done():
-            self._tidying = asyncio.create_task(self._keep_tidy())
+        """A timer, because a build also ends when the daemon stops, and a new task would then never finish."""
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(TIDY_DELAY, self._start_tidying)
 
-    async def _keep_tidy(self) -> None:
-        while self._is_due:
-            await asyncio.sleep(TIDY_DELAY)
-            self._is_due = False
-            await self.tidy()
+    def _start_tidying(self) -> None:
+        self._timer = None
+        if self._tidying is None or self._tidying.done():
+            self._tidying = asyncio.create_task(self.tidy())
+        else:
+            self._tidy_soon()
 
     async def tidy(self) -> None:
         """Runs by itself after builds. Keeps the cache and the superseded images within their limits."""
