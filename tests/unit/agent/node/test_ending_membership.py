@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from swarm.errors import DeadlineExceeded, FailedPrecondition, ResourceExhausted, Unauthenticated
 from swarm.rpc.servers import RpcServer
+from swarm.v1 import types_pb2 as types
 
 from agent.host import processes
 from agent.host.layout import Directories
@@ -24,6 +25,7 @@ from agent.node.manager_process import ManagerProcess
 from agent.node.parts import LeaveTimeouts
 from agent.node.record import NodeFile, NodeRecord
 from agent.runtime.interface import ContainerState
+from tests.unit.agent.fakes import assignments
 from tests.unit.agent.manager_program import LOCKED_MANAGER, process_of
 from tests.unit.agent.nodes import Node
 from tests.unit.orchestrator.identity.certificates import MANAGER
@@ -52,6 +54,19 @@ async def test_a_node_that_is_removed_while_it_leaves_has_left(node: Node) -> No
         leaving.cancel()
     assert (state.state, state.node_id) == ("inactive", "")
     assert not node.host.runtime.held
+
+
+async def test_the_only_holder_of_an_image_leaves_only_by_force(node: Node) -> None:
+    member, _ = await node.running()
+    holder = types.ImageHolder(node_id=member.record.node_id, confirmed=True)
+    variant = types.ImageVariant(image_id="sha256:1", holders=[holder])
+    image = types.Image(id="sha256:1", names=[types.ImageName(name="web:1")], used=True, variants=[variant])
+    await member.assignments(assignments(1, image, complete=True))
+    node.host.images.kept = {image.id}, {image.id}
+    with pytest.raises(FailedPrecondition, match=r"only this node keeps the image web:1, .* --force"):
+        await node.membership.leave(False)
+    assert (await node.membership.leave(True)).state == "inactive"
+    assert node.host.images.kept == (set(), set())
 
 
 async def test_a_container_that_cannot_be_removed_does_not_keep_the_others(node: Node) -> None:
