@@ -269,7 +269,7 @@ def test_the_newest_buildx_and_compose_build_on_a_node(newest: Docker, tmp_path:
     shown = newest("build", "--progress", "plain", "-", exit_code=1, stdin=failing)
     assert "before the end" in shown and "exit code 7" in shown
 
-    with tarfile.open(tmp_path / "context.tar", "w") as archive:
+    with tarfile.open(tmp_path / "context.tar", "w", format=tarfile.GNU_FORMAT) as archive:
         archive.add(context / "kept", "kept")
         archive.add(tmp_path / "Elsewhere", "Dockerfile")
     sent = (tmp_path / "context.tar").read_text()
