@@ -244,7 +244,7 @@ CASES = {
         """),
     "times": Case("""
         FROM base:1 AS old
-        RUN mkdir /d && touch -d 2001-02-03 /d/f /d
+        RUN mkdir /d && touch -t 200102030405.06 /d/f /d
         FROM base:1
         COPY --from=old /d /d
         COPY a.txt /
