@@ -26,16 +26,18 @@ from swarm.identity.peers import TlsFiles
 from swarm.rpc.channels import open_channel
 from swarm.rpc.servers import RpcServer
 from swarm.specs.platforms import architecture_of
-from swarm.v1.image_peers_pb2_grpc import add_ImageTrackerServicer_to_server
+from swarm.v1.image_peers_pb2 import FetchImageRequest
+from swarm.v1.image_peers_pb2_grpc import ImagePeersStub, add_ImageTrackerServicer_to_server
 from swarm.v1.types_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, TASK_STATE_RUNNING, LoginSpec
 
 from agent.host import mounting
 from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.receiving import Download, Limits
 from agent.images.storage import layer_archives
+from agent.images.storage.importing import add_image
 from agent.images.storage.layer_archives import digest_of
 from agent.images.store import BuildahImages
-from agent.services.image_peers import ImagePeersService
+from agent.services.image_peers import MAX_UPLOADS_TO_ONE, ImagePeersService
 from orchestrator.api.forwarding.channels import PeerChannels, agent_address
 from orchestrator.api.images.tracker import TrackerService, agent_has_image, permitted
 from orchestrator.store import Remove, kinds
@@ -106,7 +108,7 @@ class Swarm:
             archives[digest_of(data)].write_bytes(data)
         rootfs = {"type": "layers", "diff_ids": [digest_of(data) for data in layers]}
         config = {"architecture": NATIVE, "os": "linux", "config": {}, "rootfs": rootfs}
-        return await images.add(json.dumps(config).encode(), archives, [name])
+        return await add_image(images.storage, json.dumps(config).encode(), archives, [images.storage.reference(name)])
 
     async def published(self, *holders: str) -> tuple[str, list[BuildahImages]]:
         stores = [await self.node(name) for name in holders]
@@ -270,6 +272,19 @@ async def test_a_cancelled_transfer_leaves_nothing_and_its_image_is_not_pruned_m
     assert swarm.leftovers("b") == []
     async with a.storage.prune_lock.exclusive():
         pass
+
+
+async def test_a_holder_limits_the_uploads_to_one_node(swarm: Swarm) -> None:
+    digest, _ = await swarm.published("a")
+    b, c = await swarm.needing("b", digest), await swarm.needing("c", digest)
+    async with open_channel(agent_address(swarm.world.snapshot.nodes.get("a")), b.peers.tls.read(), "a") as channel:
+        calls = [ImagePeersStub(channel).Fetch() for _ in range(MAX_UPLOADS_TO_ONE)]
+        for call in calls:
+            await call.write(FetchImageRequest(digest=digest))
+            await call.read()
+        with pytest.raises(TooSlow, match="are being served already"):
+            await swarm.download(b, "a", digest)
+        assert len((await swarm.download(c, "a", digest)).archives) == 2
 
 
 async def test_a_full_disk_is_noticed_before_the_transfer(swarm: Swarm) -> None:

@@ -105,3 +105,22 @@ def test_the_files_that_buildah_reads(tmp_path: Path, monkeypatch: pytest.Monkey
     assert sources.certificates_of("a.lan:5000", host) == host / "certs.d/a.lan:5000"
     (user / "certs.d/a.lan:5000").mkdir(parents=True)
     assert sources.certificates_of("a.lan:5000", host) == user / "certs.d/a.lan:5000"
+
+
+@pytest.mark.parametrize(
+    ("policy", "restricts"),
+    [
+        (None, False),
+        ('{"default": [{"type": "insecureAcceptAnything"}]}', False),
+        ('{"default": [{"type": "reject"}]}', True),
+        ('{"default": [], "transports": {"docker": {"example.com": [{"type": "signedBy"}]}}}', True),
+        ("no JSON", True),
+    ],
+)
+def test_a_policy_that_restricts_images_is_noticed(
+    policy: str | None, restricts: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sources, "user_home", lambda: tmp_path / "home")
+    if policy is not None:
+        (tmp_path / "policy.json").write_text(policy)
+    assert sources.restricts_images(tmp_path) is restricts
