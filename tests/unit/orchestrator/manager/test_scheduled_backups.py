@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -58,3 +58,36 @@ async def test_a_repository_that_vanished_is_not_created_again(tmp_path: Path) -
     assert (status.stored_in, status.contents_at) == (str(target), cluster.backup.contents_at), (
         "also for the next attempt"
     )
+
+
+async def test_older_backups_stay_while_an_image_is_missing(tmp_path: Path) -> None:
+    """One of them may have the only copy of the image."""
+    world, target, snapshot = World(), tmp_path / "backups", tmp_path / "snapshot"
+    target.mkdir()
+    snapshot.write_bytes(b"the state")
+    cluster = types.Cluster(id="c1", epoch=1, feature_level=5, backup=types.BackupStatus(requested=1))
+    cluster.spec.backups.CopyFrom(types.BackupPlan(target=str(target), secret="key", keep_last=1, images=True))
+    container = {"image": "web", "image_digest": "sha256:a", "image_in_swarm": True}
+    await world.commit(Create(cluster))
+    await world.commit(Create(types.Secret(id="s1", number=1, spec={"name": "key", "data": b"RESTIC_PASSWORD=x"})))
+    await world.commit(Create(types.Image(id="sha256:a", variants=[{"image_id": "sha256:a"}])))
+    await world.commit(
+        Create(types.ServiceRevision(id="r1", service_id="web", spec={"task": {"container": container}}))
+    )
+
+    no_agents: Any = None
+    clock = ManualClock()
+    backups = ScheduledBackups(
+        world.store, world.transactions, no_agents, lambda: nullcontext(snapshot), clock, period=0.01
+    )
+    running = asyncio.create_task(backups.run())
+    try:
+        cluster = copy_of(await served(world, 1))
+        cluster.backup.requested = 2
+        await world.commit(Update(cluster))
+        status = (await served(world, 2)).backup
+    finally:
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+    assert "image web:latest" in status.problem and status.stored_in == str(target)
+    assert len(list(target.glob("swarm/snapshots/*"))) == 2

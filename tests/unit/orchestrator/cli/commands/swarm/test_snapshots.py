@@ -52,3 +52,22 @@ def test_what_a_snapshot_holds_is_counted_in_words(
     monkeypatch.setattr(snapshots, "read", lambda file: held)
     lines = swarmctl("swarm", "snapshot", "inspect", str(tmp_path / "file")).lines
     assert lines[-1] == "Objects:   1 service, 3 tasks, 1 node, 2 networks"
+
+
+def test_a_missing_image_fails_the_command_but_the_rest_is_saved(
+    script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    last = control.SnapshotChunk(own_images=["api:1", "web:1"], left_out=["image api:1 was not saved"])
+    script.answers["SaveSnapshot"] = [control.SnapshotChunk(data=b"state"), control.SnapshotChunk(images=b"web"), last]
+    monkeypatch.setattr(snapshots, "read", lambda file: {"services": 1, "nodes": 1, "index": 7})
+    done = swarmctl("swarm", "snapshot", "save", "--images", str(tmp_path / "saved"))
+    assert done.code and "image api:1 was not saved" in done.err
+    files = {path.name: path.read_bytes() for path in tmp_path.glob("*saved*")}
+    assert files == {"saved": b"state", "saved.images": b"web"}
+
+
+def test_damaged_images_stop_a_restore_before_it_begins(script: Script, swarmctl: Run, tmp_path: Path) -> None:
+    script.answers["GetState"] = node.LocalState(state="inactive")
+    (tmp_path / "saved.images").write_bytes(b"half")
+    done = swarmctl("swarm", "snapshot", "restore", str(tmp_path / "saved"))
+    assert done.code and "Nothing was restored" in done.err and not script.asked("Restore")
