@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from swarm.errors import NotFound
 
+from agent.images.storage.importing import add_image
 from agent.images.storage.layer_archives import digest_of
 from agent.images.store import BuildahImages
 from tests.cluster.registry import Authority, Registry
@@ -47,7 +48,8 @@ async def add(images: BuildahImages, directory: Path, files: list[str], *names: 
         archives[diff_ids[-1]] = directory / f"{name}.layer"
     rootfs = {"type": "layers", "diff_ids": diff_ids}
     config = {"architecture": "amd64", "os": "linux", "config": SETTINGS, "rootfs": rootfs}
-    return await images.add(json.dumps(config).encode(), archives, names)
+    references = [images.storage.reference(name) for name in names]
+    return await add_image(images.storage, json.dumps(config).encode(), archives, references)
 
 
 async def test_images_keep_ids_and_names_on_the_way_through_docker(
