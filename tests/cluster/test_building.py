@@ -37,6 +37,7 @@ from agent.images.build.snapshots import MAX_LAYERS
 from agent.images.interface import HOST_NETWORK
 from agent.images.storage import pruning
 from agent.images.store import BuildahImages
+from agent.network.host import devices
 from agent.runtime import cgroups, host
 from tests.cluster.test_images import base  # noqa: F401 – a fixture
 from tests.support.building import Built, LocalClient, build_with, options_for
@@ -326,10 +327,11 @@ async def test_steps_also_run_with_runc(node: Node, monkeypatch: pytest.MonkeyPa
         await node.run('["nosuch"]')
 
 
-async def test_a_step_gets_the_network_that_it_asks_for(node: Node) -> None:
+async def test_a_step_gets_the_network_that_it_asks_for(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     own = Path("/proc/self/ns/net").readlink().name
     assert (await node.run("--network=none ls /sys/class/net")).split() == ["lo"]
-    assert (await node.run("ls /sys/class/net")).split() == ["eth0", "lo"]
+    monkeypatch.setattr(devices, "underlay", lambda _: devices.Underlay(1400, False))
+    assert (await node.run("ls /sys/class/net; cat /sys/class/net/eth0/mtu")).split() == ["eth0", "lo", "1400"]
     with pytest.raises(PermissionDenied, match="--network host"):
         await node.run("--network=host true")
     assert own in await node.run("--network=host readlink /proc/self/ns/net", network=HOST_NETWORK)

@@ -156,7 +156,8 @@ def prune(
 ) -> None:
     """Remove unused images from a host."""
     kind = "all images that no container of this host uses" if every else "all images without a tag"
-    if not force and sys.stdin.isatty() and not typer.confirm(f"This removes {kind}. Continue?", err=True):
+    question = f"This removes {kind}, and the build cache that the other images do not share. Continue?"
+    if not force and sys.stdin.isatty() and not typer.confirm(question, err=True):
         raise typer.Exit(1)
     request = node.PruneImagesRequest(all=every)
     response = session(context).images().call(lambda stub: stub.Prune, request, timeout=PRUNE_TIMEOUT)

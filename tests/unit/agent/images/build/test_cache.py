@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from agent.images.build.cache import BuildCache, Entry
-from agent.images.build.retention import CACHE_MOUNT, STEP
+from agent.images.build.retention import CACHE_MOUNT, STEP, to_remove
+from agent.images.interface import CacheRecord
 
 _clock = itertools.count(1000)
 
@@ -83,3 +84,8 @@ async def test_the_least_recently_used_entries_go_beyond_the_size_limit(tmp_path
     await cache.tidy()
     assert await keys(cache) == ["new", "running", "used again"]
     assert not entries["old"].directory.exists()
+
+
+def test_many_small_records_are_limited_by_their_number() -> None:
+    records = [CacheRecord(str(number), STEP, "", 1, 0, used_at=-number) for number in range(5)]
+    assert [record.id for record in to_remove(records, keep_bytes=100, keep_records=3)] == ["4", "3"]
