@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Any
 
 import grpc
@@ -54,13 +55,14 @@ class ImagePeersService:
     async def fetch(
         self, requests: AsyncIterator[FetchImageRequest], context: Any, check_caller: Callable[[], None]
     ) -> None:
-        from agent.images.peers.receiving import compressed  # loads zstd
+        from swarm.rpc.frames import compressed  # loads zstd
 
         async def send(response: FetchImageResponse) -> None:
             check_caller()
             async with asyncio.timeout(WRITE_TIMEOUT):
                 await context.write(response)
 
+        encode = partial(compressed, level=1)  # the fastest, because nodes have fast links
         receiver, storage, wanted = current_peer().name, self._peers.storage, await first_request(requests)
         await self._peers.tracker.authorize(receiver, wanted.digest)
         layers, _ = await storage.open()
@@ -73,7 +75,7 @@ class ImagePeersService:
                     for layer in (await first_request(requests)).layers:
                         if sizes.pop(layer, None) is None:
                             raise InvalidArgument("a requested layer is not one of this image, or was sent already")
-                        async with aclosing(layer_archives.stream_layer(layers, layer, compressed)) as pieces:
+                        async with aclosing(layer_archives.stream_layer(layers, layer, encode)) as pieces:
                             async for piece in pieces:
                                 await send(FetchImageResponse(piece=piece))
         except TimeoutError:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -17,18 +16,13 @@ from typing import Any
 import grpc
 from swarm.errors import Busy, ResourceExhausted, Unavailable, from_rpc
 from swarm.rpc.cancellation import carried_through, raise_if_cancelled
+from swarm.rpc.frames import decompressed
 from swarm.v1.image_peers_pb2 import FetchImageRequest, FetchImageResponse
 from swarm.v1.image_peers_pb2_grpc import ImagePeersStub
 
 from agent.host.disk import check_room, disk_error
 from agent.images.peers.acquisition import TooSlow
 from agent.images.peers.documents import Chain, follow
-from agent.images.storage.layer_archives import PIECE_BYTES
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 # No document states the size of an uncompressed layer. A peer that announces much more than is usual is probably lying.
 USUAL_EXPANSION = 20  # of the size in the registry
@@ -131,12 +125,8 @@ class _Archive:
 
     def add(self, piece: bytes) -> int:
         """Returns the uncompressed size of the piece. Blocks."""
-        try:
-            decompressor = zstd.ZstdDecompressor()
-            data: bytes = decompressor.decompress(piece, PIECE_BYTES + 1)
-        except zstd.ZstdError as error:
-            raise Unavailable("it sent damaged data") from error
-        if not decompressor.eof or not 0 < len(data) <= min(PIECE_BYTES, self.missing):
+        data = decompressed(piece)
+        if not 0 < len(data) <= self.missing:
             raise Unavailable("it sent other sizes than it announced")
         check_room(self.path.parent, len(data))
         try:
@@ -147,12 +137,6 @@ class _Archive:
         self.checksum.update(data)
         self.missing -= len(data)
         return len(data)
-
-
-def compressed(piece: bytes) -> bytes:
-    """What a holder sends for a piece of an archive."""
-    packed: bytes = zstd.compress(piece, level=1)
-    return packed
 
 
 async def _write(call: Any, request: FetchImageRequest) -> None:

@@ -17,8 +17,8 @@ else:
 PIECE_BYTES = 1 << 20  # before compression
 
 
-def compressed(piece: bytes) -> bytes:
-    frame: bytes = zstd.compress(piece)
+def compressed(piece: bytes, level: int | None = None) -> bytes:
+    frame: bytes = zstd.compress(piece, level)
     return frame
 
 
