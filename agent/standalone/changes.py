@@ -20,9 +20,10 @@ from agent.containers.host_files import write_own_addresses
 from agent.network.bridge.allocation import check_mac
 from agent.network.bridge.networks import wanted_endpoints
 from agent.network.bridge.store import DEFAULT, NONE
+from agent.runtime.spec.cpus import check_cpus
 from agent.standalone.controller import StandaloneController
 from agent.standalone.launch import SHARED
-from agent.standalone.validation import check_cpus, check_startable
+from agent.standalone.validation import check_startable
 
 # The types in an image's configuration: a description, the type of the value, and that of its parts.
 _WORDS, _TEXT, _NUMBER = ("a list of strings", list, str), ("a string", str, None), ("a whole number", int, None)

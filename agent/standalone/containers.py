@@ -32,11 +32,12 @@ from agent.containers.events import CREATED
 from agent.host.layout import Owner
 from agent.images.interface import HOST_NETWORK, ImageConfig
 from agent.network.bridge.networks import StandaloneNetworks
+from agent.runtime.spec.cpus import check_cpus
 from agent.standalone import links, names
 from agent.standalone.controller import ANONYMOUS, StandaloneController
 from agent.standalone.launch import SHARED, StandaloneLaunch
 from agent.standalone.records import Records
-from agent.standalone.validation import check_cpus, check_size, check_startable
+from agent.standalone.validation import check_size, check_startable
 
 log = logging.getLogger(__name__)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from swarm.errors import InvalidArgument
 from swarm.names import ALL_CAPABILITIES, HOST_NETWORK
-from swarm.v1.containers_pb2 import HostAccess, LocalContainer, LocalContainerSpec
+from swarm.v1.containers_pb2 import LocalContainer, LocalContainerSpec
 
 from agent.network.bridge.allocation import check_mac, check_ports
 from agent.runtime.interface import ContainerSettings
@@ -26,9 +26,6 @@ SYSCTLS = Path("/proc/sys")
 _FIXED_GROUPS = ("net.core", "net.ipv4", "fs.mqueue", "kernel")  # no interface or module of a container adds to them
 _NUMBERS = re.compile(r"[0-9\s-]+")
 _NUMBERS_OR_RANGES = re.compile(r"\s*(-?[0-9][0-9a-fA-FxX\s,-]*)?")
-SYSTEM = Path("/sys/devices/system")
-SHORTEST, LONGEST = 1000, 1_000_000  # microseconds of a period or a quota; the kernel's bounds
-_RANGE = re.compile(r"([0-9]{1,4})(?:-([0-9]{1,4}))?")
 _SOMEWHERE = Path("/")
 _ANY_HOST = HostFacts(
     cgroup_version_2=True,
@@ -77,38 +74,3 @@ def check_known_sysctls(wanted: Mapping[str, str], kernel: Path = SYSCTLS) -> No
             is_text = name.endswith(("_mask", "domainname")) or not _NUMBERS.fullmatch(present.strip())
             if not is_text and not _NUMBERS_OR_RANGES.fullmatch(value):
                 raise InvalidArgument(f'sysctl "{name}" cannot be set to "{value[:80]}"; give a number')
-
-
-def check_cpus(access: HostAccess, system: Path = SYSTEM) -> None:
-    """Checks the CPUs, memory nodes and CPU time. The kernel would refuse them only at the start. Raises InvalidArgument."""
-    if access.cpu_period and not SHORTEST <= access.cpu_period <= LONGEST:
-        raise InvalidArgument(
-            f"the CPU period {access.cpu_period} is out of range; give {SHORTEST} to {LONGEST} microseconds"
-        )
-    if 0 < access.cpu_quota < SHORTEST:
-        raise InvalidArgument(f"the CPU quota {access.cpu_quota} is too small; give at least {SHORTEST} microseconds")
-    for text, flag, things, kind in (
-        (access.cpus, "cpus", "CPUs", "cpu"),
-        (access.memory_nodes, "mems", "memory nodes", "node"),
-    ):
-        if not text:
-            continue
-        wanted = _numbers(text)
-        if not wanted:
-            raise InvalidArgument(f"Invalid value {text[:80]} for cpuset {flag}; write numbers and ranges, as in 0-3,5")
-        listing = system / kind / "online"
-        online = listing.read_text().strip() if listing.exists() else "0"  # a kernel without NUMA lists no nodes
-        if wanted & ~_numbers(online):
-            raise InvalidArgument(f"Requested {things} are not available - requested {text[:80]}, available: {online}")
-
-
-def _numbers(text: str) -> int:
-    """A bit for each number of a list such as `0-3,5`. 0 if it is malformed."""
-    numbers = 0
-    for part in text.split(","):
-        found = _RANGE.fullmatch(part)
-        span = range(int(found[1]), int(found[2] or found[1]) + 1) if found else None
-        if not span:
-            return 0
-        numbers |= (1 << span.stop) - (1 << span.start)
-    return numbers

@@ -316,6 +316,18 @@ async def test_a_step_has_the_restrictions_of_a_task_and_the_options_of_the_buil
         await node.run('["dd", "if=/dev/zero", "of=/dev/null", "bs=64M", "count=1"]', memory_bytes=16 << 20)
 
 
+async def test_a_step_has_the_cpu_limits_of_the_build(node: Node) -> None:
+    command = (
+        "grep Cpus_allowed_list /proc/self/status; cat /sys/fs/cgroup/cpu.max /sys/fs/cgroup/cpu/*quota_us || true"
+    )
+    output = await node.run(command, cpus="0", cpu_quota=77000)
+    assert "Cpus_allowed_list:\t0\n" in output and "77000" in output
+    with pytest.raises(InvalidArgument, match="Requested CPUs are not available"):
+        await node.run("true", cpus="9000")
+    with pytest.raises(InvalidArgument, match="also give a --memory"):
+        await node.run("true", memory_swap_bytes=1 << 30)
+
+
 async def test_steps_also_run_with_runc(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "choose_runtime", lambda *_: host.program("runc"))
     text = (

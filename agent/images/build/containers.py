@@ -25,6 +25,7 @@ from agent.images.build.mount_points import removed_afterwards
 from agent.images.build.progress import StepReport
 from agent.runtime import cgroups, host, monitor
 from agent.runtime.interface import ContainerSettings
+from agent.runtime.spec.access import with_access
 from agent.runtime.spec.document import HostFacts, Specification, specification
 from agent.runtime.spec.users import Identity, identity
 
@@ -39,6 +40,8 @@ def step_specification(
 ) -> Specification:
     """That of a task. With `offline`, the container has only a loopback interface."""
     spec = specification(settings, who, facts, cgroup_path)
+    if settings.access is not None:
+        spec = with_access(spec, settings.access, facts, peers={})
     if offline:
         spec.document["linux"]["namespaces"].append({"type": "network"})
     if not any(pair.startswith("HOSTNAME=") for pair in settings.environment):  # Docker sets it only for containers

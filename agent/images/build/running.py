@@ -73,6 +73,8 @@ class Runner:
                 log_path=Path(os.devnull),
                 mounts=tuple(sorted(mounts, key=lambda mount: len(Path(mount.target).parts))),
                 memory_bytes=self.settings.memory_bytes,
+                swap_bytes=self.settings.swap_bytes,
+                access=self.settings.cpu_limits,
                 ulimits=self.settings.ulimits,
             )
             code = await self._containers.run(settings, memory.absolute(), report, offline=run.network == "none")

@@ -10,6 +10,9 @@ from swarm.names import HOST_GATEWAY
 from swarm.specs import fields
 from swarm.specs.containers import check_ulimit
 from swarm.v1.builds_pb2 import BuildOptions
+from swarm.v1.containers_pb2 import HostAccess
+
+from agent.runtime.spec.cpus import check_cpus
 
 
 @dataclass(frozen=True)
@@ -19,6 +22,8 @@ class StepSettings:
     ulimits: tuple[tuple[str, int, int], ...]
     shm_bytes: int
     memory_bytes: int
+    swap_bytes: int | None  # as in `ContainerSettings`
+    cpu_limits: HostAccess
 
     @property
     def in_key(self) -> object:
@@ -39,4 +44,23 @@ def step_settings(options: BuildOptions, network: Path | None) -> StepSettings:
     if options.shm_size_bytes < 0 or options.memory_bytes < 0:
         raise InvalidArgument("--shm-size and --memory cannot be negative")
     ulimits = tuple((limit.name, limit.soft, limit.hard) for limit in limits)
-    return StepSettings(network, hosts, ulimits, options.shm_size_bytes, options.memory_bytes)
+    cpu_limits = HostAccess(
+        cpu_shares=options.cpu_shares,
+        cpu_period=options.cpu_period,
+        cpu_quota=options.cpu_quota,
+        cpus=options.cpus,
+        memory_nodes=options.memory_nodes,
+    )
+    check_cpus(cpu_limits)
+    return StepSettings(
+        network, hosts, ulimits, options.shm_size_bytes, options.memory_bytes, _swap(options), cpu_limits
+    )
+
+
+def _swap(options: BuildOptions) -> int | None:
+    total = options.memory_swap_bytes
+    if total <= 0:
+        return -1 if total else None
+    if not 0 < options.memory_bytes <= total:
+        raise InvalidArgument("--memory-swap counts memory and swap together; also give a --memory that is not larger")
+    return total - options.memory_bytes

@@ -38,8 +38,6 @@ _REFUSED = {
     "contextsubdir": "the option contextsubdir",
     "hostname": "the option hostname",
     "cgroup-parent": "--cgroup-parent",
-    "memswap": "a limit of swap",
-    **dict.fromkeys(("cpushares", "cpuperiod", "cpuquota", "cpusetcpus", "cpusetmems"), "limits of CPU time or CPUs"),
 }
 _OWN_CACHE = "has no effect: this host builds with its own cache only"
 
@@ -126,8 +124,14 @@ def options_of(attributes: Mapping[str, str], export: Export) -> BuildOptions:
         pull=attributes.get("image-resolve-mode") == "pull",
         hosts=[host.replace("=", ":", 1) for host in _list(attributes, "add-hosts")],
         network=attributes.get("force-network-mode", ""),
-        shm_size_bytes=_size(attributes, "shm-size"),
-        memory_bytes=_size(attributes, "memory"),
+        shm_size_bytes=_number(attributes, "shm-size"),
+        memory_bytes=_number(attributes, "memory"),
+        memory_swap_bytes=_limit(attributes, "memswap"),
+        cpu_shares=_number(attributes, "cpushares"),
+        cpu_period=_number(attributes, "cpuperiod"),
+        cpu_quota=_limit(attributes, "cpuquota"),
+        cpus=attributes.get("cpusetcpus", ""),
+        memory_nodes=attributes.get("cpusetmems", ""),
         ulimits=_list(attributes, "ulimit"),
     )
 
@@ -189,11 +193,16 @@ def _list(attributes: Mapping[str, str], key: str) -> list[str]:
     return [item for item in attributes.get(key, "").split(",") if item]
 
 
-def _size(attributes: Mapping[str, str], key: str) -> int:
+def _number(attributes: Mapping[str, str], key: str) -> int:
     text = attributes.get(key) or "0"
     if not (text.isascii() and text.isdigit() and len(text) <= 18):
-        raise InvalidArgument(f"{key}: {text[:80]!r} is not a number of bytes")
+        raise InvalidArgument(f"{key}: {text[:80]!r} is not a number, or is negative")
     return int(text)
+
+
+def _limit(attributes: Mapping[str, str], key: str) -> int:
+    """-1 means unlimited."""
+    return -1 if attributes.get(key) == "-1" else _number(attributes, key)
 
 
 def definition_of(source: str) -> Definition:

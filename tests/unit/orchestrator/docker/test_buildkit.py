@@ -24,7 +24,7 @@ from orchestrator.docker.buildkit.progress import BuildProgress
         ({"cgroup-parent": "/x"}, "--cgroup-parent"),
         ({"context:base": "oci-layout://x"}, "'base' cannot come from `oci-layout`"),
         ({"context": "client:of-another"}, "cannot come from `client`"),
-        ({"shm-size": "-1"}, "not a number of bytes"),
+        ({"shm-size": "-1"}, "is negative"),
     ],
 )
 def test_what_cannot_be_built_gets_a_sentence(attributes: dict[str, str], sentence: str) -> None:

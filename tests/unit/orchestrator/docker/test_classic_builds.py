@@ -29,7 +29,13 @@ def test_the_query_of_dockers_command_line() -> None:
     )  # fmt: skip
 
 
-@pytest.mark.parametrize("query", [{"cpusetcpus": "0"}, {"cpuquota": "5"}, {"memswap": "-1"}, {"squash": True}])
+def test_limits_of_cpu_time_and_swap() -> None:
+    found = options(cpusetcpus="0-1", cpusetmems="0", cpuquota="5000", cpuperiod="9000", cpushares="7", memswap="-1")
+    assert (found.cpus, found.memory_nodes, found.memory_swap_bytes) == ("0-1", "0", -1)
+    assert (found.cpu_quota, found.cpu_period, found.cpu_shares) == (5000, 9000, 7)
+
+
+@pytest.mark.parametrize("query", [{"cgroupparent": "/other"}, {"squash": True}])
 def test_options_without_an_effect_are_refused(query) -> None:
     with pytest.raises(SwarmError, match="does not support"):
         options(**query)

@@ -8,7 +8,7 @@ import pytest
 from swarm.errors import InvalidArgument
 from swarm.v1.containers_pb2 import HostAccess
 
-from agent.standalone.validation import check_cpus
+from agent.runtime.spec.cpus import check_cpus
 
 
 def test_a_container_gets_only_what_the_host_has(tmp_path: Path) -> None:
