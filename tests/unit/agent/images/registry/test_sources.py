@@ -124,3 +124,11 @@ def test_a_policy_that_restricts_images_is_noticed(
     if policy is not None:
         (tmp_path / "policy.json").write_text(policy)
     assert sources.restricts_images(tmp_path) is restricts
+
+
+def test_a_user_without_a_home_directory_has_the_root_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    def unknown(_: str) -> None:
+        raise RuntimeError("Could not determine home directory.")
+
+    monkeypatch.setattr(Path, "home", classmethod(unknown))
+    assert sources.user_home() == Path("/")
