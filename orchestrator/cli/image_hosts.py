@@ -42,7 +42,11 @@ def split_platforms(texts: Iterable[str]) -> list[str]:
 def parse_platform(text: str) -> Platform:
     """`linux/arm64/v8` or `arm64`. Nodes report no variants, so it drops them. Raises InvalidArgument."""
     parts = text.lower().split("/")
-    if len(parts) > 3 or not all(part.replace("_", "").replace(".", "").isalnum() for part in parts):
+    if (
+        parts == ["linux"]
+        or len(parts) > 3
+        or not all(part.replace("_", "").replace(".", "").isalnum() for part in parts)
+    ):
         raise InvalidArgument(f"{text[:80]!r} is not a platform; write OS/ARCHITECTURE, as in linux/arm64")
     system, architecture = parts[:2] if len(parts) > 1 else ("linux", parts[0])
     return Platform(os=system, architecture=architecture_of(architecture))
