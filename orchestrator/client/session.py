@@ -51,12 +51,18 @@ class Session:
         self._effects = effects
         self._on_retry = on_retry
         self._callers: list[Caller[Any]] = []
+        self._controls: dict[bool, Caller[ControlStub]] = {}  # by `stale`
 
     def control(self, *, stale: bool = False) -> Caller[ControlStub]:
-        """With `stale`, any manager may serve reads from its replica. Raises the errors of `managers`."""
+        """With `stale`, any manager may serve reads from its replica. Raises the errors of `managers`.
+
+        Repeated calls return the same caller, so a command connects once."""
         from swarm.v1.control_pb2_grpc import ControlStub
 
-        return self._caller(self._managers(), ControlStub, _MANAGER, stale=stale, level=feature_level)
+        if stale not in self._controls:
+            managers = self._managers()
+            self._controls[stale] = self._caller(managers, ControlStub, _MANAGER, stale=stale, level=feature_level)
+        return self._controls[stale]
 
     def overview(self) -> Caller[OverviewStub]:
         """For events and findings."""
