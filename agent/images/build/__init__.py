@@ -8,7 +8,7 @@
     cache retention       the results of steps and the cache mounts on disk, and when they are removed
     snapshots             mounts the file tree of a step
     files/                COPY, ADD and WORKDIR
-    running               RUN, with `run_mounts`, `network` and `containers`
+    run/                  RUN: its container, mounts and network
     exporting             the image (`layers`, `configuration`), or the files for the client
 
 May import `storage` and `registry`, and `agent.runtime` and `agent.network` for `RUN` steps.

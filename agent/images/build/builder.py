@@ -25,10 +25,10 @@ from agent.host.disk import disk_error, remove_tree
 from agent.host.mounting import OverlayMounter
 from agent.images.build.cache import BuildCache
 from agent.images.build.client import BuildClient
-from agent.images.build.containers import StepContainers
-from agent.images.build.network import BuildNetworks
 from agent.images.build.progress import Progress
 from agent.images.build.retention import CONTEXT, to_remove
+from agent.images.build.run.containers import StepContainers
+from agent.images.build.run.network import BuildNetworks
 from agent.images.build.transfer.kept import KeptContexts
 from agent.images.interface import CacheRecord
 

@@ -18,7 +18,7 @@ from agent.images.build.files import copying
 from agent.images.build.files.digests import Digests
 from agent.images.build.progress import Progress, StepReport, printable
 from agent.images.build.retention import STEP
-from agent.images.build.running import Runner
+from agent.images.build.run.runner import Runner
 from agent.images.build.snapshots import MAX_LAYERS, Snapshot, Workspace
 from agent.images.build.sources import Fetched, Sources, context_patterns
 

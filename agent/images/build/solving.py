@@ -15,19 +15,19 @@ from agent.images.build import graph, platforms
 from agent.images.build.bases import BaseImages, BaseStore
 from agent.images.build.cache import BuildCache
 from agent.images.build.client import BuildClient
-from agent.images.build.containers import StepContainers
 from agent.images.build.dockerfile import parsing, planning
 from agent.images.build.execution import Execution, SourceDigests
 from agent.images.build.exporting import export_files, export_image
 from agent.images.build.files import dockerfiles, ignoring
 from agent.images.build.keys import steps_of
-from agent.images.build.network import BuildNetworks
 from agent.images.build.progress import Progress
-from agent.images.build.run_mounts import RunMounts
-from agent.images.build.running import Runner
+from agent.images.build.run.containers import StepContainers
+from agent.images.build.run.mounts import RunMounts
+from agent.images.build.run.network import BuildNetworks
+from agent.images.build.run.runner import Runner
+from agent.images.build.run.settings import step_settings
 from agent.images.build.snapshots import Snapshot, Workspace
 from agent.images.build.sources import OF_CLIENT, Sources, named_trees
-from agent.images.build.step_settings import step_settings
 from agent.images.reference import Reference
 
 _MAX_PULLS = 4  # of one build at the same time

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from agent.images.build import network
-from agent.images.build.containers import step_specification
-from agent.images.build.mount_points import removed_afterwards
+from agent.images.build.run import network
+from agent.images.build.run.containers import step_specification
+from agent.images.build.run.mount_points import removed_afterwards
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec.document import DEFAULT_CAPABILITIES, MASKED_PATHS, HostFacts
 from agent.runtime.spec.users import Identity

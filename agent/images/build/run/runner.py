@@ -12,13 +12,13 @@ from swarm.errors import FailedPrecondition, InternalError, InvalidArgument, Per
 from swarm.v1.types_pb2 import DnsConfig
 
 from agent.images.build import graph
-from agent.images.build.containers import StepContainers, in_memory
-from agent.images.build.network import NAMESERVER, BuildNetworks
 from agent.images.build.platforms import can_run
 from agent.images.build.progress import StepReport
-from agent.images.build.run_mounts import RunMounts
+from agent.images.build.run.containers import StepContainers, in_memory
+from agent.images.build.run.mounts import RunMounts
+from agent.images.build.run.network import NAMESERVER, BuildNetworks
+from agent.images.build.run.settings import StepSettings
 from agent.images.build.snapshots import Workspace
-from agent.images.build.step_settings import StepSettings
 from agent.images.interface import HOST_NETWORK
 from agent.network.dns.host_files import on_host
 from agent.network.dns.records import hosts_file

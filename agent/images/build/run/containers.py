@@ -21,8 +21,8 @@ from swarm.rpc.cancellation import carried_through
 
 from agent.host import mounting
 from agent.host.disk import text_or_empty
-from agent.images.build.mount_points import removed_afterwards
 from agent.images.build.progress import StepReport
+from agent.images.build.run.mount_points import removed_afterwards
 from agent.runtime import cgroups, host, monitor
 from agent.runtime.interface import ContainerSettings
 from agent.runtime.spec.access import with_access
