@@ -107,6 +107,8 @@ def fill(level: int, program: Program, lab: TestLab, directory: Path) -> None:
     import_tiny(program, lab, directory)
     text = directory / "text"
     text.write_text("kept")
+    (directory / "Dockerfile").write_text("FROM tiny\nCOPY text /old\n")
+    run("--node w1 image build --no-push -t unshared", str(directory))
     run("cert issue --role admin ann -o", str(directory / "ann"))
     run("node update --label-add zone=a w1")
     run("network create --driver overlay --label a=b back")
@@ -145,6 +147,17 @@ def check_copies(lab: TestLab) -> None:
     eventually(lambda: any(copy.exists() and copy.read_text() == "upgraded" for copy in copies), timeout=60)
     lab.swarmctl("service", "move", "db", left)
     assert lab.inside(lab.wait_running("db", 1)[0].id, "/bin/busybox", "cat", "/data/rows") == "upgraded"
+
+
+def check_images(lab: TestLab, directory: Path) -> None:
+    """An image that the release built on one host is a base for builds, and reaches another host without a registry."""
+    (directory / "Dockerfile").write_text("FROM unshared\nRUN busybox cp /old /new\n")
+    image_id = lab.swarmctl("image", "build", "--no-push", "-t", "later", str(directory), node="w1").strip()
+    lab.swarmctl("swarm", "update", "--default-registry", "")
+    lab.swarmctl("image", "tag", image_id, "own", node="w1")
+    lab.swarmctl("image", "push", "--node", "w1", "own")
+    lab.swarmctl("service", "create", "--quiet", "--name", "own", "--constraint", "node.hostname==m1", "own")
+    assert lab.inside(lab.running("own")[0].id, "/bin/busybox", "cat", "/old", "/new") == "keptkept"
 
 
 def volumes_on_hosts(lab: TestLab) -> list[Path]:
@@ -228,6 +241,7 @@ def test_a_swarm_is_upgraded_and_taken_back_while_a_service_answers(
         check_volumes(lab)
     if level >= 4:
         check_copies(lab)
+    check_images(lab, tmp_path)
     check_old_manager(program, lab)
 
 
@@ -251,6 +265,10 @@ def test_standalone_containers_are_adopted_in_both_directions(tmp_path: Path) ->
             restart(lab, version, "m1")
             assert (lab.swarmctl(*listed), lab.containers()) == before
             assert lab.swarmctl("start", "--attach", "counter").split() == ["x"] * runs
+            if version is NEW:
+                (tmp_path / "Dockerfile").write_text("FROM tiny\nRUN echo new > /built\n")
+                lab.swarmctl("image", "build", "--no-push", "-t", "built", str(tmp_path))
+            assert lab.swarmctl("run", "--rm", "built", "/bin/busybox", "cat", "/built") == "new\n"
             lab.swarmctl("restart", "--time", "0", "web")
             assert eventually(lambda: lab.get("m1", PORT, "/")) == "hello"
             lab.swarmctl("unpause", "paused")
