@@ -47,6 +47,10 @@ def test_workers_get_the_swarms_images_for_administrators_only(small_lab: TestLa
     (other,) = (name for name in ("w1", "w2") if "upon" not in lab.swarmctl("image", "ls", node=name))
     assert lab.swarmctl("run", "--rm", "--node", other, "own", "/busybox", "echo", "hello") == "hello\n"
 
+    lab.swarmctl("image", "tag", "own", "advised", node="m1")
+    lab.swarmctl("image", "pull", "advised", "--node", "w1")
+    assert "advised" in lab.swarmctl("image", "ls", node="w1")
+
 
 def create_service(lab: TestLab, directory: Path) -> None:
     """It has no tasks yet, and its registry is stopped. Only the manager has its image, from a pull."""

@@ -18,7 +18,9 @@ from swarm.errors import InvalidArgument, NotFound
 from swarm.specs.registries import PUBLIC_REGISTRY
 from swarm.v1 import node_pb2 as node
 
+from orchestrator.cli import completion
 from orchestrator.cli.commands.image.published import list_published, unpublish
+from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output, words
 from orchestrator.cli.formatting.messages import UserKeys, as_json
 from orchestrator.cli.formatting.output import ListOptions
@@ -42,13 +44,24 @@ Credentials = Annotated[
         help="Credentials (default: from Docker's config file); a missing password is read from stdin",
     ),
 ]
+PullingNode = Annotated[
+    str,
+    typer.Option(
+        "--node",
+        metavar="NODE",
+        help="Node that pulls (default: this host)",
+        autocompletion=completion.names_of("node"),
+    ),
+]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print the result only")]
 
 
-def pull(context: typer.Context, images: Images, creds: Credentials = None, quiet: Quiet = False) -> None:
-    """Pull images from a registry."""
+def pull(
+    context: typer.Context, images: Images, creds: Credentials = None, on_node: PullingNode = "", quiet: Quiet = False
+) -> None:
+    """Pull images from a registry, or from the swarm."""
     client = session(context)
-    caller = client.images()
+    caller = ContainerHost(client, on_node).images if on_node else client.images()
     creds = with_password(creds)
 
     def pull_one(reference: str) -> None:

@@ -23,6 +23,7 @@ DOCUMENTS = [
 BLOCK = re.compile(r"^ *```.*?\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 COMMENT = re.compile(r"(^|\s)#.*")
 COMMAND = re.compile(r"(?<!\S)swarmctl\s.+")
+INLINE_COMMAND = re.compile(r"`(swarmctl [^`\n]+)")
 LINK = re.compile(r"\]\(([^)#\s]*)(?:#([^)\s]+))?\)")
 HEADING = re.compile(r"^#+ (.+)", re.MULTILINE)
 PAGE = re.compile(r"(?<![\w./-])docs/[\w-]+\.\w+")
@@ -83,6 +84,37 @@ def test_a_wrong_command_is_noticed(block: str, error: str) -> None:
     (line,) = commands_in(f"Text\n\n```\n{block}\n```\n")
     with pytest.raises(Exception, match=error):
         parse(line)
+
+
+@cache
+def command_at(*path: str) -> Any:
+    if not path:
+        return typer.main.get_command(app)
+    group = command_at(*path[:-1])
+    return group.resolve_command(typer.Context(group), [path[-1]])[1]
+
+
+def unknown_flags(line: str) -> list[str]:
+    """The long flags that the line's command lacks. The line may be incomplete, and may have placeholders."""
+    path, unknown = [], []
+    for word in takewhile(lambda word: word not in ("--", "|"), line.split()[1:]):
+        command = command_at(*path)
+        if word.startswith("--") and word != "--help":
+            known = {flag for each in command.params for flag in (*each.opts, *each.secondary_opts)}
+            unknown += {re.split(r"[^\w-]", word)[0]} - known
+        elif hasattr(command, "resolve_command"):
+            if "{" in word or "|" in word:  # stands for several commands
+                break
+            if word in command.commands:
+                path.append(word)
+    return unknown
+
+
+def test_the_commands_that_sentences_advise_have_their_flags() -> None:
+    assert unknown_flags("swarmctl --node m1 image ls {name} --colour=red --quiet") == ["--colour"]
+    sources = [path for name in ("agent", "orchestrator", "proto") for path in (ROOT / name).rglob("*.py")]
+    advised = {line for path in (*DOCUMENTS, *sources) for line in INLINE_COMMAND.findall(path.read_text())}
+    assert {line: flags for line in advised if (flags := unknown_flags(line))} == {}
 
 
 def test_the_reference_is_up_to_date() -> None:
