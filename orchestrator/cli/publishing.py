@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
-from swarm.errors import FailedPrecondition, Unavailable
+from swarm.errors import FailedPrecondition, SwarmError, Unavailable
 from swarm.feature_levels import OWN_IMAGES
+from swarm.names import some_of
 from swarm.specs.references import swarm_name
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import image_catalog_pb2 as catalog
@@ -13,7 +14,7 @@ from swarm.v1 import node_pb2 as node
 from swarm.v1.types_pb2 import Cluster
 
 from orchestrator.cli.formatting import output
-from orchestrator.cli.invocation import Managers
+from orchestrator.cli.invocation import Managers, listed
 from orchestrator.client.session import Session
 
 CALL_TIMEOUT = 60.0  # seconds
@@ -73,3 +74,21 @@ def publish_new(client: Session, names: Iterable[str], image: str, *, quiet: boo
             output.note(f"Published {', '.join(own)} to the swarm; services get it instead of Docker Hub's")
     except Unavailable as error:  # the image exists, and the host's own containers can use it
         output.note(f"Warning: {own[0]} stays on its host until `swarmctl image push {own[0]}`: {error}")
+
+
+def lost_by_pruning(client: Session, nodes: Collection[str]) -> str:
+    """For the prompt of `prune --all` on these nodes (names or ids; none: all nodes). Empty if the swarm loses nothing."""
+    lost = "the swarm's own images that no service uses are lost for good"
+    try:
+        pages = list(listed(client.without_retries().control(), lambda stub: stub.ListPublishedImages))
+    except SwarmError:  # a worker, or no manager answers
+        return f"{lost}, unless another node has them"
+
+    def is_there(published: catalog.PublishedImage) -> bool:
+        holders = {holder.node_id for variant in published.image.variants for holder in variant.holders}
+        holders.update(name for variant in published.variants for name in variant.holders)
+        return not nodes or not holders.isdisjoint(nodes)
+
+    unused = (each for page in pages for each in page.images if not each.services and not each.rollback_services)
+    names = sorted(name.name for each in unused if is_there(each) for name in each.image.names)
+    return f"{lost}: {some_of(names, 5)}" if names else ""

@@ -28,7 +28,7 @@ from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.images import TRANSFER_TIMEOUT, Push, chunks, has_own_registry, registry_auth, show, write_archive
 from orchestrator.cli.invocation import JsonFormat, NoConfirmation, for_each, inspect_each, session
 from orchestrator.cli.lazy import takes
-from orchestrator.cli.publishing import publish_new
+from orchestrator.cli.publishing import lost_by_pruning, publish_new
 
 PRUNE_TIMEOUT = 600.0
 NO_NAME = "<none>"
@@ -170,10 +170,14 @@ def prune(
     """Remove unused images from a host."""
     kind = "all images that no container of this host uses" if every else "all images without a tag"
     question = f"This removes {kind}, and the build cache that the other images do not share. Continue?"
-    if not force and sys.stdin.isatty() and not typer.confirm(question, err=True):
-        raise typer.Exit(1)
+    client = session(context)
+    if not force and sys.stdin.isatty():
+        if every and (lost := lost_by_pruning(client, [state.node_id for state in client.states()])):
+            output.note(f"Warning: {lost}")
+        if not typer.confirm(question, err=True):
+            raise typer.Exit(1)
     request = node.PruneImagesRequest(all=every)
-    response = session(context).images().call(lambda stub: stub.Prune, request, timeout=PRUNE_TIMEOUT)
+    response = client.images().call(lambda stub: stub.Prune, request, timeout=PRUNE_TIMEOUT)
     for image in response.removed:
         for name in image.names:
             output.line(f"untagged: {name}")

@@ -18,6 +18,7 @@ from orchestrator.cli.formatting.output import LIST_FORMATS, ListOptions
 from orchestrator.cli.formatting.tables import Cell
 from orchestrator.cli.invocation import NoConfirmation, NodesOrAll, filters, session
 from orchestrator.cli.lazy import takes
+from orchestrator.cli.publishing import lost_by_pruning
 from orchestrator.cli.times import moment
 from orchestrator.cli.volumes import remove_copy, remove_everywhere, unused, unused_copies
 
@@ -94,6 +95,7 @@ def prune(context: typer.Context, *, options: PruneFlags) -> None:
     """Remove images, build caches and logs that no task uses, on all nodes."""
     request = _request(options)
     where = f"on {', '.join(request.nodes)}" if request.nodes else "on all nodes"
+    client = session(context)
     if not options.force:
         output.note(f"This removes {where}:")
         output.note(f"  - all images {'that no task uses' if options.all else 'without a tag that no task uses'}")
@@ -101,8 +103,9 @@ def prune(context: typer.Context, *, options: PruneFlags) -> None:
         output.note("  - the logs of stopped tasks")
         if options.volumes:
             output.note("  - all anonymous volumes that no task uses, and all unused copies of volumes")
+        if options.all and (lost := lost_by_pruning(client, request.nodes)):
+            output.note(f"Warning: {lost}")
         typer.confirm("Continue?", abort=True, err=True)
-    client = session(context)
     response = client.system().call(lambda stub: stub.Prune, request, timeout=TIMEOUT)
     reclaimed = sum(pruned.reclaimed_bytes for pruned in response.pruned)
     rows = [(pruned.node_name, pruned.type, name) for pruned in response.pruned for name in pruned.names]

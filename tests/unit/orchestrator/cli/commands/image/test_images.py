@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from swarm.errors import InvalidArgument, NotFound
 from swarm.v1 import control_pb2 as control
+from swarm.v1 import image_catalog_pb2 as catalog
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli.commands.image.images import split_name
@@ -219,3 +220,32 @@ def test_tagging_prints_the_whole_name(script: Script, swarmctl: Run) -> None:
     script.answers["Tag"] = InvalidArgument("image reference 'A' is malformed")
     assert swarmctl("image", "tag", "web", "A").code == 2
     assert swarmctl("image", "tag", "web").code == 2
+
+
+@pytest.mark.parametrize(
+    ("command", "lost"),
+    [
+        ("system prune --all", "base:1, far:1"),
+        ("system prune --all --filter node=w1", "far:1"),
+        ("image prune --all", "base:1"),
+        ("system prune --all --filter node=w2", ""),
+        ("system prune", ""),
+        ("image prune", ""),
+    ],
+)
+def test_the_prompt_of_pruning_names_the_images_that_the_swarm_loses(
+    script: Script, swarmctl: Run, monkeypatch: pytest.MonkeyPatch, command: str, lost: str
+) -> None:
+    def published(name: str, holder: str, **users: list[str]) -> catalog.PublishedImage:
+        image = {"names": [{"name": name}], "variants": [{"holders": [{"node_id": f"id-{holder}"}]}]}
+        return catalog.PublishedImage(image=image, variants=[{"holders": [holder]}], **users)
+
+    images = [published("base:1", "m1"), published("far:1", "w1")]
+    images += [published("web:2", "m1", services=["web"]), published("web:1", "m1", rollback_services=["web"])]
+    script.answers["ListPublishedImages"] = catalog.ListPublishedImagesResponse(images=images)
+    script.answers["GetState"] = node.LocalState(node_id="id-m1")
+    monkeypatch.setattr("sys.stdin", terminal := io.StringIO("n\n"))
+    monkeypatch.setattr(terminal, "isatty", lambda: True)
+    done = swarmctl(*command.split())
+    assert done.code and "Continue?" in done.err and not script.asked("Prune")
+    assert done.err.partition("no service uses are lost for good: ")[2].partition("\n")[0] == lost
