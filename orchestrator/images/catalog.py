@@ -5,6 +5,7 @@ The id of an `Image` is the digest that services pin: the image id if it has one
 
 from __future__ import annotations
 
+from difflib import get_close_matches
 from typing import cast
 
 from swarm.feature_levels import level_of_node
@@ -28,6 +29,18 @@ def takes_names(snapshot: Snapshot) -> bool:
 def by_name(snapshot: Snapshot, reference: str) -> Image | None:
     """The image that was published as NAME[:TAG]. Raises InvalidArgument if the reference is malformed."""
     return table(snapshot).by_name(swarm_name(reference))
+
+
+def similar_name(snapshot: Snapshot, reference: str) -> str:
+    """The published name that a mistyped NAME[:TAG] most likely means. Empty if none is close."""
+    repository, _, tag = swarm_name(reference).rpartition(":")
+    tags: dict[str, list[str]] = {}
+    for name in (each.name for image in table(snapshot) for each in image.names):
+        tags.setdefault(name.rpartition(":")[0], []).append(name.rpartition(":")[2])
+    # Tags are compared separately, because a common `:latest` makes all short names look alike.
+    for near in get_close_matches(repository, tags, 1, 0.75):
+        return f"{near}:{get_close_matches(tag, tags[near], 1, 0)[0]}"
+    return ""
 
 
 def by_digest(snapshot: Snapshot, digest: str) -> Image | None:

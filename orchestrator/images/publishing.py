@@ -101,6 +101,20 @@ def hiding_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
     return warnings
 
 
+def unpinned_warnings(snapshot: Snapshot, names: Collection[str]) -> list[str]:
+    """Warns of services that use the names without a digest. Nodes do not fetch the swarm's image for them."""
+    warnings = []
+    for name in names:
+        specs = (service.spec for service in users_of_name(snapshot, name))
+        if users := sorted(spec.name for spec in specs if not spec.task.container.image_digest):
+            several = len(users) > 1
+            warnings.append(
+                f"{name} is used without a digest by the service{'s' * several} {some_of(users)}, so other nodes do not "
+                f"get it until `swarmctl service update --image {name} {'SERVICE' if several else users[0]}`"
+            )
+    return warnings
+
+
 def named(snapshot: Snapshot, reference: str) -> Image:
     """Raises NotFound, InvalidArgument."""
     image = catalog.by_name(snapshot, reference)

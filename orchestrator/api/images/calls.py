@@ -42,6 +42,7 @@ class ImageCalls(Calls):
             variants.append(variant)
         offered = publishing.image_of(variants)
         warnings = publishing.hiding_warnings(self.store.snapshot(), names)
+        warnings += publishing.unpinned_warnings(self.store.snapshot(), names)
         written = await self._write(
             types_pb2.Image,
             request.request_id,

@@ -32,7 +32,7 @@ from orchestrator.controllers.moves import begin_moves
 from orchestrator.controllers.progress import TaskCounts, measure
 from orchestrator.controllers.stall_reason import SLOW
 from orchestrator.identity.membership import require_cluster
-from orchestrator.images.catalog import takes_names
+from orchestrator.images.catalog import similar_name, takes_names
 from orchestrator.images.publishing import publish
 from orchestrator.store import Change, Snapshot
 from orchestrator.store.threads import in_thread
@@ -56,7 +56,11 @@ class ServiceCalls(Calls):
     ) -> control_pb2.CheckImagesResponse:
         default, own = require_cluster(self.store.snapshot()).spec.default_registry, self._own_resolver([])
         return await check_images(
-            request.images, lambda image: self.resolve(image, ""), default_registry=default, own=own
+            request.images,
+            lambda image: self.resolve(image, ""),
+            default_registry=default,
+            own=own,
+            similar=self._similar,
         )
 
     async def CheckStack(
@@ -200,13 +204,18 @@ class ServiceCalls(Calls):
 
         asked = None if request.no_resolve_image else resolve
         found: list[OwnImage] = []
-        warnings = await pin_image(task, current, asked, default_registry=default, own=self._own_resolver(found))
+        warnings = await pin_image(
+            task, current, asked, default_registry=default, own=self._own_resolver(found), similar=self._similar
+        )
         for own in found:
             warnings += own.warnings
             if own.publish_as and not (isinstance(request, control_pb2.UpdateServiceRequest) and request.dry_run):
                 decide = partial(publish, offered=own.image, names=[own.publish_as], now=self.clock.wall())
                 await self._write(types_pb2.Image, self.ids(), decide)
         return [*warnings, *fits_no_node(task, snapshot.nodes)]
+
+    def _similar(self, image: str) -> str:
+        return similar_name(self.store.snapshot(), image)
 
     def _own_resolver(self, found: list[OwnImage]) -> OwnResolver | None:
         """None if the swarm takes no images of its own. The resolver adds what it finds to `found`."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 
 from swarm.errors import DeadlineExceeded, NotFound, SwarmError
 from swarm.specs.platforms import runs_on, show_platforms
@@ -25,16 +26,23 @@ from orchestrator.stacks.plan import BUILT
 Resolver = Callable[[str], Awaitable[ResolveImageResponse]]  # takes an image reference and asks its registry
 # Takes a reference and a digest or "". Returns the image if it is the swarm's own.
 OwnResolver = Callable[[str, str], Awaitable[ResolveImageResponse | None]]
+Similar = Callable[[str], str]  # takes a reference, and returns a similar name of the swarm's own or ""
 
 RESOLVE_TIMEOUT = 5.0  # seconds
 PUBLIC_REGISTRY = "docker.io"
 _IF_ON_A_WORKER = (
     "; if it was built on a worker, an administrator publishes it with `swarmctl image push --node NODE {image}`"
 )
+_THEN_UPDATE = ", and then runs `swarmctl service update --image {image} SERVICE`"
 
 
 async def check_images(
-    images: Iterable[str], resolve: Resolver, *, default_registry: str, own: OwnResolver | None = None
+    images: Iterable[str],
+    resolve: Resolver,
+    *,
+    default_registry: str,
+    own: OwnResolver | None = None,
+    similar: Similar | None = None,
 ) -> CheckImagesResponse:
     """Looks up images without changing anything. Raises InvalidArgument if a name is malformed."""
 
@@ -45,7 +53,7 @@ async def check_images(
         except SwarmError as error:
             # An image with a digest is pinned already. Nodes may have it even if no registry does.
             is_missing = isinstance(error, NotFound) and not digest
-            return CheckImagesResponse(missing=[f"{error}{_advice(image, own)}"] if is_missing else ())
+            return CheckImagesResponse(missing=[f"{error}{_advice(image, own, similar)}"] if is_missing else ())
         return CheckImagesResponse(
             found=[CheckImagesResponse.Image(reference=image, digest=found.digest, platforms=found.platforms)]
         )
@@ -63,6 +71,7 @@ async def pin_image(
     *,
     default_registry: str,
     own: OwnResolver | None = None,
+    similar: Similar | None = None,
 ) -> list[str]:
     """Sets the digest and the platforms of the task's image. Returns warnings. `current` is the spec before an update.
 
@@ -90,7 +99,7 @@ async def pin_image(
         found = await _platforms_of(container.image, given, resolve, default_registry)
     else:
         found, warnings = await _pinned(
-            before, container.image, resolve, default_registry, _advice(container.image, own)
+            before, container.image, resolve, default_registry, partial(_advice, container.image, own, similar)
         )
         container.image_in_swarm = before.container.image_in_swarm and found.digest == before.container.image_digest
     container.image_digest = found.digest
@@ -113,9 +122,12 @@ def fits_no_node(task: TaskSpec, nodes: Collection[Node]) -> list[str]:
     ]
 
 
-def _advice(image: str, own: OwnResolver | None) -> str:
-    """What to do about an image that neither the swarm nor its registry has."""
-    return _IF_ON_A_WORKER.format(image=image) if own and not parse_image_reference(image).domain else ""
+def _advice(image: str, own: OwnResolver | None, similar: Similar | None, *, unpinned: bool = False) -> str:
+    """What to do about an image that neither the swarm nor its registry has. `unpinned`: a service uses it anyway."""
+    if not own or parse_image_reference(image).domain:
+        return ""
+    advice = (_IF_ON_A_WORKER + _THEN_UPDATE * unpinned).format(image=image)
+    return f"{advice}; did you mean {name}?" if similar and (name := similar(image)) else advice
 
 
 async def _platforms_of(image: str, digest: str, resolve: Resolver, default_registry: str) -> ResolveImageResponse:
@@ -129,7 +141,7 @@ async def _platforms_of(image: str, digest: str, resolve: Resolver, default_regi
 
 
 async def _pinned(
-    before: TaskSpec, image: str, resolve: Resolver, default_registry: str, advice: str
+    before: TaskSpec, image: str, resolve: Resolver, default_registry: str, advice: Callable[..., str]
 ) -> tuple[ResolveImageResponse, list[str]]:
     """Asks for the digest and the platforms of an image. Also returns warnings. Raises NotFound.
 
@@ -139,12 +151,12 @@ async def _pinned(
     try:
         found = await _look_up(image, resolve, default_registry)
     except NotFound as error:
-        raise NotFound(f"{error}{advice}") from error
+        raise NotFound(f"{error}{advice()}") from error
     except SwarmError as error:
         registry = parse_image_reference(image).domain or default_registry or PUBLIC_REGISTRY
         return known, [
             f'image "{image}" could not be looked up in the registry {registry} ({error}); '
-            f"each node will try by itself, and nodes may run different versions{advice}"
+            f"each node will try by itself, and nodes may run different versions{advice(unpinned=True)}"
         ]
     return (found if found.platforms or found.digest != known.digest else known), []
 

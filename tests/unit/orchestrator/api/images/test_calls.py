@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound
+from swarm.errors import FailedPrecondition, InUse, InvalidArgument, NotFound, Unavailable
 from swarm.rpc.channels import open_local
 from swarm.rpc.servers import RpcServer
 from swarm.specs.references import swarm_name
@@ -256,3 +256,29 @@ def test_the_list_shows_names_holders_and_services(swarm: Swarm, capsys: pytest.
     old, new = json.loads(capsys.readouterr().out)
     assert (old["names"], old["rollback_services"], old["variants"][0]["holders"]) == ([], ["web"], ["w1"])
     assert (new["id"], new["services"], len(new["variants"])) == (digest, ["web"], 2)
+
+
+def test_publishing_names_the_services_that_lack_a_digest(swarm: Swarm) -> None:
+    swarm.api.images["dw"] = Unavailable("no route")
+    (warning,) = swarm.served.call("CreateService", control.CreateServiceRequest(spec=web(image="dw"))).warnings
+    assert warning.endswith("--node NODE dw`, and then runs `swarmctl service update --image dw SERVICE`")
+    (warning,) = swarm.publish("dw", ONE).warnings
+    assert "by the service web" in warning and warning.endswith("`swarmctl service update --image dw:latest web`")
+    assert pinned(swarm.deploy_again())[:2] == (ONE, True)
+    assert not swarm.publish("dw", TWO).warnings
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [("py-sever", "py-server:latest?"), ("go-server:v2", "go-server:latest?"), ("db", ""), ("r.example/py-server", "")],
+)
+def test_a_mistyped_name_gets_a_suggestion(swarm: Swarm, typed: str, meant: str) -> None:
+    for name in ("py-server", "go-server", "dw"):
+        swarm.publish(name, ONE)
+    swarm.api.images[typed] = NotFound("404")
+    with pytest.raises(NotFound) as refusal:
+        swarm.create(typed)
+    (missing,) = swarm.served.call("CheckImages", control.CheckImagesRequest(images=[typed])).missing
+    swarm.api.images[typed] = Unavailable("no route")
+    (warning,) = swarm.served.call("CreateService", control.CreateServiceRequest(spec=web(image=typed))).warnings
+    assert {text.partition("; did you mean ")[2] for text in (str(refusal.value), missing, warning)} == {meant}
