@@ -91,7 +91,7 @@ MISSING = (
     ("image build", "--squash", "use a multi-stage build"),
     ("image build", "--security-opt", "each build has the usual confinement"),
     ("image import", "--message", "images have no messages"),
-    ("image ls", "--all --tree", "images between build steps are not kept as images"),
+    ("image ls", "--tree", "a host stores an image for one platform"),
     ("image ls", "--digests", "`image inspect` shows them"),
     ("image ls", "--filter", "use `grep`, or `--format json` and `jq`"),
     ("image prune", "--filter", "`swarmctl system prune` removes unused images from all nodes"),

@@ -96,7 +96,7 @@ class CacheRecord:
     created_at: float  # seconds since the epoch
     used_at: float
     in_use: bool = False  # by a running build
-    shared: bool = False  # a stored image has its layer
+    shared: bool = False  # a stored image has its layer, or was built from it
 
 
 @dataclass(frozen=True)
@@ -233,8 +233,8 @@ class ImageStore(Protocol):
         ...
 
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
-        """Returns the images that have a name. With `nameless` also those without, unless others are built on them, and
-        all with their labels."""
+        """Returns the images that have a name or are in use. With `nameless` also the others, except for the images of build
+        steps, and all with their labels."""
         ...
 
     async def inspect(self, reference: str) -> ImageDetails:

@@ -350,13 +350,16 @@ class BuildahImages:
 
     async def images(self, *, nameless: bool = False) -> list[StoredImage]:
         """See `ImageStore`."""
-        layers, _ = await self.storage.open()
-        records = layers.records()
-        found = {image.id: image for image in layers.stored(records)}
+        layers, filesystems = await self.storage.open()
+        records, users = layers.records(), filesystems.image_users()
+        # An image that has only hidden names was removed.
+        wanted = [record for record in records if record.visible_names or (not record.names and users.get(record.id))]
         if not nameless:
-            return [image for image in found.values() if image.names]  # the others are build steps or were removed
-        wanted = [*(record for record in records if record.visible_names), *pruning.nameless(records, layers.parents())]
-        return [replace(found[f"sha256:{record.id}"], labels=layers.labels(record)) for record in wanted]
+            return layers.stored(wanted)
+        others = [*pruning.nameless(records, layers.parents()), *await _nameless_results(layers, records)]
+        wanted = list(dict.fromkeys([*wanted, *others]))
+        stored = zip(wanted, layers.stored(wanted), strict=True)
+        return [replace(image, labels=layers.labels(record)) for record, image in stored]
 
     async def inspect(self, reference: str) -> ImageDetails:
         """See `ImageStore`."""
@@ -433,7 +436,8 @@ class BuildahImages:
         """See `ImageStore`."""
         layers, filesystems = await self.storage.open()
         cache = await self.build_cache()
-        return disk_usage(layers.records(), layers.sizes(), filesystems.image_users(), cache)
+        results = {record.id for record in await _nameless_results(layers, layers.records())}
+        return disk_usage(layers.records(), layers.sizes(), filesystems.image_users(), cache, results)
 
     async def prune(self, *, every: bool, allowed: MayPrune = lambda _created_at, _labels: True) -> Pruned:
         """See `ImageStore`. If an image cannot be removed, it is skipped."""
@@ -566,3 +570,7 @@ class BuildahImages:
         layers, _ = await self.storage.open()
         async with self.storage.prune_lock.shared():
             await saving.save(layers, references, self.storage.reference, archive)
+
+
+async def _nameless_results(layers: Layers, records: Sequence[Record]) -> list[Record]:
+    return await asyncio.to_thread(lambda: [one for one in records if not one.names and layers.is_build_result(one)])

@@ -547,9 +547,9 @@ async def test_the_cache_is_counted_pruned_and_evicted(node: Node) -> None:
     _, usage = await node.images.disk_usage()
     assert usage.total == 5 and usage.reclaimable_bytes == usage.size_bytes > 500_000
     assert len((await node.images.prune(every=False, allowed=lambda used_at, _: used_at < 1000)).cache) == 0
-    assert len((await node.images.prune(every=False)).cache) == 4, "the step of the stored image stays"
+    assert len((await node.images.prune(every=False)).cache) == 1, "the steps of the stored image stay"
     evicted = await node.images.evict(lambda: False)
-    assert len(evicted.cache) == 1 and evicted.images == ()
+    assert len(evicted.cache) == 4 and evicted.images == ()
     assert list((node.directory / "state/build-cache").iterdir()) == []
 
 
@@ -576,3 +576,24 @@ async def test_images_that_lost_their_tag_do_not_pile_up(node: Node, monkeypatch
     layers, _ = await node.images.storage.open()
     assert {f"sha256:{record.id}" for record in layers.records()} == {untagged, ids[0], ids[2], ids[3]}
     await node.images.discard("user")
+
+
+async def test_an_image_that_lost_its_tag_is_still_an_image(node: Node) -> None:
+    used = (await node.build("FROM scratch\nLABEL n=1\n", "")).image_id
+    await node.images.mount("user", await node.images.ensure(TAG))
+    unused, tagged = [(await node.build(f"FROM scratch\nLABEL n={number}\n", "")).image_id for number in (2, 3)]
+    images, cache = await node.images.disk_usage()
+    assert (images.total, images.active, cache.total) == (3, 1, 0)
+    assert {image.id for image in await node.images.images()} == {used, tagged}
+    assert sorted(image.id for image in await node.images.images(nameless=True)) == sorted([used, unused, tagged])
+    await node.images.discard("user")
+
+
+async def test_an_image_that_survives_pruning_is_rebuilt_from_the_cache(node: Node) -> None:
+    text = "RUN head -c 9 /dev/urandom >/f\nFROM scratch\nCOPY --from=shell /f /\n"
+    first = await node.build(text)
+    await node.images.prune(every=False)
+    again = await node.build(text)
+    assert (again.executed, again.image_id) == ([], first.image_id)
+    await node.images.prune(every=True)
+    assert await node.images.build_cache() == []

@@ -289,7 +289,7 @@ async def test_pruning_leaves_what_is_tagged_or_stood_on_and_gives_space_back(ba
     assert second in gone and not gone & {first, third}
     assert 300_000 < pruned.reclaimed_bytes < 600_000
     assert (root / "ballast").is_file() and (root / "bin/busybox").is_file()
-    assert [image.id for image in await images.images()] == [third]
+    assert {image.id for image in await images.images()} == {first, third}
     assert (await images.prune(every=False)).reclaimed_bytes == 0
 
     pruned = await images.prune(every=True)

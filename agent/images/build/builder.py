@@ -153,7 +153,8 @@ class Builder:
             CacheRecord(one.name, CONTEXT, "copy of a context", one.size_bytes, one.used_at, one.used_at, one.in_use)
             for one in await self.contexts.usage()
         ]
-        return [*await self.cache.records(layers.sizes_by_digest()), *contexts]
+        needed = await asyncio.to_thread(layers.noted_steps)
+        return [*await self.cache.records(layers.sizes_by_digest(), needed), *contexts]
 
     async def prune(
         self,

@@ -145,7 +145,8 @@ class BuildCache:
 
     # ---------------------------------------------------------------------------------------------------- housekeeping
 
-    async def records(self, stored_layers: Collection[str] = ()) -> list[CacheRecord]:
+    async def records(self, stored_layers: Collection[str] = (), needed: Collection[str] = ()) -> list[CacheRecord]:
+        """`needed` has the ids of the entries from which stored images were built."""
         unmeasured = [entry for entry in self._entries.values() if entry.size_bytes is None]
         for start in range(0, len(unmeasured), _MEASURED_AT_ONCE):
             some = unmeasured[start : start + _MEASURED_AT_ONCE]
@@ -160,7 +161,7 @@ class BuildCache:
                 entry.created_at,
                 entry.used_at,
                 in_use=entry.users > 0,
-                shared=entry.layer in stored_layers,
+                shared=entry.layer in stored_layers or entry.id in needed,
             )
             for entry in self._entries.values()
         ]

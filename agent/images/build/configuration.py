@@ -10,8 +10,7 @@ from typing import Any, NamedTuple
 from agent.images.build.graph import Plan
 from agent.images.build.platforms import fields_of
 from agent.images.build.progress import printable
-
-_COMMENT = "buildkit.dockerfile.v0"  # tools that read histories recognize the format of `created_by` by it
+from agent.images.storage.layers import BUILDER_COMMENT
 
 
 class Layer(NamedTuple):
@@ -34,7 +33,7 @@ def image_config(plan: Plan, base: Mapping[str, Any], layers: Sequence[Layer]) -
         entry = {
             "created": created,
             "created_by": printable(created_by),
-            "comment": _COMMENT,
+            "comment": BUILDER_COMMENT,
             "empty_layer": not adds_layer,
         }
         history.append({key: value for key, value in entry.items() if value})

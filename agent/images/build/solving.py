@@ -81,7 +81,7 @@ class Solver:
         result = await execution.snapshot_of(plan.result)
 
         if options.output == BuildOptions.OUTPUT_IMAGE:
-            return await export_image(
+            built = await export_image(
                 plan,
                 result,
                 names,
@@ -90,6 +90,9 @@ class Solver:
                 workspace=workspace,
                 progress=progress,
             )
+            layers, _ = await self.store.storage.open()
+            layers.note_steps(built.image_id.removeprefix("sha256:"), (entry.id for entry in execution.taken))
+            return built
         if options.output == BuildOptions.OUTPUT_FILES:
             await export_files(result, workspace, progress)
         return BuildResult()

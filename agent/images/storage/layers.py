@@ -33,6 +33,8 @@ from agent.images.storage import pins
 KEPT = "localhost/swarm-kept/"
 # buildah gives every image from a directory a name. Names with this part below `localhost` are hidden.
 NAMELESS = "swarm-nameless"
+# The comment of the builder's entries in a history. Tools recognize the format of `created_by` by it.
+BUILDER_COMMENT = "buildkit.dockerfile.v0"
 
 
 @dataclass(frozen=True)
@@ -127,6 +129,26 @@ class Layers:
             return (self._images_directory / record.id / "superseded").stat().st_mtime
         except OSError:
             return 0.0
+
+    def is_build_result(self, record: Record) -> bool:
+        """Whether the image is the result of a whole build. Nodes of feature level 4 also stored an image for each step."""
+        try:
+            return bool(self.document(record.id)["history"][-1]["comment"] == BUILDER_COMMENT)
+        except (InternalError, LookupError, TypeError):
+            return False
+
+    def note_steps(self, image_id: str, entries: Iterable[str]) -> None:
+        """Records the entries of the build cache from which the image was built, in all stages."""
+        with suppress(OSError):
+            (self._images_directory / image_id / "steps").write_text("\n".join(entries))
+
+    def noted_steps(self) -> set[str]:
+        """Returns the entries of `note_steps` for all images."""
+        found: set[str] = set()
+        for path in self._images_directory.glob("*/steps"):
+            with suppress(OSError, ValueError):
+                found.update(path.read_text().split())
+        return found
 
     def by_name(self, name: str) -> Record | None:
         """Finds an image by its fully qualified name with a tag or digest."""

@@ -16,18 +16,22 @@ def disk_usage(
     sizes: Mapping[str, tuple[str, int]],
     users: Mapping[str, Collection[str]],
     cache: Iterable[CacheRecord] = (),
+    results: Collection[str] = (),
 ) -> list[system.DiskUsage]:
-    """Returns the usage of images, then of the build cache, which consists of `cache` and the images without a name.
+    """Returns the usage of images, then of the build cache, which consists of `cache` and the images of build steps.
+
+    An image counts as a step if it has no name, no container uses it, and its id is not in `results`.
 
     Images share layers with each other and with the cache. Each layer counts once, and counts as part of an image if it
     can. `sizes` maps each layer to (layer below it, own size), and `users` maps the ids of images to the containers
     that use them.
     """
     needed = _layers([record for record in records if users.get(record.id)], sizes)
-    named = [record for record in records if record.names]
-    steps = [record for record in records if not record.names]
+    whole = {record.id for record in records if record.names or users.get(record.id) or record.id in results}
+    images = [record for record in records if record.id in whole]
+    steps = [record for record in records if record.id not in whole]
     found = []
-    for type_, chosen, counted in (("Images", named, set[str]()), ("Build Cache", steps, _layers(named, sizes))):
+    for type_, chosen, counted in (("Images", images, set[str]()), ("Build Cache", steps, _layers(images, sizes))):
         items = [
             system.DiskItem(
                 name=short_name(record.id, record.visible_names),

@@ -91,6 +91,7 @@ ImageLine = tuple[node.ImageInfo, Sequence[str | Cell]]
 
 @dataclass
 class ListFlags(ListOptions):
+    every: Annotated[bool, typer.Option("--all", "-a", help="Also unused images without a name")] = False
     swarm: Annotated[bool, typer.Option("--swarm", help="List the swarm's own images, with holders and services")] = (
         False
     )
@@ -99,10 +100,13 @@ class ListFlags(ListOptions):
 @takes(ListFlags)
 def ls(context: typer.Context, *, options: ListFlags) -> None:
     """List the images of a host, or of the swarm."""
+    if options.swarm and options.every:
+        raise InvalidArgument("--all lists the images of a host, so it cannot be combined with --swarm")
     if options.swarm:
         list_published(session(context), options)
         return
-    response = session(context).images().call(lambda stub: stub.List, node.ListImagesRequest(), timeout=60.0)
+    request = node.ListImagesRequest(nameless=options.every)
+    response = session(context).images().call(lambda stub: stub.List, request, timeout=60.0)
     if options.quiet or options.format == "full":
         lines: list[ImageLine] = [(image, ()) for image in response.images]
     else:

@@ -40,6 +40,12 @@ def test_images_are_listed_by_name(script: Script, swarmctl: Run) -> None:
     assert swarmctl("image", "ls", "-q").lines == ["0123456789ab", "ffff", "eeee"]
 
 
+def test_all_asks_for_the_images_without_a_name(script: Script, swarmctl: Run) -> None:
+    script.answers["List"] = node.ListImagesResponse()
+    assert [swarmctl("image", "ls", *flags).code for flags in ([], ["-a"], ["--all", "--swarm"])] == [0, 0, 2]
+    assert [request.nameless for request in script.asked("List")] == [False, True]
+
+
 def test_pull_push_rm(script: Script, swarmctl: Run) -> None:
     script.answers["Pull"] = script.answers["Push"] = [node.ImageProgress(line="copying"), DONE]
     assert swarmctl("image", "pull", "--creds", "u:p", "web").out == "r:5000/web:latest@sha256:def\n"
