@@ -14,6 +14,7 @@ A (phase, event) pair that is neither in the table nor in `_IGNORED` is a bug, a
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
@@ -49,6 +50,9 @@ from agent.tasks.events import (
     WatchExit,
     WatchHealth,
 )
+
+# What crun and runc print if the command's file exists, but the program that should run it does not.
+_NO_INTERPRETER = re.compile(r"exec container process \(missing dynamic library|^exec /\S+: no such file or directory$")
 
 MAX_ERROR_LENGTH = 1000  # characters; a status is replicated by Raft and shown on one line
 
@@ -224,6 +228,8 @@ class TaskMachine:
         reason = f"exit code {event.exit_code}"
         if event.out_of_memory or event.reason:
             reason += f" ({event.reason or 'out of memory'})"
+        elif _NO_INTERPRETER.search(event.last_output):
+            reason += " (the script has Windows line endings, or the image lacks the command's interpreter or loader)"
         if event.last_output:
             reason += f": {event.last_output}"
         return self._report_first(

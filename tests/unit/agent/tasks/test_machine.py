@@ -69,6 +69,19 @@ def test_a_failure_is_reported_before_the_clean_up_with_code_and_last_line() -> 
     assert (report.error, report.exit_code, report.urgent) == ("exit code 3: cannot bind", 3, True)
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "exec container process (missing dynamic library?) `/app/entry.sh`: No such file or directory",
+        "exec /app/entry.sh: no such file or directory",
+    ],
+)
+def test_a_script_that_cannot_start_gets_a_hint(line: str) -> None:
+    report = play(running(), e.Exited(1, line))[0]
+    assert isinstance(report, e.Report)
+    assert report.error.startswith("exit code 1 (the script has Windows line endings") and report.error.endswith(line)
+
+
 def test_an_end_by_itself_with_exit_code_0_is_complete() -> None:
     machine = running()
     assert kinds(play(machine, e.Exited(0))) == ["COMPLETE", "CleanUp"]
