@@ -597,3 +597,25 @@ async def test_an_image_that_survives_pruning_is_rebuilt_from_the_cache(node: No
     assert (again.executed, again.image_id) == ([], first.image_id)
     await node.images.prune(every=True)
     assert await node.images.build_cache() == []
+
+
+@pytest.mark.parametrize(
+    ("line", "sentence"),
+    [
+        (
+            "RUN --mount=source=nope.txt,target=/n true",
+            r'"/nope.txt": not found in the build context; .*\.dockerignore',
+        ),
+        ("COPY ../py/app.py .", r"not found in the build context, which `\.\.` cannot leave"),
+        ("COPY --from=shlel /bin /x", r"Dockerfile:5: no such image; did you mean shell\?"),
+    ],
+)
+async def test_a_missing_source_gets_a_hint(
+    node: Node, monkeypatch: pytest.MonkeyPatch, line: str, sentence: str
+) -> None:
+    def pull(*_: str) -> None:
+        raise NotFound("no such image")
+
+    monkeypatch.setattr(node.images, "pull", pull)
+    with pytest.raises(NotFound, match=sentence):
+        await node.build(f"FROM scratch\n{line}\n")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Collection
 from contextlib import AbstractAsyncContextManager
+from difflib import get_close_matches
 from typing import Any, Protocol
 
 from swarm.errors import FailedPrecondition, NotFound, SwarmError, kind_named
@@ -67,12 +68,12 @@ class BaseImages:
         self._pull = pull
         self._named = named
 
-    async def resolve(self, image: BaseImage) -> Snapshot:
-        """Raises SwarmError."""
+    async def resolve(self, image: BaseImage, stages: Collection[str]) -> Snapshot:
+        """`stages` are the names of stages that the user may have meant instead. Raises SwarmError."""
         layers, _ = await self._store.storage.open()
         with self._progress.step(f"[internal] load metadata for {image.reference}") as report:
             async with self._store.holding():
-                record = self._stored(layers, image) or await self._pulled(layers, image, report)
+                record = self._stored(layers, image) or await self._pulled(layers, image, stages, report)
                 if record is None or not await self._store.reserve(self._user, record.id):
                     raise NotFound(f"image {image.reference} was removed while the build started; build again")
         document = layers.document(record.id)
@@ -102,7 +103,9 @@ class BaseImages:
             return record if image.reference in self._named and layers.details(record).built_here else None
         return record
 
-    async def _pulled(self, layers: Layers, image: BaseImage, report: StepReport) -> Record | None:
+    async def _pulled(
+        self, layers: Layers, image: BaseImage, stages: Collection[str], report: StepReport
+    ) -> Record | None:
         name = wanted = self._store.storage.reference(image.reference)
         login = await self._client.login(name.registry)
         auth = auth_of([_named(login, name.registry)] if login else [], name.registry)
@@ -114,7 +117,7 @@ class BaseImages:
             async for line in self._store.pull(written, auth):
                 await report.status(line)
         except SwarmError as error:
-            raise kind_named(error.kind)(f"{error}{_advice(layers, image, name, error)}") from error
+            raise kind_named(error.kind)(f"{error}{_advice(layers, image, name, stages, error)}") from error
         record = lookup.by_reference(layers, wanted)
         if record is not None and (wanted != name or not platforms.matches(image.platform, layers.document(record.id))):
             self._variants[str(name), image.platform] = f"sha256:{record.id}"
@@ -133,10 +136,28 @@ def _named(login: LoginSpec, registry: str) -> LoginSpec:
     return LoginSpec(name=registry_name(registry), username=login.username, password=login.password)
 
 
-def _advice(layers: Layers, image: BaseImage, name: Reference, error: SwarmError) -> str:
+def _advice(layers: Layers, image: BaseImage, name: Reference, stages: Collection[str], error: SwarmError) -> str:
     stored = lookup.by_reference(layers, name)
     if stored is not None and not platforms.matches(image.platform, document := layers.document(stored.id)):
         return f"; the image on this node is for {platforms.platform_of(document)}, not for {image.platform}"
+    names = [each for record in layers.records() for each in record.visible_names]
+    if stored is None and (meant := similar_name(image.reference, name.registry, stages, names)):
+        return f"; did you mean {meant}?"
     if isinstance(error, NotFound) and name.registry != PUBLIC_REGISTRY and name.registry not in image.reference:
         return f"; an image of Docker Hub is called `{PUBLIC_REGISTRY}/library/NAME`"
     return ""
+
+
+def similar_name(written: str, registry: str, stages: Collection[str], images: Collection[str]) -> str:
+    """The stage or the stored image that `written`, which is in `registry`, resembles most, or "". `images` are full names."""
+    tags = [name for name in images if "@" not in name]
+    if written.startswith(f"{registry}/"):  # a long common start would make all names of that registry similar
+        start = written[: written.rindex("/") + 1]
+        rests = [name.removeprefix(start) for name in tags if name.startswith(start)]
+        meant = similar_name(written.removeprefix(start), registry, (), rests)
+        return meant and start + meant
+    tags = [name.removeprefix(f"{registry}/").removeprefix("library/") for name in tags]
+    if ":" not in written.rpartition("/")[2]:
+        tags = [*stages, *(name.removesuffix(":latest") for name in tags)]
+    other_tags = [name for name in tags if name.startswith(f"{written}:")]
+    return next((name for name in (*get_close_matches(written, tags, 2, 0.75), *other_tags) if name != written), "")

@@ -16,6 +16,7 @@ from agent.images.build import graph, keys
 from agent.images.build.cache import BuildCache, Entry
 from agent.images.build.files import copying
 from agent.images.build.files.digests import Digests
+from agent.images.build.files.sources import hint_for
 from agent.images.build.progress import Progress, StepReport, printable
 from agent.images.build.retention import STEP
 from agent.images.build.run.runner import Runner
@@ -41,7 +42,7 @@ class SourceDigests:
     async def of_mount(self, sources: Sources, tree: graph.Tree, path: str) -> str:
         if tree in sources.snapshots and not path.strip("/."):
             return sources.snapshots[tree].identity  # reading a whole image would take longer than most steps
-        return await self._digest(sources, [tree], path, lambda roots: self._files.of(roots[0], path))
+        return await self._digest(sources, [tree], path, lambda roots: self._files.of(roots[0], path, hint_for(tree)))
 
     async def _digest(
         self,

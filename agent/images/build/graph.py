@@ -148,6 +148,7 @@ class Selection:
     tree: Tree
     pattern: str  # from the tree's root, and may have wildcards. `/./` marks the start of the parents to keep
     unpack: bool = False  # archives are unpacked
+    climbs: bool = False  # it was written with a `..` above the root, which `pattern` lacks; only for messages
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from hashlib import sha256
 from agent.images.build.graph import BindMount, CacheMount, Copy, Operation, Run, Step, Tree
 
 VERSION = 1  # raise it if the same operation gives another result than before
-_NOT_IN_KEY = ("tree", "proxies")
+_NOT_IN_KEY = ("tree", "proxies", "climbs")
 
 
 def mounted_trees(run: Run) -> list[tuple[Tree, str]]:

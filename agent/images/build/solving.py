@@ -136,9 +136,10 @@ async def _planned(
     slots = asyncio.Semaphore(_MAX_PULLS)
 
     async def resolve(image: graph.BaseImage, location: graph.Location) -> None:
+        above = [stage.name for stage in dockerfile.stages if stage.name and stage.start.location.line < location.line]
         try:
             async with slots:
-                sources.snapshots[image] = images[image] = await bases.resolve(image)
+                sources.snapshots[image] = images[image] = await bases.resolve(image, above)
         except SwarmError as error:
             raise kind_named(error.kind)(f"{location}: {error}") from error
 

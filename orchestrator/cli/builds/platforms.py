@@ -16,7 +16,7 @@ from swarm.v1.node_pb2 import ImageRequest
 from swarm.v1.types_pb2 import Placement
 
 from orchestrator.cli.builds.inputs import STDIN, ImageBuild
-from orchestrator.cli.builds.running import build_image
+from orchestrator.cli.builds.running import build_image, noting_cancellation
 from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
 from orchestrator.cli.image_hosts import (
@@ -140,7 +140,7 @@ def _build_all(client: Session, build: ImageBuild, parts: Sequence[Part], progre
             raise type(error)(f"{where}: {error}") from error
 
     nodes = [ContainerHost(client, part.host.node_id).images for part in parts]
-    with ThreadPoolExecutor(len(parts)) as pool, ExitStack() as cancelling:
+    with noting_cancellation(), ThreadPoolExecutor(len(parts)) as pool, ExitStack() as cancelling:
         for images in nodes:
             cancelling.callback(images.close)
         builds = [pool.submit(build_one, part, images) for part, images in zip(parts, nodes, strict=True)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
 
 from swarm.errors import PermissionDenied, SwarmError, Unavailable
@@ -22,6 +22,16 @@ if TYPE_CHECKING:
 
     from orchestrator.client.caller import Caller
     from orchestrator.client.session import Session
+
+
+@contextmanager
+def noting_cancellation() -> Iterator[None]:
+    """Says so if Ctrl-C ends the block. Only the main thread gets the interrupt, so parallel builds print one line."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        output.note("The build was cancelled")
+        raise
 
 
 def build_image(
@@ -41,7 +51,7 @@ def build_image(
             output.note(f"{label} {line}" if label else line)
 
     steps, result = Progress(shutil.get_terminal_size().columns - len(label) - bool(label)), BuildResult()
-    with prepared(build) as (options, offer):
+    with noting_cancellation(), prepared(build) as (options, offer):
         images = images or client.images()
         try:
             with closing(solve(images, options, offer)) as events:

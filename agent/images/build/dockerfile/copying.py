@@ -58,7 +58,8 @@ def _selection(source: str, checksum: str, instruction: Instruction, scope: Scop
         if instruction.flag("parents") == "true" and "/./" in source:
             start, _, kept = source.partition("/./")
             pattern = f"{absolute('/', start).rstrip('/')}/.{absolute('/', kept)}"
-        return Selection(tree, pattern, instruction.name == "ADD" and instruction.flag("unpack") != "false")
+        unpack = instruction.name == "ADD" and instruction.flag("unpack") != "false"
+        return Selection(tree, pattern, unpack, climbs=posixpath.normpath(source).split("/")[0] == "..")
     if instruction.name != "ADD":
         raise InvalidArgument(f"COPY cannot download {quoted(urls.without_credentials(source))}; use ADD")
     if urls.is_git(source):

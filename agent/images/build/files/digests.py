@@ -51,11 +51,11 @@ class Digests:
 
         return await _digest(records, sources)
 
-    async def of(self, root: Path, path: str) -> str:
+    async def of(self, root: Path, path: str, hint: str = "") -> str:
         """Covers a file, or a directory with its contents, as a bind mount shows it. Raises SwarmError."""
 
         def records(checkpoint: Checkpoint) -> Iterator[str]:
-            match = existing(root, clean(path))
+            match = existing(root, clean(path), hint=hint)
             yield from self._records(match, [("", match.status)], checkpoint)
             yield from self._records(match, match.contents(), checkpoint)
 

@@ -13,7 +13,7 @@ from swarm.builds import patterns
 from swarm.builds.patterns import Entry, PatternList
 from swarm.errors import NotFound
 
-from agent.images.build.graph import Context, Copy, Download, Selection, Text
+from agent.images.build.graph import Context, Copy, Download, Selection, Text, Tree
 
 
 @dataclass(frozen=True)
@@ -40,42 +40,50 @@ def matches(operation: Copy, selection: Selection, root: Path) -> Iterator[Match
     if isinstance(selection.tree, Download | Text):  # the name of their one file is no pattern
         yield existing(root, selection.tree.name)
         return
-    in_context = isinstance(selection.tree, Context)
+    hint = hint_for(selection.tree, climbs=selection.climbs)
     excluded = PatternList(operation.excludes, "--exclude") if operation.excludes else None
     source, wanted = selection.pattern, None
     if operation.parents:
         whole, wildcards = patterns.split_wildcards(source)
         if not wildcards:
-            _check_without_following(root, whole, source, in_context=in_context)
+            _check_without_following(root, whole, source, hint=hint)
         source, wanted = patterns.split_parents(source)
     start, wildcards = patterns.split_wildcards(source)
-    first = existing(root, start, in_context=in_context)
+    first = existing(root, start, hint=hint)
     paths = patterns.expand(str(root), patterns.follow(str(root), start), wildcards) if wildcards else [start]
     for path in paths:
-        match = existing(root, path, in_context=in_context) if wildcards else first
+        match = existing(root, path, hint=hint) if wildcards else first
         if match.is_directory or not (wanted or (wildcards and excluded and excluded.covers(match.name))):
             yield Match(match.name, match.path, match.status, excluded, wanted)
 
 
-def existing(root: Path, path: str, *, in_context: bool = False) -> Match:
+def hint_for(tree: Tree, *, climbs: bool = False) -> str:
+    """What follows "not found" if a file of this tree is missing."""
+    if not isinstance(tree, Context):
+        return ""
+    if climbs:
+        return " in the build context, which `..` cannot leave; choose a context that contains the file"
+    return " in the build context; check the path, and that .dockerignore does not exclude it"
+
+
+def existing(root: Path, path: str, *, hint: str = "") -> Match:
     """Follows links. Raises NotFound, OSError."""
     resolved = patterns.follow(str(root), path)
     status = patterns.lstat(f"{root}/{resolved}")
     if status is None:
-        raise _not_found(path, resolved, in_context)
+        raise _not_found(path, resolved, hint)
     return Match(posixpath.basename(path), f"{root}/{resolved}".rstrip("/"), status)
 
 
-def _check_without_following(root: Path, path: str, source: str, *, in_context: bool) -> None:
+def _check_without_following(root: Path, path: str, source: str, *, hint: str) -> None:
     """`--parents` follows links only before `/./`, so a path through a later link would silently copy nothing."""
     start = patterns.split_wildcards(patterns.split_parents(source)[0])[0]
     below = posixpath.join(patterns.follow(str(root), start), path.removeprefix(start).lstrip("/"))
     parent = posixpath.dirname(below)
     if patterns.follow(str(root), parent) != parent or patterns.lstat(f"{root}/{below}") is None:
-        raise _not_found(path, path, in_context)
+        raise _not_found(path, path, hint)
 
 
-def _not_found(path: str, resolved: str, in_context: bool) -> NotFound:
-    hint = " in the build context; check the path, and that .dockerignore does not exclude it" if in_context else ""
+def _not_found(path: str, resolved: str, hint: str) -> NotFound:
     link = "" if resolved == path else f' (the target of "/{path}")'
     return NotFound(f'"/{resolved}"{link}: not found{hint}')

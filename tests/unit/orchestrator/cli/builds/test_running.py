@@ -336,5 +336,5 @@ def test_ctrl_c_cancels_the_build_on_the_node(build: Run, builder: Builder, tmp_
     with subprocess.Popen(words, stderr=subprocess.PIPE) as command:
         began.wait(60)
         command.send_signal(signal.SIGINT)
-        assert (command.communicate(timeout=60)[1].strip(), command.returncode) == (b"", 130)
+        assert (command.communicate(timeout=60)[1].strip(), command.returncode) == (b"The build was cancelled", 130)
     assert ended.wait(60)

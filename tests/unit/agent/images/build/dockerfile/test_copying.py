@@ -26,7 +26,7 @@ def test_flags() -> None:
 @pytest.mark.parametrize(
     ("written", "selection"),
     [
-        ("COPY ../a/./*.py /", Selection(Context(), "/a/*.py")),
+        ("COPY ../a/./*.py /", Selection(Context(), "/a/*.py", climbs=True)),
         ('COPY ["a b/", "/"]', Selection(Context(), "/a b")),
         ("COPY --parents ./a/./b/* /", Selection(Context(), "/a/./b/*")),
         ("ADD a.tar /", Selection(Context(), "/a.tar", unpack=True)),
