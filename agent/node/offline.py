@@ -1,4 +1,4 @@
-"""Runs the manager's offline commands, which work on its files: `init`, `recover` and `restore`."""
+"""Runs the manager's offline commands, which work on its files: `init`, `recover`, `restore` and `inspect`."""
 
 from __future__ import annotations
 
@@ -20,16 +20,19 @@ async def run_offline(
 ) -> dict[str, Any]:
     """Runs `command` for this host's manager at `address`. Returns its JSON output. Raises InvalidArgument,
     FailedPrecondition."""
+    host = ("--state-dir", options.state, "--run-dir", options.run, "--advertise", address)
+    return await _run(command, *arguments, *host, "--hostname", options.hostname, stdin=stdin)
+
+
+async def inspect_snapshot(path: str) -> dict[str, Any]:
+    """Checks a snapshot, and returns its summary. Raises InvalidArgument, FailedPrecondition."""
+    return await _run("inspect", path)
+
+
+async def _run(*words: str | Path, stdin: str = "") -> dict[str, Any]:
     done = await run(
-        [
-            *python("-m", "orchestrator.manager"), command, *arguments,
-            "--state-dir", options.state, "--run-dir", options.run,
-            "--advertise", address, "--hostname", options.hostname,
-        ],
-        timeout=TIMEOUT,
-        check=False,
-        stdin=stdin.encode(),
-    )  # fmt: skip
+        [*python("-m", "orchestrator.manager"), *words], timeout=TIMEOUT, check=False, stdin=stdin.encode()
+    )
     if done.exit_code != 0:
         kind = InvalidArgument if done.exit_code == InvalidArgument.exit_code else FailedPrecondition
         raise kind(done.complaint.removeprefix("error: "))

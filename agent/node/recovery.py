@@ -23,7 +23,7 @@ from agent.node import description
 from agent.node.manager_process import ManagerProcess
 from agent.node.member import Member
 from agent.node.membership import Membership, advertised_address
-from agent.node.offline import run_offline
+from agent.node.offline import inspect_snapshot, run_offline
 from agent.node.record import NodeRecord
 from agent.node.role import cluster_address
 
@@ -52,8 +52,7 @@ async def recover(membership: Membership, *, dry_run: bool, unlock_key: str = ""
 async def restore(membership: Membership, request: node.RestoreRequest) -> node.RestoreResponse:
     """Creates a swarm with one manager from a snapshot. The host must be in no swarm, or have a manager of the
     same swarm, whose current state is lost. Raises InvalidArgument, FailedPrecondition."""
-    if not Path(request.path).is_absolute():
-        raise InvalidArgument(f"{request.path!r} is not an absolute path")
+    _check_path(request.path)
     if membership.member is not None:
         async with membership.change("restoring a snapshot"):
             member, manager = _manager(membership, request.unlock_key)
@@ -78,6 +77,29 @@ async def restore(membership: Membership, request: node.RestoreRequest) -> node.
         await membership.manager_ready(member)
         await membership.until_ready(member)
     return _restored(result)
+
+
+async def check_restore(membership: Membership, request: node.RestoreRequest) -> None:
+    """Raises what `restore` would raise for this host and this file, and changes nothing."""
+    _check_path(request.path)
+    if membership.member is None:
+        advertised_address(request.advertise_address)
+        description.check_listening(request.listen_address)
+        await inspect_snapshot(request.path)
+        return
+    member, manager = _manager(membership, request.unlock_key)
+    saved = await inspect_snapshot(request.path)
+    if saved["cluster_id"] != member.record.cluster_id:
+        raise FailedPrecondition(
+            f"{request.path} is a snapshot of swarm {saved['cluster_id']}, and this host belongs to another one; "
+            "leave that first (`swarmctl swarm leave`)"
+        )
+    await _refuse_if_leader_exists(manager)
+
+
+def _check_path(path: str) -> None:
+    if not Path(path).is_absolute():
+        raise InvalidArgument(f"{path!r} is not an absolute path")
 
 
 def _manager(membership: Membership, unlock_key: str) -> tuple[Member, ManagerProcess]:

@@ -61,3 +61,9 @@ class LocalNodeService(LocalNodeServicer):
         from agent.node import recovery
 
         return await recovery.restore(self._membership, request)
+
+    async def CheckRestore(self, request: node.RestoreRequest, context: Any) -> node.RestoreResponse:
+        from agent.node import recovery
+
+        await recovery.check_restore(self._membership, request)
+        return node.RestoreResponse()

@@ -154,6 +154,7 @@ ALLOWED: dict[str, frozenset[Role]] = {
     },
     **{_IMAGES + method: _MANAGER_OR_LOCAL for method in (*_IMAGE_CALLS, "CheckLogin", "ListBuildCache", "PruneBuildCache")},
     **{_LOCAL_NODE + method: _LOCAL for method in ("GetState", "ListTasks", "Init", "Join", "Leave", "Recover", "Restore")},
+    _LOCAL_NODE + "CheckRestore": _LOCAL,
 }  # fmt: skip
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any, BinaryIO
@@ -146,16 +146,21 @@ def restore(
     state = caller.call(lambda stub: stub.GetState, node.GetStateRequest())
     if state.node_id and not force:
         raise FailedPrecondition("this host is part of a swarm, whose state would be replaced; use --force to do that")
-    if images is not None or _images_of(file).exists():
-        _load_images(client, images or _images_of(file))  # first, so that the first tasks find them
     request = node.RestoreRequest(
         path=str(file.absolute()), advertise_address=advertise_addr, listen_address=listen_addr
     )
-    try:
-        restored = caller.call(lambda stub: stub.Restore, request, timeout=TRANSFER_TIMEOUT)
-    except ManagerLocked:
-        request.unlock_key = ask_for_key()
-        restored = caller.call(lambda stub: stub.Restore, request, timeout=TRANSFER_TIMEOUT)
+
+    def call(method: Callable[[Any], Any]) -> Any:
+        try:
+            return caller.call(method, request, timeout=TRANSFER_TIMEOUT)
+        except ManagerLocked:
+            request.unlock_key = ask_for_key()
+            return caller.call(method, request, timeout=TRANSFER_TIMEOUT)
+
+    if images is not None or _images_of(file).exists():
+        call(lambda stub: stub.CheckRestore)  # loading takes long, and the images would stay
+        _load_images(client, images or _images_of(file))  # first, so that the first tasks find them
+    restored = call(lambda stub: stub.Restore)
     output.line(
         f"Restored entry {restored.index} with {words.plural(restored.services, 'service')}; "
         f"this host, {restored.node_id}, is the manager."

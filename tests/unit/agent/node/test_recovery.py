@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from swarm.errors import FailedPrecondition
+from swarm.errors import FailedPrecondition, InvalidArgument
 from swarm.v1 import node_pb2
 
 from agent.node import recovery
@@ -36,5 +36,33 @@ async def test_a_node_does_not_leave_while_its_manager_is_looked_at(
             await recovery.recover(node.membership, dry_run=False)
         else:
             await recovery.restore(node.membership, node_pb2.RestoreRequest(path="/snapshot"))
+    assert node.membership.member is member
+    await node.close()
+
+
+async def test_a_restore_is_checked_without_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node, request = Node(tmp_path), node_pb2.RestoreRequest(path=str(tmp_path / "saved"))
+    with pytest.raises(InvalidArgument, match="managers are joined at port"):
+        await recovery.check_restore(
+            node.membership, node_pb2.RestoreRequest(path="/saved", advertise_address="127.0.0.1:1")
+        )
+    node.certify(MANAGER)
+    member, _ = node.begin()
+    async with asyncio.timeout(30):
+        while member.role.manager is None:  # noqa: ASYNC110 – bounded; no event to wait for
+            await asyncio.sleep(0.01)
+    (tmp_path / "saved").write_bytes(b"half")
+    with pytest.raises((InvalidArgument, FailedPrecondition), match=r"saved.* snapshot"):
+        await recovery.check_restore(node.membership, request)
+    summary = {"cluster_id": "other"}
+
+    async def inspect(path: str) -> dict[str, str]:
+        return summary
+
+    monkeypatch.setattr(recovery, "inspect_snapshot", inspect)
+    with pytest.raises(FailedPrecondition, match="swarm other, and this host belongs to another one"):
+        await recovery.check_restore(node.membership, request)
+    summary["cluster_id"] = member.record.cluster_id
+    await recovery.check_restore(node.membership, request)
     assert node.membership.member is member
     await node.close()

@@ -7,11 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from swarm.errors import Unavailable
+from swarm.errors import InvalidArgument, Unavailable
 from swarm.v1 import control_pb2 as control
 from swarm.v1 import node_pb2 as node
 
 from orchestrator.cli.commands.swarm import snapshots
+from tests.support.image_archives import SmallImage, classic_archive
 from tests.unit.orchestrator.cli.conftest import Result, Script
 
 Run = Callable[..., Result]
@@ -68,6 +69,16 @@ def test_a_missing_image_fails_the_command_but_the_rest_is_saved(
 
 def test_damaged_images_stop_a_restore_before_it_begins(script: Script, swarmctl: Run, tmp_path: Path) -> None:
     script.answers["GetState"] = node.LocalState(state="inactive")
+    script.answers["CheckRestore"] = node.RestoreResponse()
     (tmp_path / "saved.images").write_bytes(b"half")
     done = swarmctl("swarm", "snapshot", "restore", str(tmp_path / "saved"))
     assert done.code and "Nothing was restored" in done.err and not script.asked("Restore")
+
+
+def test_a_host_that_cannot_restore_loads_no_images(script: Script, swarmctl: Run, tmp_path: Path) -> None:
+    script.answers["GetState"] = node.LocalState(state="inactive")
+    script.answers["CheckRestore"] = InvalidArgument("this host has no default route")
+    (tmp_path / "saved.images").write_bytes(classic_archive({"web:latest": SmallImage([b"app"])}))
+    done = swarmctl("swarm", "snapshot", "restore", str(tmp_path / "saved"))
+    assert done.code == 2 and "no default route" in done.err
+    assert [method for method, _ in script.requests] == ["GetState", "CheckRestore"]
