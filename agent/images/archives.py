@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import lzma
 import posixpath
+import re
 import sys
 import zlib
 from gzip import BadGzipFile
@@ -26,6 +27,7 @@ else:
 
 _LIST = "manifest.json"
 _INDEX = "index.json"  # of OCI's format
+_BESIDE_LIST = re.compile(r"oci-layout|[0-9a-f]{64}(/layer)?\.tar")  # a web site may have a manifest.json too
 MAX_LIST_BYTES = 4 << 20
 MAX_MEMBERS = 50_000  # files in an archive of images; each layer needs only a few
 _PIECE_BYTES = 1 << 20
@@ -94,7 +96,7 @@ def repack_root(archive: BinaryIO, layer: BinaryIO) -> None:
     if not archive.read(1):
         raise _no_root("it is empty")
     archive.seek(0)
-    reason = "it is not a tar file"
+    reason, has_list, has_layers = "it is not a tar file", False, False
     try:
         with (
             tarfile.open(fileobj=archive, tarinfo=StrictMember) as source,
@@ -102,6 +104,13 @@ def repack_root(archive: BinaryIO, layer: BinaryIO) -> None:
         ):
             reason = "it is truncated or damaged"
             while (member := source.next()) is not None:
+                name = posixpath.normpath(member.name)
+                has_list = has_list or name in (_LIST, _INDEX)
+                has_layers = has_layers or _BESIDE_LIST.fullmatch(name) is not None
+                if has_list and has_layers:
+                    raise InvalidArgument(
+                        "the input is an image archive, not a root filesystem; use `image load` for it"
+                    )
                 content = source.extractfile(member) if member.isreg() else None
                 member.type = tarfile.REGTYPE if member.isreg() else member.type
                 member.pax_headers = {key: value for key, value in member.pax_headers.items() if ".xattr." in key}

@@ -28,6 +28,15 @@ def named(images: Sequence[SavedImage], name: str, subject: str) -> list[SavedIm
     return found
 
 
+def names_of(images: Sequence[SavedImage], subject: str) -> list[str]:
+    """The names in an archive. Raises InvalidArgument if it has none."""
+    # OCI's format also allows a bare tag, such as `latest`, which names no image.
+    names = sorted({_short(each) for image in images for each in image.names if ":" in each or "/" in each})
+    if not names:
+        raise InvalidArgument(f"{subject} does not name its images; add NAME[:TAG] to the command")
+    return names
+
+
 def _short(name: str) -> str:
     """Docker may write the full name of `web`, and podman puts `localhost/` before it."""
     with suppress(InvalidArgument):

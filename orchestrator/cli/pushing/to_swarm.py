@@ -66,7 +66,12 @@ class SwarmPush:
 
     def from_node(self, name: str, node: str) -> str:
         """Nothing is sent: other nodes fetch the image from this one."""
-        found = self._inspect(name, node)
+        try:
+            found = self._inspect(name, node)
+        except NotFound as error:
+            if node and "is not on this node" in str(error):  # otherwise the node itself is unknown
+                raise NotFound(f"node {node} has no image {name}; check the name, or build it there first") from error
+            raise
         platform = Platform(os=found.os or "linux", architecture=architecture_of(found.architecture))
         chosen_platforms(name, [platform], self.platforms, self._hosts)
         self._note(

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import ExitStack
+import os
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from typing import Annotated
+from functools import cache, partial
+from typing import TYPE_CHECKING, Annotated
 
 import typer
-from swarm.errors import FailedPrecondition, InvalidArgument
+from swarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarm.specs.references import parse_image_reference, swarm_name
 from swarm.specs.registries import PUBLIC_REGISTRY
 from swarm.v1 import node_pb2 as node
 
-from orchestrator.cli.commands.image.images import Credentials, Images, Quiet, opened, pinned, with_password
+from orchestrator.cli.commands.image.images import Credentials, Quiet, opened, pinned, with_password
 from orchestrator.cli.container_host import ContainerHost
 from orchestrator.cli.formatting import output
 from orchestrator.cli.images import TRANSFER_TIMEOUT, registry_auth, show
@@ -21,6 +23,9 @@ from orchestrator.cli.invocation import for_each, listed, one_of, session
 from orchestrator.cli.lazy import takes
 from orchestrator.cli.publishing import can_publish
 from orchestrator.client.session import Session
+
+if TYPE_CHECKING:
+    from orchestrator.cli.pushing.archive import Archive
 
 
 @dataclass
@@ -61,24 +66,61 @@ class PushFlags:
 
 
 @takes(PushFlags)
-def push(context: typer.Context, images: Images, *, options: PushFlags) -> None:
+def push(
+    context: typer.Context,
+    images: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[IMAGE…]", help="NAME[:TAG] (default with --input: those in the archive)"),
+    ] = None,
+    *,
+    options: PushFlags,
+) -> None:
     """Push images to the swarm, or to a registry.
 
     A name without a registry goes to the swarm itself, unless that has a default registry. Only missing layers are sent.
     """
+    if not images and not options.archive:
+        raise InvalidArgument("name an IMAGE to push, or an archive with --input FILE")
     client = session(context)
     options.creds = with_password(options.creds)
     with ExitStack() as stack:
-        for_swarm = {reference for reference in images if _is_for_swarm(client, reference, options)}
-        to_swarm = _swarm_pusher(client, options, stack) if for_swarm else None
+        archive = cache(lambda: _open_input(options.archive or "-", stack))  # a pipe can be read only once
+        if not images:
+            from orchestrator.cli.pushing.choosing import names_of
+
+            images = names_of(archive().images(), archive().subject)
+        for_swarm = set()
+        for reference in images:
+            with _hint_if_file(reference, options):
+                if _is_for_swarm(client, reference, options):
+                    for_swarm.add(reference)
+        to_swarm = _swarm_pusher(client, options, archive) if for_swarm else None
 
         def push_one(reference: str) -> None:
-            if to_swarm is not None and reference in for_swarm:
-                output.line(f"{swarm_name(reference)}@{to_swarm(swarm_name(reference))}")
-            else:
-                _to_registry(client, reference, options)
+            with _hint_if_file(reference, options):
+                if to_swarm is not None and reference in for_swarm:
+                    output.line(f"{swarm_name(reference)}@{to_swarm(swarm_name(reference))}")
+                else:
+                    _to_registry(client, reference, options)
 
         for_each(images, push_one)
+
+
+@contextmanager
+def _hint_if_file(reference: str, options: PushFlags) -> Iterator[None]:
+    """Only after a failure, because a project often has a file with the name of its image."""
+    try:
+        yield
+    except (InvalidArgument, NotFound) as error:
+        if options.archive or not os.path.isfile(reference):  # noqa: PTH113 – Path raises if the name is too long
+            raise
+        raise type(error)(f"{error}\n{reference} is a file; to push an archive, write --input {reference}") from error
+
+
+def _open_input(path: str, stack: ExitStack) -> Archive:
+    from orchestrator.cli.pushing.archive import open_archive
+
+    return stack.enter_context(open_archive(stack.enter_context(opened(path)), "the input" if path == "-" else path))
 
 
 def _is_for_swarm(client: Session, reference: str, options: PushFlags) -> bool:
@@ -138,16 +180,13 @@ def _has_hub_login(client: Session, reference: str) -> bool:
     return any(login.spec.name == PUBLIC_REGISTRY for login in logins)
 
 
-def _swarm_pusher(client: Session, options: PushFlags, stack: ExitStack) -> Callable[[str], str]:
+def _swarm_pusher(client: Session, options: PushFlags, archive: Callable[[], Archive]) -> Callable[[str], str]:
     from orchestrator.cli.image_hosts import parse_platform, split_platforms
-    from orchestrator.cli.pushing.archive import open_archive
     from orchestrator.cli.pushing.to_swarm import SwarmPush
 
     pushing = SwarmPush(client, [*map(parse_platform, split_platforms(options.platform or ()))], options.quiet)
     if options.archive:
-        subject = "the input" if options.archive == "-" else options.archive
-        archive = stack.enter_context(open_archive(stack.enter_context(opened(options.archive)), subject))
-        return lambda name: pushing.from_archive(name, archive)
+        return partial(pushing.from_archive, archive=archive())
     if options.node or options.source == "node":
         return lambda name: pushing.from_node(name, options.node)
     return pushing.from_docker if options.source else pushing.from_anywhere

@@ -379,6 +379,15 @@ def test_what_is_no_root_filesystem_becomes_no_image(tmp_path: Path, data: bytes
         archives.repack_root(opened(tmp_path / "root"), io.BytesIO())
 
 
+@pytest.mark.parametrize("beside", ["oci-layout", f"{'a' * 64}/layer.tar", f"{'a' * 64}.tar"])
+def test_an_image_archive_is_no_root_filesystem(tmp_path: Path, beside: str) -> None:
+    write_archive(tmp_path / "site", {"manifest.json": b"{}", "index.html": b""})
+    archives.repack_root(opened(tmp_path / "site"), io.BytesIO())
+    write_archive(tmp_path / "saved", {beside: b"", "manifest.json": b"[]"})
+    with pytest.raises(InvalidArgument, match="use `image load`"):
+        archives.repack_root(opened(tmp_path / "saved"), io.BytesIO())
+
+
 def test_root_filesystems_may_be_compressed(tmp_path: Path) -> None:
     path = tmp_path / "root"
     write_archive(path, {"bin/sh": b"x"})

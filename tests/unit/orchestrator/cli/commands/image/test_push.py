@@ -155,3 +155,29 @@ def test_refusals(script: Script, swarmctl: Run, tmp_path: Path, words: tuple[st
     done = swarmctl("image", "push", "-i", saved(tmp_path, classic_archive(images)), *words)
     assert done.code and sentence in done.err
     assert not script.asked("Upload") and not script.asked("PublishImage")
+
+
+def test_an_archive_brings_its_names(script: Script, swarmctl: Run, tmp_path: Path) -> None:
+    api = SmallImage([b"app"])
+    archive = saved(tmp_path, classic_archive({"docker.io/library/web:1": WEB, "api:latest": api}))
+    assert swarmctl("image", "push", "-i", archive).lines == [f"api:latest@{api.id}", f"web:1@{WEB.id}"]
+    unnamed = swarmctl("image", "push", "-i", saved(tmp_path, classic_archive({"latest": WEB})))
+    assert unnamed.code == 2 and "does not name its images" in unnamed.err
+    assert swarmctl("image", "push").code == 2
+
+
+@pytest.mark.parametrize("path", ["saved.tar", "./saved.tar"])
+def test_a_file_in_place_of_an_image_gets_a_hint(
+    script: Script, swarmctl: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    script.answers["Inspect"] = NotFound("no")
+    monkeypatch.chdir(tmp_path)
+    assert "is a file" not in swarmctl("image", "push", path).err
+    saved(tmp_path, b"")
+    assert f"write --input {path}" in swarmctl("image", "push", path).err
+
+
+def test_the_node_that_lacks_an_image_is_named(script: Script, swarmctl: Run) -> None:
+    script.answers["Inspect"] = [NotFound("image web is not on this node"), NotFound('node "w9" not found')]
+    assert "node w1 has no image web:latest" in swarmctl("image", "push", "--node", "w1", "web").err
+    assert 'node "w9" not found' in swarmctl("image", "push", "--node", "w9", "web").err
